@@ -118,9 +118,13 @@ class Tls:
         try:
             self.reload()
         except TlsUnusable as error:
-            logs.log(LogLevel.ERROR, "new certificates refused, old ones kept", reason=str(error))
+            logs.log(
+                LogLevel.ERROR,
+                "cannot load the new certificates; keeping the old ones",
+                reason=str(error),
+            )
             return False
-        logs.log(LogLevel.INFO, "certificates read again", days_left=self.days_left)
+        logs.log(LogLevel.INFO, "certificates reloaded", days_left=self.days_left)
         return True
 
     def accept_context(self, port: Port) -> ssl.SSLContext:
@@ -158,7 +162,7 @@ def _check_pem_file(flag: str, path: Path, pem_marker: bytes, description: str) 
     except OSError as error:
         raise TlsUnusable(f"{flag} {path}: {error.strerror}") from error
     if not is_pem:
-        raise TlsUnusable(f"{flag} {path} holds no {description} in PEM (-----BEGIN ...)")
+        raise TlsUnusable(f"{flag} {path} contains no {description} in PEM format (-----BEGIN ...)")
 
 
 def _create_context(
@@ -194,7 +198,7 @@ def _create_context(
 _REMEDIES: Final = {
     "certificate has expired": "renew it",
     "certificate is not yet valid": "check this machine's clock",
-    "unsuitable certificate purpose": "nodes need one for servers and clients (extendedKeyUsage)",
+    "unsuitable certificate purpose": "a node's certificate must allow both serverAuth and clientAuth (extendedKeyUsage)",
 }
 
 
@@ -249,12 +253,12 @@ def is_client_only_certificate(tls: ssl.SSLObject) -> bool:
 
 
 _OPENSSL_REASON_TEXTS: Final = {  # clearer texts for OpenSSL's reasons
-    "unable to get local issuer certificate": "the certificate is of another CA",
-    "self-signed certificate in certificate chain": "the certificate is of another CA",
-    "self-signed certificate": "the certificate is of no CA",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it shows no certificate",
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it demands a certificate",
-    "TLSV1_ALERT_UNKNOWN_CA": "it does not know the CA of this node's certificate",
+    "unable to get local issuer certificate": "the certificate is signed by a different CA",
+    "self-signed certificate in certificate chain": "the certificate is signed by a different CA",
+    "self-signed certificate": "the certificate is self-signed",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it presented no certificate",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it requires a client certificate",
+    "TLSV1_ALERT_UNKNOWN_CA": "it does not trust the CA of this node's certificate",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it says that this node's certificate has expired",
     "SSLV3_ALERT_BAD_CERTIFICATE": "it refuses this node's certificate",
 }

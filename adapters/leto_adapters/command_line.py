@@ -155,7 +155,7 @@ def run_node(
             print(_format_banner(settings, directory, tls), flush=True)
         exit_stack.enter_context(closing(LogThread(*log)))
         if log[0] != "text":  # the log is parsed by programs, so there is no banner
-            write(LogLine(LogLevel.INFO, "process begins", _banner_fields(settings, directory)))
+            write(LogLine(LogLevel.INFO, "process started", _banner_fields(settings, directory)))
         for variable_name, hint in unknown_variables(os.environ).items():
             fields = (("name", variable_name), ("remedy", hint))
             write(LogLine(LogLevel.WARNING, "unknown environment variable is ignored", fields))
@@ -413,8 +413,8 @@ def main() -> int:
         )
     except Exception as error:  # noqa: BLE001 - top-level handler; the process exits
         message = (
-            f"ended by a bug of its own ({type(error).__name__}): what was acknowledged is on the"
-            " disk; please report the lines above, then start it again"
+            f"crashed because of a bug in Leto ({type(error).__name__}): all acknowledged writes"
+            " are on disk; please report the lines above, then restart the node"
         )
         return _report_exit(EXIT_BUG, message, log_format_and_level[0], traceback.format_exc())
     return _report_exit(stop.exit_code, stop.message, log_format_and_level[0])

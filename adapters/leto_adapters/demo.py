@@ -38,7 +38,7 @@ redis-cli is not installed. Install it with: apt-get install redis-tools
 (Debian, Ubuntu) or brew install redis (macOS)."""
 _ADVICE: Final = """
 The leader accepts writes, and every node answers reads. To see a failover, kill
-the leader (kill -9 and its process number) and ask another node. Ctrl-C stops
+the leader (kill -9 with its process id) and query another node. Ctrl-C stops
 all nodes. Their data stays in
 """
 
@@ -213,9 +213,8 @@ def _describe_exit(node: NodeProcess) -> str:
     """Return a message that the node has exited, with the command that restarts it."""
     leto = Path(sys.executable).parent / "leto"
     return (
-        f"\n{node.name} has ended (exit code {node.exit_code}). The cluster works as long as two"
-        f" nodes run. To start {node.name} again:\n\n"
-        f"    {shlex.join([str(leto), *node.flags])}\n"
+        f"\n{node.name} has exited (exit code {node.exit_code}). The cluster works as long as two"
+        f" nodes run. To start {node.name} again:\n\n    {shlex.join([str(leto), *node.flags])}\n"
     )
 
 

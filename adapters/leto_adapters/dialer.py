@@ -57,7 +57,7 @@ async def _connect(
     try:
         address_infos = await loop.getaddrinfo(target.host, target.port, type=socket.SOCK_STREAM)
     except UnicodeError as error:  # from IDNA: a label is empty or longer than 63 characters
-        raise CannotConnect(f"{target.host!r} is not a name of a host") from error
+        raise CannotConnect(f"{target.host!r} is not a valid host name") from error
     failures: list[OSError] = []
     for *_, socket_address in address_infos:
         try:

@@ -102,7 +102,7 @@ class DataDirectory:
             self.close()
             raise DirectoryInUse(
                 f"the data directory {self.path} is in use by process {holder_pid or '(unknown)'};"
-                " stop that one, or choose another -raftdir",
+                " stop that process, or choose another -raftdir",
                 may_pass=True,
             ) from error
         os.ftruncate(self._lock, 0)

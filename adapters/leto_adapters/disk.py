@@ -174,7 +174,7 @@ class Files:
         """Return the cached descriptor of `file`, opening the file on first use."""
         descriptor = self._descriptors.get(file)
         if descriptor is None:
-            assert file == os.path.basename(file), f"not a plain name, but a path: {file!r}"  # noqa: PTH119
+            assert file == os.path.basename(file), f"expected a file name, not a path: {file!r}"  # noqa: PTH119
             flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
             descriptor = os.open(file, flags, 0o600, dir_fd=self._directory)
             self._descriptors[file] = descriptor

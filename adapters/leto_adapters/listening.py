@@ -132,7 +132,7 @@ def _listening_socket(host: str, port: int) -> socket.socket:
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )[0]
     except UnicodeError as error:  # from IDNA: a label is empty or longer than 63 characters
-        raise CannotListen(f"{host!r} is not a name of a host", in_use=False) from error
+        raise CannotListen(f"{host!r} is not a valid host name", in_use=False) from error
     sock = socket.socket(family, socket_type, protocol)
     try:
         # Allow binding while old connections on the port are still in TIME_WAIT.

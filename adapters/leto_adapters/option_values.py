@@ -88,7 +88,9 @@ def settings_from(flags: Mapping[str, str]) -> Settings:
         ("-raftbind", settings.peer_bind_address),
     ):
         if not address.port:
-            raise WrongOption(f"{name} {address!s} has no port that others could find: choose one")
+            raise WrongOption(
+                f"{name} {address!s} needs a fixed port, so that others can connect to it"
+            )
     if settings.has_one_port:
         raise WrongOption(
             f"-listen and -raftbind are both {settings.listen_address}: choose two ports"
@@ -101,7 +103,7 @@ def _parse_choice(flags: Mapping[str, str], flag_name: str, choices: type[Choice
     allowed_values = [choice.value for choice in choices]
     if flags[flag_name] not in allowed_values:
         raise WrongOption(
-            f"-{flag_name} {flags[flag_name]!r} is none of {', '.join(allowed_values)}"
+            f"-{flag_name} {flags[flag_name]!r} is not one of {', '.join(allowed_values)}"
         )
     return choices(flags[flag_name])
 
@@ -109,7 +111,7 @@ def _parse_choice(flags: Mapping[str, str], flag_name: str, choices: type[Choice
 def _parse_yes_no(flags: Mapping[str, str], flag_name: str) -> bool:
     """Return True if a flag's value is `yes` and False if it is `no`; reject other values."""
     if flags[flag_name] not in {"yes", "no"}:
-        raise WrongOption(f"-{flag_name} {flags[flag_name]!r} is neither yes nor no")
+        raise WrongOption(f"-{flag_name} {flags[flag_name]!r} is invalid: use yes or no")
     return flags[flag_name] == "yes"
 
 
@@ -135,7 +137,7 @@ def _parse_size_flag(flags: Mapping[str, str], flag_name: str, examples: str) ->
     size_bytes = parse_size(flags[flag_name])
     if size_bytes is None:
         raise WrongOption(
-            f"-{flag_name} {flags[flag_name]!r} is not a size: write it as {examples}"
+            f"-{flag_name} {flags[flag_name]!r} is not a size: use a value such as {examples}"
         )
     return size_bytes
 
@@ -217,7 +219,9 @@ def _raft_config_from(flags: Mapping[str, str]) -> Config:
     text = flags["hand-back"].strip()
     hand_back_after_us = 0 if text == "0" else parse_duration_us(text)
     if hand_back_after_us is None:
-        raise WrongOption(f"-hand-back {text!r} is not a time: write it as 10s, or 0 for never")
+        raise WrongOption(
+            f"-hand-back {text!r} is not a duration: use a value such as 10s, or 0 for never"
+        )
     return attrs.evolve(DEFAULT_RAFT_CONFIG, hand_back_after_us=hand_back_after_us)
 
 
@@ -234,7 +238,8 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
     leader_wait_us = parse_duration_us(flags["leader-wait"])
     if leader_wait_us is None or leader_wait_us > Limits().reply_within_us:
         raise WrongOption(
-            f"-leader-wait {flags['leader-wait']!r} is not a time up to 4s: write it as 500ms or 3s"
+            f"-leader-wait {flags['leader-wait']!r} is not a duration of at most 4s: use a value"
+            " such as 500ms or 3s"
         )
     clients_max = flags["maxclients"].strip()
     if not _is_whole_number(clients_max) or not int(clients_max):
@@ -242,7 +247,9 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
     timeout = flags["timeout"].strip()
     idle_us = parse_duration_us(f"{timeout}s" if timeout.isdecimal() else timeout)
     if idle_us is None:
-        raise WrongOption(f"-timeout {timeout!r} is not a time: write it as 300s or 5min, or 0")
+        raise WrongOption(
+            f"-timeout {timeout!r} is not a duration: use a value such as 300s or 5min, or 0"
+        )
     is_auto = flags["maxmemory"].strip().lower() == "auto"
     memory_max_bytes = (
         0 if is_auto else _parse_size_flag(flags, "maxmemory", "512mb or 2gb, or auto")
@@ -271,7 +278,7 @@ def parse_log_format_and_level(flags: Mapping[str, str]) -> tuple[str, str]:
     """
     for name, allowed_values in (("log-format", FORMATS), ("log-level", LEVELS)):
         if flags[name].lower() not in allowed_values:
-            raise WrongOption(f"-{name} {flags[name]!r} is none of {', '.join(allowed_values)}")
+            raise WrongOption(f"-{name} {flags[name]!r} is not one of {', '.join(allowed_values)}")
     return flags["log-format"].lower(), flags["log-level"].lower()
 
 
@@ -285,7 +292,8 @@ def watchdog_s(flags: Mapping[str, str]) -> float:
     timeout_us = parse_duration_us(f"{text}s" if text.isdecimal() else text)
     if timeout_us is None or 0 < timeout_us < WATCHDOG_MIN_US:
         raise WrongOption(
-            f"-watchdog {text!r} is not a time from 5s: use a value such as 30s or 2min, or 0"
+            f"-watchdog {text!r} is not a duration of at least 5s: use a value such as 30s or"
+            " 2min, or 0"
         )
     return min(timeout_us, _WATCHDOG_MAX_US) / 1_000_000
 

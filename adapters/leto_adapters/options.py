@@ -66,8 +66,8 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         Flag("unixsocketperm", "permissions of the Unix socket, in octal", "700"),
         Flag("http", "address of a web page about the node, and of /metrics for Prometheus"),
         Flag("archive", "directory that keeps backups and the log, for point-in-time recovery"),
-        Flag("archive-keep", "how far back the archive can restore, such as 12h or 30d", "7d"),
-        Flag("pass-over", "numbers of log entries to skip, because no node can apply them"),
+        Flag("archive-keep", "retention period of the archive, such as 12h or 30d", "7d"),
+        Flag("pass-over", "indexes of log entries to skip, if no node can apply them"),
     ),
     "Reads and writes": (
         Flag(
@@ -91,14 +91,15 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         ),
         Flag(
             "hand-back",
-            "transfer the leadership to a node of higher priority that has kept up for this long, such as 10s; 0: never",
+            "transfer leadership to a node with a higher priority once it has been up to date for"
+            " this long, such as 10s; 0: never",
             "0",
         ),
         Flag("leader-wait", "how long a write waits while there is no leader, at most 4s", "3s"),
-        Flag("master-name", "name of the leader for clients of Sentinel", "mymaster"),
+        Flag("master-name", "master name reported to Sentinel clients", "mymaster"),
     ),
     "Limits": (
-        Flag("maxclients", "how many clients may be connected", "10000"),
+        Flag("maxclients", "maximum number of connected clients", "10000"),
         Flag(
             "maxmemory",
             "refuse writes when keys and values reach this size; auto: a share of the memory; 0: no limit",
@@ -118,7 +119,7 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         ),
         Flag(
             "watchdog",
-            "end the process if its event loop has not run for this long; 0: never",
+            "exit if the event loop is blocked for this long; 0: never",
             "2min",
         ),
     ),
@@ -131,22 +132,28 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         Flag("protected-mode", "yes: refuse remote clients while no password is set", "no"),
         Flag(
             "secret",
-            "secret by which the nodes of a cluster recognise each other, or file:/path",
+            "shared secret with which the nodes authenticate each other, or file:/path",
             is_secret=True,
         ),
         Flag(
-            "secret-optional", "yes: accept nodes without the secret, while you introduce it", "no"
+            "secret-optional",
+            "yes: also accept nodes without the secret, during a rolling change to -secret",
+            "no",
         ),
         Flag("tls-cert", "certificate of this node; with -tls-key and -tls-ca, both ports use TLS"),
         Flag("tls-key", "private key of this node"),
         Flag("tls-ca", "certificate of the CA that signs all certificates (PEM)"),
         Flag("tls-auth-clients", "whether clients need a certificate: yes, no or optional", "no"),
-        Flag("tls-optional", "yes: accept connections without TLS, while you introduce it", "no"),
+        Flag(
+            "tls-optional",
+            "yes: also accept connections without TLS, during a rolling change to TLS",
+            "no",
+        ),
     ),
     "Settings, logs and help": (
         Flag("config", "file with settings (TOML); flags and LETO_* variables override it"),
         Flag("log-format", "format of log lines: text or json", "text"),
-        Flag("log-level", "least important lines to log: debug, info, warning or error", "info"),
+        Flag("log-level", "minimum log level: debug, info, warning or error", "info"),
     ),
 }
 """The flags by heading, in the order of `leto -h`.
@@ -358,7 +365,9 @@ def read_file(path: Path) -> dict[str, str]:
     try:
         return _flag_values_from_toml(tomllib.loads(text), path)
     except tomllib.TOMLDecodeError as error:
-        raise WrongOption(f'-config {path}: {error}; a line is written name = "value"') from error
+        raise WrongOption(
+            f'-config {path}: {error}; each line must have the form name = "value"'
+        ) from error
     except ValueError:  # Python rejects integers with more than 4,300 digits
         long_number = re.search(r"\d{4301}", text)
         line = text.count("\n", 0, long_number.start() if long_number else 0) + 1
@@ -375,7 +384,7 @@ def _flag_values_from_toml(entries: Mapping[str, object], path: Path) -> dict[st
     for key, value in entries.items():
         name = _resolve_flag_name(key, path)
         if name in values:
-            raise WrongOption(f"-config {path}: {name} is there twice")
+            raise WrongOption(f"-config {path}: {name} is set twice")
         values[name] = _to_flag_value(value, f"-config {path}: {key}")
     return values
 
@@ -413,7 +422,8 @@ def _to_flag_value(value: object, location: str) -> str:
             return ",".join(_to_flag_value(element, location) for element in value)
         case dict():
             raise WrongOption(
-                f"{location} is a section, and the file has none: leave out its [line]"
+                f"{location} is a section, but sections are not supported: remove the [section]"
+                " line"
             )
         case _:
-            raise WrongOption(f'{location} is not a text: write the value in "quotes"')
+            raise WrongOption(f'{location} is not a string: put the value in "quotes"')

@@ -64,7 +64,10 @@ class Reloader:
         if self._tls is not None:
             self._tls.try_reload()
         if not self._reload_secrets():
-            logs.log(LogLevel.INFO, "settings stay as they are until a restart")
+            logs.log(
+                LogLevel.INFO,
+                "no secret has changed; other settings are reloaded only by a restart",
+            )
         self._notify_node()
 
     def _reload_secrets(self) -> bool:
@@ -79,7 +82,7 @@ class Reloader:
         if secrets == self._secrets:
             return False
         self._secrets = secrets
-        logs.log(LogLevel.INFO, "secrets read again", count=len(secrets))
+        logs.log(LogLevel.INFO, "secrets reloaded", count=len(secrets))
         return True
 
     def _notify_node(self) -> None:

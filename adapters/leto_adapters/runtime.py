@@ -259,7 +259,7 @@ class Runtime:
             self._fail(error)
         else:
             fields = (("message", str(context.get("message"))), ("error", str(error)))
-            logs.write(LogLine(LogLevel.WARNING, "trouble with a connection", fields))
+            logs.write(LogLine(LogLevel.WARNING, "connection error", fields))
 
     async def _stop_listening(self, servers: Sequence[asyncio.Server]) -> None:
         """Stop accepting, let connections that were just accepted finish their setup, then close.

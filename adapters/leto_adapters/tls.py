@@ -398,7 +398,7 @@ class AcceptedStream(TlsStream):
         port for other nodes.
         """
         is_allowed = self._port is Port.CLIENT or not is_client_only_certificate(self._tls)
-        return "" if is_allowed else "it shows a certificate that is for clients alone"
+        return "" if is_allowed else "it presented a certificate that is valid only for clients"
 
     def _on_established(self) -> None:
         """Send the output that the protocol wrote while the handshake was in progress."""

@@ -99,14 +99,15 @@ class Watchdog:
     def _end_process(self) -> None:
         """Write the main thread's stack trace and an exit message, then exit immediately."""
         message = (
-            f"ended, since its event loop stood still for {self._timeout_s:g} s: what was"
-            " acknowledged is on the disk; please report the lines above, then start it again"
+            f"exiting because the event loop was blocked for {self._timeout_s:g} s: all"
+            " acknowledged writes are on disk; please report the lines above, then restart the"
+            " node"
         )
         index = self._running_entry()
         if index is not None:
             message += (
-                f". It was applying entry {index} of the log; if no node can finish that entry,"
-                f" start each with -pass-over {index}"
+                f". It was applying entry {index} of the log; if no node can apply that entry,"
+                f" skip it by starting every node with -pass-over {index}"
             )
         frame = sys._current_frames().get(main_thread().ident or 0)  # noqa: SLF001 - documented
         trace = "".join(traceback.format_stack(frame))

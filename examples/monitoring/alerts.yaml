@@ -151,7 +151,7 @@ groups:
         expr: leto_certificate_ends_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }}, or one that signs it, expires in {{ $value | humanizeDuration }}."
+          summary: "The certificate of {{ $labels.instance }}, or a CA certificate in its chain, expires in {{ $value | humanizeDuration }}."
           remedy: "`leto certs cluster` with all addresses creates new certificates. Copy node.crt and node.key to /etc/leto; the node uses them within a minute. If the CA expires, replace ca.crt as well."
       - alert: LetoBackupIsOld
         # A node forgets the backups that it has served when it restarts; Prometheus remembers them.
@@ -166,7 +166,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot write its archive, so recent moments cannot be restored from it."
+          summary: "{{ $labels.instance }} cannot write its archive, so point-in-time recovery is missing the latest writes."
           remedy: "`leto status` shows the reason. Check the disk of `-archive`, or lower `-archive-keep`."
       - alert: LetoClockIsOff
         expr: abs(leto_clock_off_seconds) > 1

@@ -88,7 +88,7 @@ def _restore_log(restored: Restored) -> Log:
     log.append(restored.entries)
     if snapshot is not None and not log.contains(snapshot.last_included):
         raise InvalidRestored(
-            f"the log {log.before_log}..{log.last} does not hold the entry"
+            f"the log {log.before_log}..{log.last} does not contain the entry"
             f" {snapshot.last_included} of its snapshot"
         )
     if restored.hard_state.current_term < log.last.term:

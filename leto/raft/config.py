@@ -139,6 +139,6 @@ class Config:
         if not self.election_timeout_min_us < self.election_timeout_max_us:
             yield (
                 f"election_timeout_max_us ({self.election_timeout_max_us}) must exceed"
-                f" election_timeout_min_us ({self.election_timeout_min_us}): equal timeouts"
-                " split votes for ever (§3.4)"
+                f" election_timeout_min_us ({self.election_timeout_min_us}): equal timeouts can"
+                " split the vote forever (§3.4)"
             )

@@ -177,7 +177,7 @@ class Node:
         """
         state = self._state
         if now < state.now and self._has_started:
-            raise ClockWentBack(f"now went back: {now} < {state.now}")
+            raise ClockWentBack(f"time must not go backwards: {now} < {state.now}")
         if state.failed:
             return fail_stop.reject_requests(event)
         if not self._has_started:
@@ -220,7 +220,9 @@ class Node:
         restart.
         """
         if isinstance(event, CompletionEvent) and event != ReadFailed(0):
-            raise EventOutOfOrder(f"nothing has been ordered yet: {event}")
+            raise EventOutOfOrder(
+                f"this event answers an action, but the node has not issued any yet: {event}"
+            )
         state, role = self._state, self._state.role
         assert isinstance(role, Follower), "§3.4: a node starts as a follower"
         self._has_started, state.now = True, now

@@ -417,7 +417,9 @@ def on_snapshot_restored(state: State, event: SnapshotRestored) -> None:
     """
     restoring, last_included = state.snapshots.restoring, event.last_included
     if restoring is None or restoring.last_included != last_included:
-        raise EventOutOfOrder(f"snapshot {last_included} was not to be restored: {restoring}")
+        raise EventOutOfOrder(
+            f"snapshot {last_included} has no pending RestoreSnapshot: {restoring}"
+        )
     state.snapshots.restoring = None
     state.last_applied = last_included.index
     state.applied_bytes = 0

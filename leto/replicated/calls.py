@@ -258,9 +258,10 @@ class CommandTable:
         entry = self._entries.get(command_name)
         if entry is None:
             raise UnknownCommand(
-                f"the log has the command {command_name!r}, which {self._class_name} does not know: start the"
-                " version of the program that does. Marked @command(since=...), it would have"
-                " waited until every node knows it"
+                f"the log has the command {command_name!r}, which {self._class_name} does not"
+                " know: start a version of the program that has it. To avoid this, mark new"
+                " commands with @command(since=...), so that they are accepted only when every"
+                " node has them"
             )
         codecs = entry.codecs[self._context.level]
         arguments = [

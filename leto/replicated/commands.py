@@ -75,7 +75,8 @@ class Command(Generic[S, P, R]):
         """
         if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
             raise TypeError(
-                f"{function.__qualname__} cannot wait: every node does a command at once"
+                f"{function.__qualname__} must not be async or a generator: a command runs to"
+                " completion on every node"
             )
         if type(since) is not int or since < 1:
             raise TypeError(

@@ -268,7 +268,8 @@ def fields_of(
             continue
         if any(_is_method(base.__dict__.get(name)) for base in machine_class.__mro__):
             raise NotPlain(
-                f"{machine_class.__name__}.{name}: a machine has a method of that name: choose another"
+                f"{machine_class.__name__}.{name}: this name is already used by a method of"
+                " Machine: rename the field"
             )
         annotation = substitute_type_variables(hint, type_variables)
         default = getattr(machine_class, name, _NO_DEFAULT)
@@ -323,11 +324,11 @@ def _create_field(
     origin, type_args = origin_of(annotation), get_args(annotation)
     if isinstance(origin, type) and issubclass(origin, machine_base):
         if default is not _NO_DEFAULT:
-            raise NotPlain("a nested machine cannot have a default: leave the default out")
+            raise NotPlain("a nested machine cannot have a default: remove the default")
         return NestedMachine(name, origin, type_variables_of(annotation))
     if origin not in _COLLECTION_FIELDS:
         if origin in _SUGGESTED_TYPES:
-            raise NotPlain(f"a {origin.__name__} may change: write {_SUGGESTED_TYPES[origin]}")
+            raise NotPlain(f"a {origin.__name__} is mutable: use {_SUGGESTED_TYPES[origin]}")
         if reason := check_immutable(annotation):
             raise NotPlain(reason)
         if default is _NO_DEFAULT:
@@ -341,7 +342,7 @@ def _create_field(
         )
     for type_arg in type_args:
         if reason := check_immutable(type_arg):
-            raise NotPlain(f"its values must not change, but {reason}")
+            raise NotPlain(f"its values must be immutable, but {reason}")
     codecs = [codec_of(type_arg, level) for type_arg in type_args] or [codec_of(Any, level)] * 2
     collection_type, field_class = _COLLECTION_FIELDS[origin]
     default = collection_type() if default is _NO_DEFAULT else copy.copy(default)

@@ -75,8 +75,9 @@ class StateReader:
                 return
             class_name = type(self._machine).__name__
             raise UnknownField(
-                f"{class_name} has no field {path!r}, which holds something: run the version of the"
-                " program that has it, or let a command empty it first"
+                f"{class_name} has no field {path!r}, but the stored state has data in it: run a"
+                " version of the program that has this field, and empty the field with a command"
+                " before you remove it"
             )
         _, field = self._fields[path]
         if path not in self._contents:

@@ -84,8 +84,8 @@ def codec_of(annotation: Type, level: int = CURRENT_LEVEL) -> Codec:
 def describe_unknown_type(error: NameError) -> str:
     """Explain how to fix an annotation whose type is not defined at run time."""
     return (
-        f"the type {error.name} is not known when the program runs: import it outside of"
-        " `if TYPE_CHECKING:`, at the top of the module"
+        f"the type {error.name} is not defined at run time: import it outside of `if"
+        " TYPE_CHECKING:`, at the top of the module"
     )
 
 
@@ -172,22 +172,22 @@ def check_immutable(annotation: Type) -> str | None:
     origin = origin_of(annotation)
     if isinstance(origin, type):
         if issubclass(origin, frozenset):
-            return "the order of a frozenset differs from node to node: let it be a tuple"
+            return "the iteration order of a frozenset differs between nodes: use a tuple"
         if issubclass(origin, _MUTABLE_TYPES):
-            return f"a {origin.__name__} may change: let it be a tuple"
+            return f"a {origin.__name__} is mutable: use a tuple"
         is_mutable_attrs_class = attrs.has(origin) and origin.__setattr__ is object.__setattr__
         if is_dataclass(origin) and not _is_frozen(origin):
-            return f"{origin.__name__} may change: make it frozen, with @dataclass(frozen=True)"
+            return f"{origin.__name__} is mutable: make it frozen, with @dataclass(frozen=True)"
         if is_mutable_attrs_class:
-            return f"{origin.__name__} may change: make it frozen, with @attrs.frozen"
+            return f"{origin.__name__} is mutable: make it frozen, with @attrs.frozen"
         if is_pydantic_model(origin) and not cast("Any", origin).model_config.get("frozen"):
             name = origin.__name__
             return (
-                f"{name} may change: make it frozen, as in `class {name}(BaseModel, frozen=True)`"
+                f"{name} is mutable: make it frozen, as in `class {name}(BaseModel, frozen=True)`"
             )
     type_args = [type_arg for type_arg in get_args(annotation) if type_arg is not Ellipsis]
     if Any in type_args and origin is not typing.Literal:
-        return "Any may change: say what it holds"
+        return "Any may be mutable: use a specific type"
     return next(filter(None, map(check_immutable, type_args)), None)
 
 

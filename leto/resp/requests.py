@@ -191,7 +191,7 @@ class RequestParser(StreamParser):
         if arguments is None:
             return self._fail("unbalanced quotes in request")
         if arguments and arguments[0].upper() in _HTTP_KEYWORDS:
-            return self._fail("that is HTTP")
+            return self._fail("received an HTTP request")
         self._offset = end + 1
         if arguments:
             requests.append(arguments)

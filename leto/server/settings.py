@@ -251,7 +251,11 @@ class Settings:
                 " clients, which cannot use a standalone node: remove one of them"
             )
         _check_name("-id", self.name, "give every node its own short name, such as -id id1")
-        _check_name("-master-name", self.master_name, "give the one that clients ask for")
+        _check_name(
+            "-master-name",
+            self.master_name,
+            "use the master name that your Sentinel clients expect",
+        )
         _parse_flag_address("-listen", self.listen, CLIENT_PORT)
         _parse_flag_address("-raftbind", self.peer_bind, PEER_PORT)
         for text in _split_join_list(self.join):
@@ -265,7 +269,7 @@ class Settings:
             if advertised is None or not advertised.has_specific_host:
                 raise InvalidSettings(
                     f"-advertise {self.advertise!r} is not a host or host:port that other nodes"
-                    " could dial"
+                    " can connect to"
                 )
         if self.announce is not None:
             announced = _parse_flag_address("-announce", self.announce, CLIENT_PORT)

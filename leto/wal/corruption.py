@@ -8,11 +8,11 @@ from typing import Final
 import attrs
 
 REJOIN_REMEDY: Final = (
-    "Check the disk. Then LEAVE this node's name on a live member, move the data directory "
-    "away, and start the node again with -join: it fetches everything from the others. "
-    "If all nodes are damaged, change nothing, and use `leto repair`."
+    "Check the disk. Then remove this node by sending LEAVE to a running member, move its data"
+    " directory away, and restart it with -join: it copies all data from the other nodes. If all"
+    " nodes are damaged, change nothing, and use `leto repair`."
 )
-UPGRADE_REMEDY: Final = "Start a Leto at least as new as the one that wrote this directory."
+UPGRADE_REMEDY: Final = "Use the version of Leto that wrote this directory, or a newer one."
 
 
 @attrs.frozen

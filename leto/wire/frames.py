@@ -243,7 +243,7 @@ class FrameReader:
     def _header_error(self, magic: int, body_bytes: int) -> str:
         """Return the error message for a header with a wrong magic or an oversized body."""
         if magic != _MAGIC:
-            return f"this is not a frame of Leto's: it begins with {magic:#06x}"
+            return f"this is not a Leto frame: it begins with {magic:#06x}"
         return f"a frame of {body_bytes} bytes exceeds the limit of {self._body_bytes_max}"
 
 

@@ -155,11 +155,13 @@ def _check_node(ours: Hello, theirs: Hello, expected_node: NodeId | None) -> str
     """Return an error message if the peer's major version or node id is wrong, or else None."""
     if theirs.major != ours.major:
         return (
-            f"it speaks version {theirs.major}.{theirs.minor} of the wire, "
-            f"we speak {ours.major}.{ours.minor}"
+            f"it uses version {theirs.major}.{theirs.minor} of the peer protocol, but this node"
+            f" uses {ours.major}.{ours.minor}"
         )
     if theirs.node_id == ours.node_id:
-        return "it has our own id: this is ourselves, or a copy of our data"
+        return (
+            "it has this node's id: it is this node itself, or runs on a copy of its data directory"
+        )
     if expected_node is not None and theirs.node_id != expected_node:
         return f"node {expected_node:016x} was expected at that address"
     return None
@@ -171,11 +173,18 @@ def _check_cluster(theirs: Hello, expected: ClusterId, *, we_dialled: bool) -> s
     A peer without a cluster is accepted only if this node opened the connection (`we_dialled`).
     """
     if expected == NO_CLUSTER:
-        return "we belong to no cluster yet"
+        return "this node has not joined a cluster yet"
     if theirs.cluster_id == NO_CLUSTER:
-        return None if we_dialled else "it belongs to no cluster, and we did not ask for it"
+        return (
+            None
+            if we_dialled
+            else "it belongs to no cluster, and this node did not initiate the connection"
+        )
     if theirs.cluster_id != expected:
-        return f"it belongs to cluster {theirs.cluster_id:016x}, we to {expected:016x}"
+        return (
+            f"it belongs to cluster {theirs.cluster_id:016x}, but this node belongs to"
+            f" {expected:016x}"
+        )
     return None
 
 
@@ -232,7 +241,7 @@ def _read_short_text(reader: Reader) -> str:
     text = reader.text()
     size_bytes = len(text.encode())
     if size_bytes > SHORT_TEXT_BYTES_MAX:
-        raise MalformedError(f"no name or address has {size_bytes} bytes")
+        raise MalformedError(f"a name or address of {size_bytes} bytes is too long")
     return text
 
 

@@ -94,7 +94,7 @@ class Reader:
         try:
             numbers = layout.unpack_from(self._data, offset)
         except struct_error:
-            raise MalformedError(f"{layout.size} bytes wanted, {self.remaining} left") from None
+            raise MalformedError(f"{layout.size} bytes expected, {self.remaining} left") from None
         self._offset = offset + layout.size
         return numbers
 
@@ -120,7 +120,7 @@ class Reader:
             part = self.part(size_bytes)
             return part.data if isinstance(part, Checksummed) else part
         if size_bytes > self.remaining:
-            raise MalformedError(f"{size_bytes} bytes wanted, {self.remaining} left")
+            raise MalformedError(f"{size_bytes} bytes expected, {self.remaining} left")
         start = self._offset
         self._offset = start + size_bytes
         return self._data[start : self._offset]
@@ -147,20 +147,20 @@ class Reader:
         try:
             return self.blob(self.number(U16)).decode()
         except UnicodeDecodeError:
-            raise MalformedError("a text is not UTF-8") from None
+            raise MalformedError("a string is not valid UTF-8") from None
 
     def count(self, layout: Struct, item_bytes: int) -> int:
         """Read an item count, and check that so many items of at least `item_bytes` can follow."""
         count = self.number(layout)
         if count * item_bytes > self.remaining:
-            raise MalformedError(f"{count} items announced, {self.remaining} bytes left")
+            raise MalformedError(f"{count} items expected, {self.remaining} bytes left")
         return count
 
 
 def validate_counter(counter: int) -> int:
     """Return a term or index unchanged; raise `MalformedError` if it is too large."""
     if counter >= COUNTER_LIMIT:
-        raise MalformedError(f"no term or index is as large as {counter}")
+        raise MalformedError(f"the term or index {counter} is too large")
     return counter
 
 
@@ -203,7 +203,7 @@ def read_hard_state(reader: Reader) -> HardState:
     """Decode a hard state. Unknown flags are malformed."""
     term, flags, vote = reader.unpack(_HARD_STATE)
     if flags & ~(_HAS_VOTED | _WAS_ADMITTED):
-        raise MalformedError(f"a hard state has the flags {flags:#x}")
+        raise MalformedError(f"a hard state has the invalid flags {flags:#x}")
     voted_for = NodeId(vote) if flags & _HAS_VOTED else None
     return HardState(validate_counter(term), voted_for, was_admitted=bool(flags & _WAS_ADMITTED))
 
@@ -255,7 +255,7 @@ def _decode_payload(kind: int, encoded: Part) -> Payload:
         return read_configuration(Reader(encoded))
     if kind == _NOOP:
         return Noop()
-    raise MalformedError(f"entries of kind {kind} are unknown here")
+    raise MalformedError(f"unknown entry kind {kind}")
 
 
 def put_configuration(parts: Parts, configuration: Configuration) -> None:

@@ -141,7 +141,7 @@ async def test_an_archive_on_the_disk_of_the_data_leaves_room_for_the_node(node,
     async with node() as (client, status):
         await until(lambda: status.archive_error)
 
-        assert "left to the data directory" in status.archive_error
+        assert "reserved for the data directory" in status.archive_error
         assert await client.set("key", 1)
 
 

@@ -164,6 +164,6 @@ async def test_a_write_goes_on_to_the_next_node_when_one_sends_it_away(error):
 
 
 async def test_what_is_no_address_is_refused():
-    with pytest.raises(ValueError, match="is not an address of a node"):
+    with pytest.raises(ValueError, match="is not a valid node address"):
         async with connect("127.0.0.1:x"):
             pass

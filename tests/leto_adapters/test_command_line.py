@@ -157,27 +157,36 @@ def test_sizes_are_spelled_as_in_redis_configuration(size, size_bytes):
         ("-i x", "there is no flag -i: see leto -h"),
         ("-id x serve", "unexpected argument 'serve': every flag is written -flag value"),
         ("-id x --", "unexpected argument '--': every flag is written -flag value"),
-        ("-id x -reads stale", "-reads 'stale' is none of linearizable, lease, local"),
-        ("-id x -writes all", "-writes 'all' is none of refuse, moved, readonly, forward"),
+        ("-id x -reads stale", "-reads 'stale' is not one of linearizable, lease, local"),
+        ("-id x -writes all", "-writes 'all' is not one of refuse, moved, readonly, forward"),
         (
             "-id x -leader-wait 5s",
-            "-leader-wait '5s' is not a time up to 4s: write it as 500ms or 3s",
+            "-leader-wait '5s' is not a duration of at most 4s: use a value such as 500ms or 3s",
         ),
-        ("-id x -hand-back yes", "-hand-back 'yes' is not a time: write it as 10s, or 0 for never"),
-        ("-id x -diskreserve much", "-diskreserve 'much' is not a size: write it as 512mb or 2gb"),
+        (
+            "-id x -hand-back yes",
+            "-hand-back 'yes' is not a duration: use a value such as 10s, or 0 for never",
+        ),
+        (
+            "-id x -diskreserve much",
+            "-diskreserve 'much' is not a size: use a value such as 512mb or 2gb",
+        ),
         ("-id x -maxclients 0", "-maxclients '0' is not a number of clients"),
         (
             "-id x -maxmemory all",
-            "-maxmemory 'all' is not a size: write it as 512mb or 2gb, or auto",
+            "-maxmemory 'all' is not a size: use a value such as 512mb or 2gb, or auto",
         ),
         (
             "-id x -maxmemory-clients x%",
-            "-maxmemory-clients 'x%' is not a size: write it as 512mb or 25%",
+            "-maxmemory-clients 'x%' is not a size: use a value such as 512mb or 25%",
         ),
-        ("-id x -timeout soon", "-timeout 'soon' is not a time: write it as 300s or 5min, or 0"),
+        (
+            "-id x -timeout soon",
+            "-timeout 'soon' is not a duration: use a value such as 300s or 5min, or 0",
+        ),
         ("-id x -listen a:b", "-listen 'a:b' is not host:port or :port"),
         ("-id x -raftbind :70000", "-raftbind ':70000' is not host:port or :port"),
-        ("-id x -listen :0", "-listen :0 has no port that others could find: choose one"),
+        ("-id x -listen :0", "-listen :0 needs a fixed port, so that others can connect to it"),
         ("-id x -raftbind :5379", "-listen and -raftbind are both :5379: choose two ports"),
         ("-id x -http :5379", "-listen and -http are both :5379: choose two ports"),
     ],
@@ -198,7 +207,8 @@ def test_all_settings_are_shown_with_what_is_wrong(monkeypatch, capsys):
     printed = capsys.readouterr()
     assert 'maxmemory = "all"' in printed.out
     assert (
-        "leto: -maxmemory 'all' is not a size: write it as 512mb or 2gb, or auto\n" == printed.err
+        "leto: -maxmemory 'all' is not a size: use a value such as 512mb or 2gb, or auto\n"
+        == printed.err
     )
 
 
@@ -328,7 +338,7 @@ def test_with_json_every_line_is_some(run_stand_in, capsys):
     printed = capsys.readouterr()
     assert "" == printed.out
     first, *_, last = map(json.loads, printed.err.splitlines())
-    assert ("process begins", "id1") == (first["event"], first["node"])
+    assert ("process started", "id1") == (first["event"], first["node"])
     assert ("error", True) == (last["level"], "ClockWentBack: now went back" in last["trace"])
 
 
@@ -348,7 +358,7 @@ def test_bug_ends_the_process_with_its_traceback_and_one_line(run_stand_in, caps
     assert 70 == run_stand_in(Broken)
     lines = capsys.readouterr().err.splitlines()
     assert "leto.raft.errors.ClockWentBack: now went back" == lines[-2]
-    assert lines[-1].startswith("leto: ended by a bug of its own (ClockWentBack): ")
+    assert lines[-1].startswith("leto: crashed because of a bug in Leto (ClockWentBack): ")
 
 
 def test_second_sigint_exits_at_once_and_second_sigterm_does_not(monkeypatch):

@@ -89,7 +89,7 @@ def test_killed_leader_is_reported_with_the_line_that_starts_it_again(start):
 
     subprocess.run(["kill", "-9", killed[1]], check=True)
 
-    assert demo.shows(f"{killed[0]} has ended (exit code -9)")
+    assert demo.shows(f"{killed[0]} has exited (exit code -9)")
     assert re.search(rf"/leto -id {killed[0]} -raftdir demo-data/{killed[0]} ", demo.screen)
     survivors = [node for node in demo.nodes if node.name != killed[0]]
     assert wait_until(lambda: any(node.is_leading() for node in survivors), timeout_s=60)

@@ -51,7 +51,7 @@ async def test_connects_to_a_host_by_name():
 
 @pytest.mark.parametrize("host", ["a..b", "x" * 64 + ".org"])
 def test_what_can_be_no_name_of_a_host_is_a_failure_too(host):
-    assert f"'{host}' is not a name of a host" == str(failure(f"{host}:1"))
+    assert f"'{host}' is not a valid host name" == str(failure(f"{host}:1"))
 
 
 def failure(address):

@@ -39,8 +39,8 @@ def test_second_holder_is_refused_and_told_the_process(tmp_path):
         DataDirectory(tmp_path)
 
     assert (
-        f"the data directory {tmp_path} is in use by process {os.getpid()};"
-        " stop that one, or choose another -raftdir"
+        f"the data directory {tmp_path} is in use by process {os.getpid()}; stop that process, or"
+        " choose another -raftdir"
     ) == str(refusal.value)
     directory.close()
 

@@ -113,7 +113,7 @@ def test_only_a_write_makes_a_file(directory, step):
 
 
 def test_name_outside_of_the_directory_is_our_own_mistake(directory):
-    with pytest.raises(AssertionError, match="plain name"):
+    with pytest.raises(AssertionError, match="expected a file name"):
         perform(directory, WriteAt("../log", 0, b""))
 
 

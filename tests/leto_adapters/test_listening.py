@@ -69,7 +69,7 @@ def test_port_used_on_one_interface_is_refused_and_lets_go_of_the_others():
 
 
 def test_what_can_be_no_name_of_a_host_is_refused():
-    with pytest.raises(CannotListen, match=r"^'a\.\.b' is not a name of a host$") as refusal:
+    with pytest.raises(CannotListen, match=r"^'a\.\.b' is not a valid host name$") as refusal:
         listen(Address("a..b", 5379))
 
     assert not refusal.value.in_use

@@ -43,12 +43,12 @@ def test_a_file_means_the_same_however_it_was_saved(encoding, line_end, saved):
 @pytest.mark.parametrize(
     "content, complaint",
     [
-        (b"listen = :5379", 'at line 1, column 10); a line is written name = "value"'),
+        (b"listen = :5379", 'at line 1, column 10); each line must have the form name = "value"'),
         (b"lissen = 1", "there is no setting 'lissen': did you mean listen?"),
         (b"xyz = 1", "there is no setting 'xyz': leto -h lists all settings"),
-        (b"[listen]\nport = 1", "listen is a section, and the file has none"),
-        (b"id = 2026-01-01", 'id is not a text: write the value in "quotes"'),
-        (b"leader-wait='1s'\nleader_wait='2s'", "leader-wait is there twice"),
+        (b"[listen]\nport = 1", "listen is a section, but sections are not supported"),
+        (b"id = 2026-01-01", 'id is not a string: put the value in "quotes"'),
+        (b"leader-wait='1s'\nleader_wait='2s'", "leader-wait is set twice"),
         (b"id = '\xe4'", "byte 6 is not UTF-8: save the file as UTF-8"),
     ],
 )
@@ -103,7 +103,7 @@ def test_shown_settings_are_a_file_that_means_the_same(saved):
 def test_a_wrong_value_names_the_place_to_mend(saved):
     path = saved(b"id = 'a'\nreads = 'stale'")
 
-    with pytest.raises(WrongOption, match=r"leto\.toml: -reads 'stale' is none of"):
+    with pytest.raises(WrongOption, match=r"leto\.toml: -reads 'stale' is not one of"):
         read_options(["-config", str(path)], {}).settings()
 
 

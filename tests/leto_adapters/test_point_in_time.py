@@ -88,7 +88,7 @@ def test_inspect_finds_the_moment_and_restore_reports_expired_keys(
 
     assert "5 1 2026-01-31T14:05:00.000Z flushall\n" == line
     assert 3 == restored_counter(folder.path, "--before", line.split()[2])
-    assert "1 of its 2 keys have expired since" in capsys.readouterr().out
+    assert "1 of its 2 keys have expired in the meantime" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -158,6 +158,6 @@ def test_a_node_whose_snapshot_is_too_new_needs_an_older_backup(tmp_path, restor
     backup = back_up(Folder.for_node(tmp_path, "a", 7, 1), 2, tmp_path / "nightly")
 
     assert restored_counter(old, "--before=2026-01-31T14:05Z") is None
-    assert "add a backup file" in capsys.readouterr().err
+    assert "also pass an older backup file" in capsys.readouterr().err
     assert restored_counter(backup, "--before=2026-01-31T14:05Z") is None
     assert 3 == restored_counter(old, backup, "--before=2026-01-31T14:05Z")

@@ -50,7 +50,7 @@ def test_node_that_is_killed_again_and_again_keeps_what_it_acknowledged(node):
 def test_a_reload_of_the_unit_changes_nothing_where_there_is_nothing_to_read_again(served):
     served.signal(signal.SIGHUP)
 
-    words = "settings stay as they are until a restart"
+    words = "no secret has changed; other settings are reloaded only by a restart"
     assert wait_until(lambda: words in served.log.read_text(), timeout_s=60)
     assert served.is_ready()
 

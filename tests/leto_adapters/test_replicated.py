@@ -262,7 +262,7 @@ async def test_a_cluster_without_the_node_it_should_join_is_waited_for_until_can
 async def test_a_cluster_that_is_not_there_is_not_waited_for_for_ever(place):
     place.addresses["missing"] = free_address()
 
-    with pytest.raises(TimeoutError, match=r"has admitted this one in 0\.2 s"):
+    with pytest.raises(TimeoutError, match=r"has let this node join within 0\.2 s"):
         async with place.open("b", join="missing", patience_s=0.2):
             pytest.fail("it has come in")
 
@@ -296,7 +296,7 @@ async def test_a_command_on_which_the_machine_raises_fails_alone(place, monkeypa
 
 async def test_a_node_whose_program_knows_less_serves_no_more(place, monkeypatch):
     async with place.open("a") as a:
-        with pytest.raises(NodeStopped, match="other results here than at the leader"):  # noqa: PT012
+        with pytest.raises(NodeStopped, match="different results on this node than at the leader"):  # noqa: PT012
             async with place.open("b", join="a") as b:
                 monkeypatch.setattr(b._machine, "apply", lambda _: 1 / 0, raising=False)
                 assert b"1" == await insist(lambda: a.propose(b"new"))
@@ -340,6 +340,6 @@ async def test_a_query_says_on_what_it_is_to_rest(place, monkeypatch):
         kinds = (ReadPolicy.STALE, ReadPolicy.LEASE, ReadPolicy.INDEX)
         answers = [await node.query(lines, policy=kind) for kind in kinds]
         monkeypatch.setattr(nodes, "monotonic_us", lambda: 1 << 62)
-        with pytest.raises(Refused, match="the lease has run out"):
+        with pytest.raises(Refused, match="the lease has expired"):
             await node.query(lines, policy=ReadPolicy.LEASE, patience_s=0.1)
         assert [[b"one"]] * 4 == [*answers, await node.query(lines)]

@@ -93,7 +93,7 @@ def test_one_thread_has_a_lock_and_one_a_job(site):
 def test_what_is_wrong_is_said_where_it_is_started(tmp_path):
     with pytest.raises(InvalidSettings, match="address="):
         opened(tmp_path, address="nowhere")
-    with pytest.raises(TimeoutError, match="has admitted"):
+    with pytest.raises(TimeoutError, match="has let this node join"):
         opened(tmp_path, join="127.0.0.1:1", patience_s=0.1)
 
 

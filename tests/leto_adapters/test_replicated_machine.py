@@ -255,7 +255,7 @@ async def test_a_new_command_waits_until_every_node_knows_it(place):
             assert 6 == await new.raise_limit()
             assert 7 == await a.raise_limit()
             assert (2, 7) == await other.read(lambda shop: (shop.total, shop.limit))
-        with pytest.raises(Exception, match="version 2 of the program, and this is version 1"):
+        with pytest.raises(Exception, match="version 2 of the program, but this is version 1"):
             async with place.open(1):
                 await asyncio.sleep(10)
 
@@ -268,7 +268,7 @@ async def test_a_directory_that_cannot_be_had_is_named_by_its_argument(alone):
                 pass
     (alone.directory / "0").rename(alone.directory / "1")
     alone.addresses *= 2
-    with pytest.raises(NodeStopped, match="start it with name=n0, or give another directory="):
+    with pytest.raises(NodeStopped, match="start it with name=n0, or choose another directory="):
         async with alone.open(1):
             pass
 
@@ -276,14 +276,14 @@ async def test_a_directory_that_cannot_be_had_is_named_by_its_argument(alone):
 async def test_a_machine_is_replicated_once(alone):
     async with alone.open(0) as shop:
         pass
-    with pytest.raises(InvalidSettings, match="was replicated before"):
+    with pytest.raises(InvalidSettings, match="has already been replicated"):
         alone.open(0, lambda: shop)
 
 
 async def test_a_cluster_that_nobody_founds_says_what_is_missing(tmp_path):
     mine, *others = [f"127.0.0.1:{port}" for port in free_ports(3)]
     where = {"directory": tmp_path, "address": mine, "join": others, "patience_s": 0.1}
-    with pytest.raises(TimeoutError, match=f"has to name all of them, {mine} too"):
+    with pytest.raises(TimeoutError, match=f"must list all nodes, including {mine}"):
         async with replicate(Shop(), name="a", **where):
             pass
 
@@ -385,9 +385,9 @@ async def test_a_process_that_was_forked_is_told_so_at_once(alone):
         ({"name": 5}, "name=5"),
         ({"directory": None}, "directory=None"),
         ({"address": ("127.0.0.1", 7001)}, r"address=\('127.0.0.1', 7001\).*such as"),
-        ({"address": "127.0.0.1"}, "a text of host and port"),
-        ({"address": "0.0.0.0:7001"}, "say with advertise="),
-        ({"address": ":7001"}, "say with advertise="),
+        ({"address": "127.0.0.1"}, "a 'host:port' string"),
+        ({"address": "0.0.0.0:7001"}, "also pass advertise="),
+        ({"address": ":7001"}, "also pass advertise="),
         ({"join": "127.0.0.1"}, "join='127.0.0.1'"),
         ({"join": [7001]}, "join=7001"),
         ({"config": {}}, "config={}"),

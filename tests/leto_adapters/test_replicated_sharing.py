@@ -103,7 +103,7 @@ async def test_every_one_reads_what_any_has_called(tmp_path):
         while not (one.node.is_leader and other.node.is_leader):  # noqa: ASYNC110 - there is no event for it
             await asyncio.sleep(0.01)
         assert (members, members["a"]) == (other.node.members, other.node.leader_address)
-        with pytest.raises(AttributeError, match="a node has only name, is_running"):
+        with pytest.raises(AttributeError, match="a node supports only name, is_running"):
             _ = other.node.status
         async with other.lock("till"):
             assert 1 == await one.likes.add()

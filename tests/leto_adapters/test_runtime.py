@@ -257,7 +257,7 @@ async def test_trouble_of_the_operating_system_is_logged(tmp_path, monkeypatch):
 
             assert await reader.read(100) == b"ALIVE?"
 
-    assert ["trouble with a connection"] == [line.event for line in logged]
+    assert ["connection error"] == [line.event for line in logged]
 
 
 async def test_cancelled_run_closes_everything(tmp_path):

@@ -80,7 +80,7 @@ def test_the_data_of_a_running_node_and_a_directory_without_any_are_refused(
     running.close()
     in_use, empty = capsys.readouterr().err.splitlines()
     assert in_use.startswith(f"leto check: {stored} is in use by a running node")
-    assert f"leto check: {tmp_path} holds no data of a node" == empty
+    assert f"leto check: {tmp_path} is not the data directory of a node" == empty
 
 
 def test_what_clients_wrote_stays_text():

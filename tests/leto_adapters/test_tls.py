@@ -114,9 +114,9 @@ async def test_a_node_that_needs_tls_talks_to_no_other(certificates):
 @pytest.mark.parametrize(
     "shown, reason",
     [
-        ("nothing", "it shows no certificate"),
-        ("client", "it shows a certificate that is for clients alone"),
-        ("stranger", "the certificate is of another CA"),
+        ("nothing", "it presented no certificate"),
+        ("client", "it presented a certificate that is valid only for clients"),
+        ("stranger", "the certificate is signed by a different CA"),
     ],
 )
 async def test_only_nodes_come_in_where_nodes_talk(shown, reason, certificates, tmp_path, logged):
@@ -274,7 +274,10 @@ async def test_handshakes_leave_time_for_others():
     [
         (lambda d: (d / "node.key").unlink(), "node.key: No such file or directory"),
         (lambda d: shutil.copy(d / "ca.key", d / "node.key"), "is not the key of -tls-cert"),
-        (lambda d: shutil.copy(d / "ca.key", d / "ca.crt"), "ca.crt holds no certificate in PEM"),
+        (
+            lambda d: shutil.copy(d / "ca.key", d / "ca.crt"),
+            "ca.crt contains no certificate in PEM",
+        ),
         (lambda d: shutil.copy(d / "node.crt", d / "ca.crt"), "it must be signed by -tls-ca"),
         (
             lambda d: certs.create_certificates(d, []),
@@ -325,7 +328,7 @@ def test_new_certificates_are_found_by_themselves(tmp_path, monkeypatch, logged)
     renewal.reload_if_changed()
 
     assert {"days_left": 7} == logged[0]
-    assert "node.key holds no private key" in logged[1]["reason"]
+    assert "node.key contains no private key" in logged[1]["reason"]
     before, after = told
     assert before.certificate_ends_ms > after.certificate_ends_ms
 

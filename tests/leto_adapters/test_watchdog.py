@@ -33,7 +33,7 @@ def test_a_loop_that_stands_still_ends_the_process_and_says_where(form):
     ended = run("time.sleep(50)", form)
 
     assert 70 == ended.returncode
-    assert "its event loop stood still for 0.2 s" in ended.stderr
+    assert "the event loop was blocked for 0.2 s" in ended.stderr
     assert "in main" in ended.stderr
     assert "-pass-over" not in ended.stderr
 

@@ -37,7 +37,7 @@ def test_leadership_roles_and_priorities_are_changed(nodes, redis_cli):
     assert b"b" == third.execute("GET", "a")
     asked = (redis_cli, "-p", str(second.port), "RAFT", "TRANSFER", "id3")
     told = subprocess.run(asked, capture_output=True, text=True, check=False)
-    assert "ERR 'id3' cannot lead: it is not a voter" in told.stdout
+    assert "ERR 'id3' cannot become the leader: it is not a voter" in told.stdout
     assert OK == second.execute("RAFT", "ROLE", "id3", "VOTER")
     assert wait_until(third.is_ready, timeout_s=60)
 

@@ -62,11 +62,11 @@ def test_nothing_is_missing_after_the_switch_though_the_link_was_cut(source, new
     writer.start()
 
     with followed(port, node, "--pause", "10") as importer:
-        read_until(importer, "now the cluster follows")
+        read_until(importer, "now replicating new writes")
         for _ in range(cuts):
             time.sleep(0.5)
             source.client_kill_filter(_type="replica")
-            read_until(importer, "continues where it stopped")
+            read_until(importer, "has resumed")
         importer.stdin.write("\n")
         importer.stdin.flush()
         told = importer.stderr.read()

@@ -12,7 +12,7 @@ from leto_adapters.processes import wait_until
 from tests.support.real_nodes import start
 
 MIB = 1 << 20
-HANDS_OVER = "handing over: the disk stays full"
+HANDS_OVER = "transferring leadership: this node's disk is still full"
 
 
 @pytest.fixture

@@ -62,7 +62,7 @@ def test_a_node_without_a_leader_is_healthy_and_not_ready(new_node):
 
     assert wait_until(lambda: answers(f"{address}/healthz"), timeout_s=60)
     assert wait_until(
-        lambda: "no cluster yet: it waits for" in get(f"{address}/readyz")[1], timeout_s=60
+        lambda: "no cluster yet: it is waiting for" in get(f"{address}/readyz")[1], timeout_s=60
     )
 
 

@@ -197,7 +197,7 @@ def test_an_export_names_what_older_servers_cannot_load(new_node, monkeypatch, c
     assert 0 == main()
 
     expected = (
-        'only Redis 7.4 and newer can load this file, since fields of these hashes expire: "a hash"'
+        'only Redis 7.4 and newer can load this file, since these hashes use field expiry: "a hash"'
     )
     messages = capsys.readouterr().err
     assert expected in messages

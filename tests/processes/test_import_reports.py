@@ -41,7 +41,7 @@ def test_a_rejected_write_is_reported_at_once_and_the_switch_asks_first(new_serv
     server.execute_command("ACL SETUSER", "leaver", "on", "nopass")
 
     with followed(port_of(server), node, "--replace", password="") as importer:
-        read_until(importer, "now the cluster follows")
+        read_until(importer, "now replicating new writes")
         server.acl_deluser("leaver")
         server.execute_command("ARSET", "array", 0, "value")
         read_until(importer, "missing or incomplete: array in database 0: ERR unknown command")

@@ -69,7 +69,7 @@ LIMITS = {
     "write": (
         ["SET", "a", "x" * (32 * MIB - 100)],
         ["SET", "a", "x" * (32 * MIB)],
-        "ERR the command has 33554465 bytes, at most 33554432 are possible",
+        "ERR the command has 33554465 bytes, but the limit is 33554432",
     ),
     "arguments": (
         ["SINTER", *names(99_999)],
@@ -145,12 +145,12 @@ LIMITS = {
     "priority": (
         ["RAFT", "PRIORITY", "id1", "100"],
         ["RAFT", "PRIORITY", "id1", "101"],
-        "ERR a priority is a number from 0 to 100",
+        "ERR the priority must be a number from 0 to 100",
     ),
     "lease": (
         ["RAFT", "LEASE", "60000"],
         ["RAFT", "LEASE", "60001"],
-        "ERR a lease lasts from 0 to 60 seconds",
+        "ERR a lease must be between 0 and 60 seconds",
     ),
 }
 

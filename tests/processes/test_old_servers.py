@@ -14,7 +14,7 @@ from tests.support.real_nodes import free_ports, start
 from tests.support.redis_source import followed, program_of, read_until
 
 RELEASES = ["installed", "redis-server=7.2", "redis-server=8", "valkey-server=9"]
-COPIED = "now the cluster follows"
+COPIED = "now replicating new writes"
 SWITCHED = "point your applications at the cluster now"
 
 

@@ -57,7 +57,7 @@ def test_one_of_three_goes_on_and_is_joined_by_another(new_node, redis_cli):
 
     assert OK == recovered, survivor.log.read_text()
     assert isinstance(early, ErrorReply)
-    assert early.message.startswith("ERR a quorum seems to be alive")
+    assert early.message.startswith("ERR a majority of the voters still seems to be running")
     assert ErrorReply("ERR no such member 'id7'; nothing was changed") == unknown
     client = redis.Redis(port=survivor.port)
     assert b"b" == client.get("a")
@@ -66,8 +66,8 @@ def test_one_of_three_goes_on_and_is_joined_by_another(new_node, redis_cli):
     told = subprocess.run(asked, capture_output=True, text=True, check=True).stdout
     assert "configuration_is_forced:1" in told
     log = survivor.log.read_text()
-    assert "RECOVERY: members are said to be lost for good" in log
-    assert "RECOVERY: the survivors go on" in log
+    assert "RECOVERY: members were declared permanently lost" in log
+    assert "RECOVERY: the cluster continues with the surviving members" in log
     new = new_node("id1", "-join", f"127.0.0.1:{survivor.port}")
     start(new)
     assert OK == survivor.execute("SET", "a", "d")
@@ -90,4 +90,4 @@ def test_two_of_five_go_on_and_neither_is_forgotten(new_node):
     assert "RECOVERY: the configuration was forced" in other.log.read_text()
     alive = other.execute("RAFT", "RECOVER", "LOST", "id4")
     assert isinstance(alive, ErrorReply)
-    assert alive.message.startswith("ERR a quorum seems to be alive")
+    assert alive.message.startswith("ERR a majority of the voters still seems to be running")

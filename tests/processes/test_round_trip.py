@@ -87,7 +87,7 @@ def move_to_leto(method, old_server, node, directory, write):
 def follow_and_switch(old_server, node, write):
     flags = ("--replace", "--skip-unknown")  # a loss must end the import, not make it ask
     with followed(old_server.address.port, node, *flags, password="") as importer:
-        output = read_until(importer, "now the cluster follows")
+        output = read_until(importer, "now replicating new writes")
         write()
         output += importer.communicate("\n")[1]
     assert 0 == importer.returncode, output

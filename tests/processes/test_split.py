@@ -55,7 +55,7 @@ def test_a_division_is_refused_with_the_commands_that_it_would_break(cluster_of_
     crossing, stranger, nobody = capsys.readouterr().err.splitlines()
     assert "keys of several slots in one command in the last day: MGET (1)" in crossing
     assert "leto split: no node is named 'id7': the members are id1, id2, id3" == stranger
-    assert "no voter would stay" in nobody
+    assert "would have no voter left" in nobody
 
 
 def test_every_kind_of_client_finds_all_keys(shards):
@@ -125,7 +125,7 @@ def test_restored_groups_serve_together_only_after_they_have_met(
         lambda: "Hash slot not served" in str(lower.execute("GET", "a")), timeout_s=60
     )
 
-    assert "is alive there" in lower.execute("RAFT", "MEET", f"127.0.0.1:{old.port}").message
+    assert "is still running" in lower.execute("RAFT", "MEET", f"127.0.0.1:{old.port}").message
     assert wait_until(
         lambda: "OK" in str(lower.execute("RAFT", "MEET", f"127.0.0.1:{upper.port}")), timeout_s=60
     )

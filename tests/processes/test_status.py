@@ -45,7 +45,7 @@ def test_a_password_does_not_hide_that_a_node_waits_for_its_repair(monkeypatch):
 
     with socket.create_server(("127.0.0.1", 0)) as node:
         address = Address(*node.getsockname())
-        with pytest.raises(subcommand.Unreachable, match="has lost data, and waits"):
+        with pytest.raises(subcommand.Unreachable, match="has lost data, and is waiting"):
             status.collect_report([address], subcommand.Credentials(password="password"))
 
 

@@ -66,10 +66,10 @@ def test_tls_is_turned_on_and_certificates_are_renewed_while_a_cluster_serves(
     connection = client.client_id()
     certs.create_certificates(tmp_path, [])
     first.signal(signal.SIGHUP)
-    assert logs("certificates read again")
+    assert logs("certificates reloaded")
     (tmp_path / "node.crt").write_text("")
     first.signal(signal.SIGHUP)
-    assert logs("new certificates refused, old ones kept")
+    assert logs("cannot load the new certificates; keeping the old ones")
     assert connection == client.client_id()
     assert serves(first)
 

@@ -136,14 +136,17 @@ def test_until_the_operator_agrees_there_is_a_way_back(new_node, earlier, monkey
     client.rpush("list", *range(100, 200))
     assert 2 == client.eval("return redis.call('incrby', 'by script', 2)", 0)
     client.set("later", "gone", ex=5_000)
-    assert "is new: send RAFT UPGRADE first" in nodes[0].execute("HOLDEXPIRY", "later").message
+    assert (
+        "is new in this release: send RAFT UPGRADE first"
+        in nodes[0].execute("HOLDEXPIRY", "later").message
+    )
     for node in nodes:
         assert OK == node.execute("SNAPSHOT")
     client.zadd("after the snapshot", {"a": 1})
 
     def is_an_upgrade_advised():
         told = status.main([everywhere]), capsys.readouterr().out
-        return told[0] == 0 and "send RAFT UPGRADE to use all new features" in told[1]
+        return told[0] == 0 and "send RAFT UPGRADE to enable all new features" in told[1]
 
     assert wait_until(is_an_upgrade_advised, timeout_s=60)
 
@@ -165,7 +168,10 @@ def test_until_the_operator_agrees_there_is_a_way_back(new_node, earlier, monkey
     time.sleep(15)
     assert 201 == nodes[1].execute("RPUSH", "list", "new")
     time.sleep(1)
-    assert "its Leto is too old for this log; upgrade it" in nodes[0].log.read_text()
+    assert (
+        "its version of Leto is too old for this cluster's log; upgrade it"
+        in nodes[0].log.read_text()
+    )
     assert "leader:\r\n" in nodes[0].execute("INFO", "raft").decode()
 
 

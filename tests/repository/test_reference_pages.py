@@ -26,21 +26,21 @@ REFERENCE = ROOT / "docs" / "reference"
 
 GROUPS = {
     "string": "Strings",
-    "bitmap": "Bits",
-    "hyperloglog": "Counters of different elements",
+    "bitmap": "Bitmaps",
+    "hyperloglog": "HyperLogLog",
     "hash": "Hashes",
     "list": "Lists",
     "set": "Sets",
     "sorted-set": "Sorted sets",
-    "geo": "Places",
+    "geo": "Geospatial",
     "stream": "Streams",
-    "generic": "Keys of any type",
-    "connection": "The connection",
+    "generic": "Generic",
+    "connection": "Connection",
     "transactions": "Transactions",
-    "scripting": "Scripts",
-    "pubsub": "Channels",
-    "server": "The server",
-    "cluster": "The node and its cluster",
+    "scripting": "Scripting and functions",
+    "pubsub": "Pub/Sub",
+    "server": "Server",
+    "cluster": "Cluster",
     "session": "Sessions",
 }
 OWN = "0."  # since a version of Leto's: no command of Redis's
@@ -56,7 +56,7 @@ def table_of_commands():
     assert groups.keys() == GROUPS.keys()
     return "\n".join(
         [
-            *["| | Commands |", "|---|---|"],
+            *["| Group | Commands |", "|---|---|"],
             *[f"| {title} | {' '.join(groups[group])} |" for group, title in GROUPS.items()],
             *["", "| Command | What differs from Redis, or what it does |", "|---|---|"],
             *[f"| `{command.name.upper()}` | {said_of(command)} |" for command in told],

@@ -322,7 +322,11 @@ class Archiver:
             return
         usage = os.statvfs(directory)
         if usage.f_bavail * usage.f_frsize < reserve_bytes:
-            raise OSError(errno.ENOSPC, "the remaining disk space is left to the data directory")
+            raise OSError(
+                errno.ENOSPC,
+                "the disk is nearly full, and the remaining space is reserved for the data"
+                " directory",
+            )
 
     def _set_error(self, file_kind: str, reason: str | None) -> None:
         """Record why one kind of file cannot be written, or that it can; log any change."""
@@ -337,7 +341,9 @@ class Archiver:
             fields = (directory_field, ("reason", reason))
             logs.write(LogLine(LogLevel.ERROR, "the archive cannot be written", fields))
         elif had_errors and not self._errors:
-            logs.write(LogLine(LogLevel.INFO, "the archive is written again", (directory_field,)))
+            logs.write(
+                LogLine(LogLevel.INFO, "writing to the archive works again", (directory_field,))
+            )
 
 
 def _run_in_thread(function: Callable[[], ResultT]) -> asyncio.Future[ResultT]:

@@ -28,7 +28,8 @@ def archive_settings_from(flags: Mapping[str, str]) -> ArchiveSettings | None:
     retention_us = parse_duration_us(flags["archive-keep"])
     if retention_us is None or retention_us < _RETENTION_MIN_US:
         raise WrongOption(
-            f"-archive-keep {flags['archive-keep']!r} is not a time from 1min: write it as 12h or 7d"
+            f"-archive-keep {flags['archive-keep']!r} is not a duration of at least 1min: use a"
+            " value such as 12h or 7d"
         )
     if not flags["archive"]:
         return None

@@ -120,7 +120,7 @@ async def connect(
     for text in texts:
         address = parse_partial_address(text.strip(), CLIENT_PORT)
         if address is None or not address.host:
-            raise ValueError(f"{text!r} is not an address of a node, such as 10.0.0.1:5379")
+            raise ValueError(f"{text!r} is not a valid node address: use the form 10.0.0.1:5379")
         defaults: dict[str, Any] = {
             "socket_timeout": REPLY_TIMEOUT_S,
             "socket_connect_timeout": 1,

@@ -24,10 +24,10 @@ from typing import Final
 COMMANDS: Final[Mapping[str, str]] = {
     "status": "Show the members of a cluster and their problems.",
     "backup": "Write all data of a running cluster to a file.",
-    "restore": "Create the first node of a new cluster from a backup, or from a past moment.",
+    "restore": "Create the first node of a new cluster from a backup, or as of a point in time.",
     "repair": "Create the first node of a new cluster from the damaged directories of all voters.",
     "split": "Turn some members into a new shard, which owns half of the data.",
-    "move": "Replace a member of a shard by a new node.",
+    "move": "Replace a member of a shard with a new node.",
     "import": "Copy all keys of a Redis server, or of its files, into a running cluster.",
     "export": "Write all keys of a running cluster to a dump.rdb for redis-server.",
     "check": "Check the data directory of a stopped node, or a backup.",

@@ -293,7 +293,7 @@ def _fetch_chunks(sources: Sequence[Client]) -> Iterator[tuple[int, bytes]]:
             continue
         unfinished.append((shard_index, source))
         if not isinstance(chunk, bytes):
-            raise Unreachable(f"{source.address} does not answer as a node of Leto does")
+            raise Unreachable(f"{source.address} does not appear to be a Leto node")
         size_bytes += len(chunk)
         yield shard_index, chunk
         if is_terminal and time.monotonic() - progress_printed_at > _PROGRESS_EVERY_S:

@@ -140,7 +140,7 @@ def read_backup(path: Path) -> Sequence[Backup]:
         for _, chunk in _read_chunks(file, _SINGLE_SHARD_MAGIC):
             file_checksum.update(chunk)
         if file.read() != file_checksum.digest():
-            raise Failed(f"{path} is damaged: its checksum does not match; take another backup")
+            raise Failed(f"{path} is damaged: its checksum does not match; use a different backup")
         header_json = json.loads(header[len(_SINGLE_SHARD_MAGIC) :])
         descriptions = [header_json] if header.startswith(_SINGLE_SHARD_MAGIC) else header_json
         sizes, checksums = [0] * len(descriptions), [0] * len(descriptions)

@@ -66,12 +66,10 @@ def _create_and_print(directory: Path, hosts: Sequence[str]) -> int:
         )
     expires_at = create_certificates(directory, hosts)
     print(
-        f"Valid until {expires_at:%Y-%m-%d}. Start every node with\n"
-        f"    -tls-cert {directory}/node.crt -tls-key {directory}/node.key"
-        f" -tls-ca {directory}/ca.crt\n"
-        f"and connect with\n"
-        f"    redis-cli --tls --cacert {directory}/ca.crt\n"
-        f"Keep {directory}/ca.key to yourself: with it anybody can make a node."
+        f"Valid until {expires_at:%Y-%m-%d}. Start every node with\n    -tls-cert"
+        f" {directory}/node.crt -tls-key {directory}/node.key -tls-ca {directory}/ca.crt\nand"
+        f" connect with\n    redis-cli --tls --cacert {directory}/ca.crt\nKeep {directory}/ca.key"
+        " secret: anyone who has it can create a node certificate."
     )
     return 0
 
@@ -80,7 +78,7 @@ def _parse_host(host: str) -> str:
     """Validate a command-line argument that must be a host name or an IP address."""
     if _HOST_PATTERN.fullmatch(host) or _parse_ip_address(host) is not None:
         return host
-    raise ArgumentTypeError(f"{host!r} is neither the name of a host nor an address")
+    raise ArgumentTypeError(f"{host!r} is not a valid host name or IP address")
 
 
 def _parse_ip_address(host: str) -> IPv4Address | IPv6Address | None:

@@ -27,7 +27,7 @@ def main(arguments: Sequence[str]) -> int:
     """Run `leto check`; print a summary and return 0 if the data is intact."""
     parser = subcommand.Parser("check")
     parser.add_path("path", "data directory of a stopped node, or a backup", "DIR")
-    parser.add_switch("--json", "print JSON, for programs")
+    parser.add_switch("--json", "print the result as JSON")
     options = parser.parse_args(arguments)
 
     def check() -> int:
@@ -73,7 +73,7 @@ def check_directory(path: Path) -> Mapping[str, object]:
         if isinstance(recovered, Corrupt):
             raise Failed(describe_damage(path, recovered))
         if recovered.head is None:
-            raise Failed(f"{path} holds no data of a node")
+            raise Failed(f"{path} is not the data directory of a node")
         snapshot = recovered.head.snapshot
         loaded_snapshot = None if snapshot is None else read_snapshot(directory, snapshot)
     if isinstance(loaded_snapshot, Corrupt):
@@ -107,7 +107,10 @@ def _describe_node(recovered: Recovered, machine: KeyValueMachine | None) -> Map
     if snapshot is not None and has_file(snapshot):
         summary["snapshot"] = _describe_snapshot(snapshot, machine)
     if recovered.dropped_tail is not None:
-        summary["torn_end"] = f"{recovered.dropped_tail}; it was never synced, and a start drops it"
+        summary["torn_end"] = (
+            f"{recovered.dropped_tail}; it was never synced, and the node will discard it when it"
+            " starts"
+        )
     return summary
 
 

@@ -22,7 +22,9 @@ def restore_disk_machine(backup: Backup, path: Path) -> str:
     """
     with create_empty_directory(path):
         if (path / MACHINE_DIRECTORY).exists():
-            raise Failed(f"{path} is not empty, it has {MACHINE_DIRECTORY}: give another directory")
+            raise Failed(
+                f"{path} is not empty (it contains {MACHINE_DIRECTORY}): choose another directory"
+            )
         with atomic_write(path / RESTORED_FILE) as (file, _):
             file.writelines(backup.read_chunks())
     return (

@@ -33,7 +33,7 @@ _BACKUP_OPTIONS: Final = {
 _STREAM_REMEDY: Final = "For other servers, use --format redis-7 or --format valkey"
 _WARNINGS_BY_TYPE: Final = {
     EXPIRING_HASH: (
-        "only Redis 7.4 and newer can load this file, since fields of these hashes expire",
+        "only Redis 7.4 and newer can load this file, since these hashes use field expiry",
         "For Valkey 9, use --format valkey",
     ),
     STREAM_WITH_PRODUCERS: (

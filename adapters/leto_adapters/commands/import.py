@@ -58,10 +58,12 @@ def main(arguments: Sequence[str]) -> int:
     )
     parser.add_switch(
         "--skip-unknown",
-        "skip the types and commands that Leto does not support; with --follow, switch without"
-        " asking about them",
+        "skip the types and commands that Leto does not support; with --follow, do not ask for"
+        " confirmation at the switchover",
     )
-    parser.add_switch("--follow", "keep copying the writes of a running server until you switch")
+    parser.add_switch(
+        "--follow", "keep replicating from a running server until you switch over to Leto"
+    )
     parser.add_argument(
         "--pause",
         type=int,

@@ -165,7 +165,7 @@ def format_entry(entry: Entry, correction_ms: int = 0, search_text: bytes = b"")
             ]
             yield f"{prefix} members: {' '.join(members)}"
         case _:
-            yield f"{prefix} a leader begins its term"
+            yield f"{prefix} no-op of a new leader"
 
 
 def _matching_requests(entry: Entry, search_text: bytes) -> list[Request]:

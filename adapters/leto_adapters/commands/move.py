@@ -23,9 +23,9 @@ LAG_MAX: Final = 1_000  # log entries; about half a second of writes on a busy c
 def main(arguments: Sequence[str]) -> int:
     """Run `leto move`; return 0 once the new node has replaced the old member."""
     parser = subcommand.Parser("move")
-    parser.add_argument("old", metavar="OLD", help="the name of the member that leaves")
+    parser.add_argument("old", metavar="OLD", help="name of the member to remove")
     parser.add_argument(
-        "new", metavar="NEW", help="the name of the node that takes its place; start it with -join"
+        "new", metavar="NEW", help="name of the node that replaces it; start it with -join"
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
@@ -65,7 +65,8 @@ def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
     if new_name not in leader.members:
         if any(new_name in shard_leader.members for shard_leader in leaders.find_all()):
             raise Failed(
-                f"{new_name} belongs to another shard: LEAVE it, and start it empty with -join {leader.address}"
+                f"{new_name} belongs to another shard: remove it there with LEAVE, and start it"
+                f" with an empty data directory and -join {leader.address}"
             )
         raise RetryLater(
             f"waiting for {new_name}: start it with leto -id {new_name} -join {leader.address}"
@@ -73,7 +74,7 @@ def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
     _prepare_replacement(leader, old_name, new_name)
     if leader.info["name"] == old_name:
         leader.execute("RAFT", "TRANSFER")
-        raise RetryLater(f"{old_name} hands its leadership over")
+        raise RetryLater(f"{old_name} is transferring its leadership")
     leader.execute("LEAVE", old_name)
     raise RetryLater(f"{old_name} leaves")
 

@@ -52,7 +52,8 @@ def create_empty_directory(path: Path) -> Iterator[DataDirectory]:
         existing_files = directory.files()
         if existing_files:
             raise Failed(
-                f"{path} is not empty, it has {existing_files[0].name}: give another directory"
+                f"{path} is not empty (it contains {existing_files[0].name}): choose another"
+                " directory"
             )
         try:
             yield directory

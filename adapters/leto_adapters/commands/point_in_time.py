@@ -95,9 +95,13 @@ def _parse_time(text: str) -> int:
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
-        raise ArgumentTypeError(f"write {text!r} like 2026-01-31T14:03:00+01:00") from None
+        raise ArgumentTypeError(
+            f"{text!r} is not a valid time: use the form 2026-01-31T14:03:00+01:00"
+        ) from None
     if moment.tzinfo is None:
-        raise ArgumentTypeError(f"{text!r} has no time zone: add Z for UTC, or one like +01:00")
+        raise ArgumentTypeError(
+            f"{text!r} has no time zone: add Z for UTC, or an offset such as +01:00"
+        )
     return to_unix_ms(moment)
 
 
@@ -117,7 +121,9 @@ def open_backups(options: Namespace) -> Iterator[Sequence[Backup]]:
     backups = [backup for path in files for backup in read_backup(path)]
     if not directories:
         if cutoff.is_set or len(files) > 1:
-            raise Failed("a backup holds one moment: add an archive or a data directory to replay")
+            raise Failed(
+                "a backup file has no log to replay: also pass an archive or a data directory"
+            )
         yield backups
         return
     with ExitStack() as exit_stack:
@@ -235,7 +241,9 @@ def _load_snapshot(directory_descriptor: int, snapshot: SnapshotMark) -> KeyValu
     if isinstance(machine, Corrupt):
         raise Failed(f"{machine.file}: {machine.reason}")
     if machine is None:
-        raise Failed("its data is that of a program, which only that program can replay")
+        raise Failed(
+            "it holds a replicated Python object, whose log only its own program can replay"
+        )
     return machine
 
 
@@ -252,7 +260,7 @@ def _replay_best_history(
     candidates = [history for history in histories if history.bases_before(cutoff)]
     if not candidates:
         oldest_text = _describe_oldest_base(histories)
-        raise Failed(f"there is no backup from before that moment: the oldest is at {oldest_text}")
+        raise Failed(f"there is no backup from before that point: the oldest is at {oldest_text}")
     cluster_id = _select_cluster(candidates, cutoff, slot)
     failures: list[str] = []
     for history in sorted(candidates, key=lambda history: history.last_index, reverse=True):
@@ -306,7 +314,7 @@ def _owns_slot(history: _History, cutoff: Cutoff, slot: int) -> bool:
 
 def _load_newest_base(history: _History, cutoff: Cutoff) -> tuple[Index, KeyValueMachine]:
     """Load the newest intact base that lies before the cutoff; return its index and its state."""
-    failure = Failed("its snapshot is newer than that moment: add a backup file from before it")
+    failure = Failed("its snapshot is newer than the restore point: also pass an older backup file")
     for base in history.bases_before(cutoff):
         try:
             machine = base.load()
@@ -343,4 +351,7 @@ def _report_expired_keys(machine: KeyValueMachine) -> None:
     key_count = machine.key_count
     run_to_end(machine.advance_time(time.time_ns() // 1_000_000 - machine.correction_ms))
     if expired_count := key_count - machine.key_count:
-        print(f"{expired_count} of its {key_count} keys have expired since, and will be deleted")
+        print(
+            f"{expired_count} of its {key_count} keys have expired in the meantime, and will be"
+            " deleted"
+        )

@@ -63,8 +63,8 @@ def main(arguments: Sequence[str]) -> int:
     add_new_node_flags(parser)
     parser.add_switch(
         "--accept-loss",
-        "continue although a voter's directory is missing, or an entry is damaged everywhere;"
-        " acknowledged writes may be lost",
+        "continue even if a voter's directory is missing, or an entry is damaged in every"
+        " directory; acknowledged writes may be lost",
     )
     options = parser.parse_args(arguments)
     return subcommand.run("repair", lambda: _repair_and_report(options))
@@ -88,8 +88,8 @@ def _repair_and_report(options: Namespace) -> int:
             merged_log, snapshot_directory, options.raftdir, options.id, is_shard=is_shard
         )
     print(
-        f"{options.raftdir}: the log up to entry {merged_log.last_id.index}, in a new cluster of one."
-        f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}"
+        f"{options.raftdir}: the log up to entry {merged_log.last_id.index}, in a new single-node"
+        f" cluster. Start it with: leto -id {options.id.name} -raftdir {options.raftdir}"
     )
     if is_shard:
         print("This is one shard. Send it RAFT MEET with the address of a node of another shard.")
@@ -101,7 +101,7 @@ def _scan_directory(path: Path) -> LogScan:
     numbers = [segment_number(file.name) for file in path.iterdir()]
     segment_numbers = sorted([number for number in numbers if number is not None])
     if not segment_numbers:
-        raise Failed(f"{path} holds no log of a node: leave it out")
+        raise Failed(f"{path} contains no Raft log: remove it from the arguments")
     scan = LogScan()
     for number in segment_numbers:
         scan.add_segment(number, _read_around_bad_sectors(path / segment_name(number)))
@@ -171,7 +171,7 @@ def _check_for_loss(
     losses: list[str] = []
     if missing_voters := find_missing_voters(merged_log, scans):
         names = ", ".join([member.name for member in missing_voters])
-        losses.append(f"the directory of {names} is missing, and may have acknowledged writes")
+        losses.append(f"the directory of {names} is missing, and may contain acknowledged writes")
     if merged_log.gap is not None:
         losses.append(
             f"entry {merged_log.gap.index}, or the frame that links it to the next, is damaged in every"

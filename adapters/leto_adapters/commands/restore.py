@@ -39,8 +39,10 @@ def main(arguments: Sequence[str]) -> int:
         type=Path,
         nargs="*",
         metavar="PATH",
-        help="a file from `leto backup`; or an archive or a stopped node's data directory, whose"
-        " log is replayed, and any backup files to start from",
+        help=(
+            "a file from `leto backup`. For point-in-time recovery: an archive or a stopped node's"
+            " data directory, optionally with backup files to start from"
+        ),
     )
     add_cutoff_flags(parser)
     add_new_node_flags(parser)
@@ -54,7 +56,9 @@ def main(arguments: Sequence[str]) -> int:
         help="restore only these slots, to replace a lost shard; the backup may be older than the"
         " split. The node serves them after RAFT MEET or RAFT SERVE",
     )
-    parser.add_switch("--empty", "with --slots, and instead of a file: start these slots empty")
+    parser.add_switch(
+        "--empty", "create the shard for --slots without any data, instead of restoring a file"
+    )
     options = parser.parse_args(arguments)
     if options.slot is not None and options.slots is not None:
         parser.error("give either --slot or --slots")
@@ -103,7 +107,9 @@ def _restore_backup(options: Namespace, backups: Sequence[Backup]) -> int:
     backup = _select_backup(backups, options.slot, options.slots)
     description, slots = backup.description, _slots_of(backup)
     if int(description["command_level"]) > COMMAND_LEVEL:
-        raise Failed(f"{backup.path} was written by a newer Leto: restore it with that one")
+        raise Failed(
+            f"{backup.path} was written by a newer version of Leto: use that version to restore it"
+        )
     if description.get("storage") == "file":
         print(restore_disk_machine(backup, options.raftdir))
         return 0
@@ -125,8 +131,8 @@ def _restore_backup(options: Namespace, backups: Sequence[Backup]) -> int:
         _print_held_instructions(options, held_slots, f"a backup with {description['keys']} keys")
         return 0
     print(
-        f"{options.raftdir}: {description['keys']} keys, in a new cluster of one."
-        f" Start it: leto -id {options.id.name} -raftdir {options.raftdir}"
+        f"{options.raftdir}: {description['keys']} keys, in a new single-node cluster. Start it"
+        f" with: leto -id {options.id.name} -raftdir {options.raftdir}"
     )
     if missing_ranges := list(filter(None, (range(slots.start), range(slots.stop, SLOT_COUNT)))):
         print(
@@ -145,11 +151,11 @@ def _print_held_instructions(options: Namespace, held_slots: HeldSlots, source_t
         else f"the shard that owns slot {held_slots.chosen_slot}"
     )
     print(
-        f"{options.raftdir}: {slots_text}, from {source_text}.\n"
-        f"Start the node {options.id.name} with its usual settings, including -secret. It serves no"
-        " keys until you send it RAFT MEET, with the address of a node of another shard. If no"
-        " other shard is left, send RAFT SERVE.\n"
-        "Until then, the node has the passwords of the backup; with --empty, that of its settings"
+        f"{options.raftdir}: {slots_text}, from {source_text}.\nStart the node {options.id.name}"
+        " with its usual settings, including -secret. It serves no keys until you send it RAFT"
+        " MEET, with the address of a node of another shard. If no other shard is left, send RAFT"
+        " SERVE.\nUntil then, the node uses the passwords in the backup (with --empty, the"
+        " password in its settings)"
     )
 
 
@@ -174,7 +180,9 @@ def _select_backup(backups: Sequence[Backup], slot: int | None, slots: range | N
     path = backups[0].path
     if len(backups) == 1 and not _slots_of(backups[0]):
         if slots is None:
-            raise Failed(f"{path} is of a shard that owned no slots: name its slots with --slots")
+            raise Failed(
+                f"{path} comes from a shard that owned no slots: specify the slots with --slots"
+            )
         return backups[0]
     required_slots = [slots[0], slots[-1]] if slots else [] if slot is None else [slot]
     matches = [

@@ -32,7 +32,7 @@ CROSSSLOT_WINDOW_S: Final = 86_400  # older cross-slot commands do not prevent a
 _CROSSSLOT_FIELD_PREFIX: Final = "crossslot_"
 _CROSSSLOT_CAVEAT: Final = (
     "note: no command has used keys of several slots in the last day, or since the nodes started."
-    " Check your rarer jobs yourself: after the split, such commands get CROSSSLOT"
+    " Check jobs that run less often yourself: after the split, such commands get CROSSSLOT"
 )
 _STANDALONE_NOTE: Final = (
     "note: after the split, DBSIZE, KEYS, SCAN, FLUSHALL, PUBSUB and keyspace events concern only"
@@ -54,7 +54,7 @@ def main(arguments: Sequence[str]) -> int:
         help="the first slot of the new shard (default: the slot that halves the data)",
     )
     parser.add_switch(
-        "--anyway", "split although applications use commands with keys of several slots"
+        "--anyway", "split even if applications use commands with keys of several slots"
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
@@ -132,7 +132,8 @@ class _Split:
         """
         if "slots" not in leader.info:
             raise Failed(
-                f"{leader.info['name']} cannot split: it needs Leto 0.3 or newer, and keys"
+                f"{leader.info['name']} cannot be split: only a key-value server with Leto 0.3 or"
+                " newer can"
             )
         non_members = [name for name in self.names if name not in leader.members]
         if non_members:
@@ -143,7 +144,9 @@ class _Split:
             fields["role"] for name, fields in leader.members.items() if name not in self.names
         ]
         if "voter" not in remaining_roles:
-            raise Failed("no voter would stay: name only the nodes of the new shard")
+            raise Failed(
+                "the old shard would have no voter left: list only the nodes of the new shard"
+            )
         if self.skips_crossslot_check:
             return
         infos = list(self._fetch_member_infos(leader))
@@ -209,7 +212,7 @@ class _Split:
                     flush=True,
                 )
                 return slot
-        raise Failed(f"{leader.address} does not answer as a node of Leto does")
+        raise Failed(f"{leader.address} does not appear to be a Leto node")
 
     def _check_finished(self, new_leader: Leader) -> None:
         """Print both shards if the split is complete, otherwise raise `RetryLater`.
@@ -226,10 +229,12 @@ class _Split:
         both_leaders = (old_leaders[0], new_leader)
         percent = min([int(leader.info["swept_percent"]) for leader in both_leaders])
         if percent < 100:  # noqa: PLR2004 - 100 % means done
-            raise RetryLater(f"both shards serve, and delete each other's keys: {percent} %")
+            raise RetryLater(
+                f"both shards are serving; deleting the keys that each no longer owns: {percent} %"
+            )
         if pending_nodes := old_leaders[0].info["division_waits_for"]:
             raise RetryLater(
-                f"both shards serve; waiting until these nodes have moved: {pending_nodes}"
+                f"both shards are serving; waiting until these nodes have moved: {pending_nodes}"
             )
         for leader in both_leaders:
             names = ", ".join(sorted(leader.members))

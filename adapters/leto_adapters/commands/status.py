@@ -111,7 +111,7 @@ def main(arguments: Sequence[str]) -> int:
         metavar="ADDRESS",
         help="the same as --address",
     )
-    parser.add_switch("--json", "print JSON, for programs")
+    parser.add_switch("--json", "print the result as JSON")
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
 
@@ -146,7 +146,9 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
     members = parse_members(seed_info, seed_address)
     if not members:
         state = (
-            "is still starting" if seed_info.get("loading") == "1" else "belongs to no cluster yet"
+            "is still starting"
+            if seed_info.get("loading") == "1"
+            else "has not joined a cluster yet"
         )
         reason = seed_info.get("waits_for") or seed_info.get("problem0")
         raise Failed(f"the node at {seed_address} {state}" + (f": {reason}" if reason else ""))
@@ -268,7 +270,9 @@ def _fetch_member_info(member: Member, fetcher: _InfoFetcher) -> None:
         return  # already fetched
     address = parse_address(member.address)
     if address is None:
-        member.error = "its address for clients is unknown, because the node that was asked has not reached it yet"
+        member.error = (
+            "its client address is unknown, because the queried node has not connected to it yet"
+        )
         return
     try:
         info = fetcher.fetch(address)
@@ -326,7 +330,7 @@ def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int
             yield f"{member.name} belongs to another cluster, {info.get('cluster_id')}"
         elif member.link != "up":
             reason = f": {member.link_error}" if member.link_error else ""
-            yield f"{member.name} has no link to the node that was asked{reason}"
+            yield f"{member.name} is not connected to the queried node{reason}"
         elif info.get("ready") != "0" and (lag := _lag(member, commit_index) or 0) > LAG_MAX:
             yield f"{member.name} is {lag} log entries behind"
 
@@ -350,7 +354,7 @@ def _infer_problems(member: Member) -> Iterator[str]:
     if info.get("loading") == "1":
         yield f"{member.name} is loading its data"
     elif not info.get("leader"):
-        yield f"{member.name} knows no leader"
+        yield f"{member.name} does not know a leader"
     if cluster_mismatch := info.get("two_clusters"):
         yield cluster_mismatch
     if info.get("aof_last_write_status") == "err":
@@ -358,7 +362,7 @@ def _infer_problems(member: Member) -> Iterator[str]:
     data_max_bytes = _int_field(member, "maxmemory") or 0
     if 0 < data_max_bytes <= (_int_field(member, "used_memory_dataset") or 0):
         yield (
-            f"{member.name} holds as much data as -maxmemory allows, and refuses writes:"
+            f"{member.name} has reached -maxmemory, and refuses writes:"
             f" {memory_remedy(is_limit_derived=info.get('maxmemory_auto') == '1')}"
         )
 

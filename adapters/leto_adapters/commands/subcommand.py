@@ -226,8 +226,8 @@ class Client:
                 self.close()
                 if reply == LOADING_AWAITS_REPAIR:
                     raise Unreachable(
-                        f"{address} has lost data, and waits for a healthy majority to replace it:"
-                        " its log and /readyz have the details"
+                        f"{address} has lost data, and is waiting to be repaired by a healthy"
+                        " majority: its log and /readyz have the details"
                     )
                 if reply.message.startswith("LOADING"):
                     hint = (
@@ -302,7 +302,7 @@ class Client:
     def _read_socket(self) -> None:
         """Receive more bytes and feed them to the reply parser."""
         if self._parser.error is not None:
-            raise Failed(f"{self.address} does not speak Redis's protocol: {self._parser.error}")
+            raise Failed(f"{self.address} does not speak the Redis protocol: {self._parser.error}")
         received = self.socket.recv(_RECV_BYTES)
         if not received:
             raise ConnectionResetError("the connection was closed")

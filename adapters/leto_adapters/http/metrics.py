@@ -33,31 +33,34 @@ from leto_adapters.http.status_document import member_views
 METRICS_TYPE: Final = CONTENT_TYPE_LATEST
 
 _GAUGES: Final = {
-    "leto_ready": "1 while the node stores and serves, as `/readyz` reports",
+    "leto_ready": "1 if the node is ready to serve clients, as reported by `/readyz`",
     "leto_clients": "Connected clients",
     "leto_keys": "Keys in all databases",
-    "leto_data_bytes": "Memory that keys and values take",
+    "leto_data_bytes": "Memory used by keys and values",
     "leto_data_max_bytes": "The limit (-maxmemory) at which the node refuses writes that add data",
     "leto_disk_free_bytes": "Free space on the disk of the data directory",
     "leto_disk_stall_seconds": "How long the oldest unfinished disk operation has been pending",
     "leto_repairs": "Automatic repairs of the node's data directory since it was created",
     "leto_last_repair_timestamp_seconds": "Unix time at which the last automatic repair began",
     "leto_lag_seconds": "Age of the oldest committed log entry that the node has not applied",
-    "leto_leader": "1 while the node leads",
-    "leto_has_leader": "1 while the node knows a leader",
-    "leto_term": "The current term, which grows with each election",
+    "leto_leader": "1 if the node is the leader",
+    "leto_has_leader": "1 if the node knows the current leader",
+    "leto_term": "The current Raft term",
     "leto_commit_index": "The index of the last committed log entry",
     "leto_applied_index": "The index of the last log entry that the node has applied",
-    "leto_two_clusters": "1 while a node of another cluster answers where a member should be",
+    "leto_two_clusters": "1 if a node of another cluster answers at the address of a member",
     "leto_groups": "Shards in the cluster",
-    "leto_groups_unreachable": "Other shards that do not answer this node, or of which no node is known",
+    "leto_groups_unreachable": "Other shards that are unreachable from this node, or have no known nodes",
     "leto_compared_timestamp_seconds": "Unix time of the last comparison of the nodes' data",
     "leto_nodes_that_differ": "Nodes whose data differed in the last comparison",
-    "leto_disk_full_in_seconds": "Time until the disk is full, if it keeps filling as in the last hours",
+    "leto_disk_full_in_seconds": "Estimated time until the disk is full, at the rate of the last few hours",
     "leto_certificate_ends_timestamp_seconds": "Unix time of the earliest expiry in the node's certificate chain",
-    "leto_last_backup_timestamp_seconds": "Unix time of the last backup from this node or in its archive; 0 if it knows none",
+    "leto_last_backup_timestamp_seconds": (
+        "Unix time of the last backup taken from this node or stored in its archive; 0 if there is"
+        " none"
+    ),
     "leto_clock_off_seconds": "How far the node's clock is ahead of the clocks of the majority",
-    "leto_spare_voters": "Voters that the cluster can still lose without a stop of writes",
+    "leto_spare_voters": "Number of additional voter failures that the cluster can tolerate",
     "leto_memory_max_bytes": "Memory that the process may use",
 }
 
@@ -88,7 +91,7 @@ class _NodeCollector(Collector):
         )
         yield _histogram(
             "leto_commit_seconds",
-            "Time from the proposal of a batch by this leader to its commitment",
+            "Time that this leader takes to commit a batch of writes",
             server.commit_latency,
         )
         yield _histogram(
@@ -106,7 +109,7 @@ class _NodeCollector(Collector):
     def _member_metrics(self) -> Iterator[Metric]:
         """Yield the gauges that have one sample per member: link state and lag."""
         linked_gauge = GaugeMetricFamily(
-            "leto_member_linked", "1 while this node is linked to the member", labels=["member"]
+            "leto_member_linked", "1 if this node is connected to the member", labels=["member"]
         )
         lag_entries_gauge = GaugeMetricFamily(
             "leto_member_behind_entries",
@@ -147,8 +150,14 @@ def _shard_metrics(shards: list[dict[str, str]]) -> Iterator[Metric]:
     up_gauge, key_count_gauge, own_gauge = (
         GaugeMetricFamily(metric_name, description, labels=["slots"])
         for metric_name, description in (
-            ("leto_shard_up", "1 while this node sees a leader in the shard of these `slots`"),
-            ("leto_shard_keys", "Keys in the shard of these `slots`, as it last reported"),
+            (
+                "leto_shard_up",
+                "1 if this node knows the leader of the shard that owns these `slots`",
+            ),
+            (
+                "leto_shard_keys",
+                "Last reported number of keys in the shard that owns these `slots`",
+            ),
             ("leto_shard_own", "1 for the `slots` of this node's own shard"),
         )
     )

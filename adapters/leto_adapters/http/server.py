@@ -116,7 +116,10 @@ class HttpPort:
             case "/metrics":
                 return _Response(render_metrics(node, self._sync_latency), METRICS_TYPE)
             case _:
-                body = b"there are /, /status, /metrics, /healthz and /readyz\n"
+                body = (
+                    b"not found; the available paths are /, /status, /metrics, /healthz and"
+                    b" /readyz\n"
+                )
                 return _Response(body, status=HTTPStatus.NOT_FOUND)
 
 
@@ -174,7 +177,7 @@ class _Handler(BaseHTTPRequestHandler):
                 response = self.server.respond(path)
             except TimeoutError:
                 response = _Response(
-                    b"the node does not answer\n", status=HTTPStatus.SERVICE_UNAVAILABLE
+                    b"the node is not responding\n", status=HTTPStatus.SERVICE_UNAVAILABLE
                 )
         self.send_response(response.status)
         self.send_header("Content-Type", response.content_type)

@@ -106,8 +106,8 @@ class LiveImport:
                     self._copy_initial_data()
                     switch_requested.clear()  # ignore requests made during the initial copy
                     self._report.print_message(
-                        f"{self._report.key_count} keys copied; now the cluster follows."
-                        " Press Enter to switch (or send SIGUSR1)"
+                        f"{self._report.key_count} keys copied; now replicating new writes. Press"
+                        " Enter to switch (or send SIGUSR1)"
                     )
                     return self._follow_until_switched(layout, switch_requested)
                 except FullResyncNeeded as error:
@@ -253,7 +253,7 @@ class LiveImport:
                     raise
                 self._report_switched(masters, time.monotonic() - started_at)
         except _SwitchAborted as error:
-            self._report.print_message(f"not switched, and still following: {error}")
+            self._report.print_message(f"the switchover failed; still replicating: {error}")
             return False
         return True
 

@@ -282,7 +282,9 @@ class _KeyCopier:
             if isinstance(dump, bytes):
                 self._write_dump(database, key, dump, expires_at_ms)
                 return
-            self._report.record_skipped(key, database, "only DUMP can read its idempotent ids")
+            self._report.record_skipped(
+                key, database, "its XADD IDMP ids can be read only with DUMP"
+            )
         stream = ChunkedCollection(Stream, read_stream_parts(self._client, key, stream_info))
         self._writer.write(Key(database, key, stream, expires_at_ms))
 

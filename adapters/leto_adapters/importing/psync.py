@@ -165,7 +165,7 @@ class ReplicationLink:
         tokens = line.split()
         if tokens[0] == "+CONTINUE":
             self._replication_id = tokens[1].encode() if len(tokens) > 1 else self._replication_id
-            self._print_message(f"replication from {client.address} continues where it stopped")
+            self._print_message(f"replication from {client.address} has resumed")
         elif tokens[0] == "+FULLRESYNC":
             if self._replication_id:
                 self._spool.reset(

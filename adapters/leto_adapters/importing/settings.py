@@ -35,10 +35,10 @@ _UNCOPIED_SETTINGS: Final = {
     "latency-monitor-threshold": ("0", _PER_NODE),
     "tracking-table-max-keys": ("1000000", _PER_NODE),
     "tls-port": ("0", "each node needs its own TLS flags"),
-    "unixsocket": ("", "give -unixsocket to the node on the applications' machine"),
+    "unixsocket": ("", "set -unixsocket on the node that runs on the applications' machine"),
     "proto-max-bulk-len": ("536870912", _FIXED),
     "busy-reply-threshold": ("5000", "it has no effect in Leto"),
-    "acl-pubsub-default": ("resetchannels", "a new user in Leto has no channels"),
+    "acl-pubsub-default": ("resetchannels", "in Leto, a new user has no channel permissions"),
     "stream-idmp-duration": ("100", _PER_STREAM),
     "stream-idmp-maxsize": ("100", _PER_STREAM),
 }

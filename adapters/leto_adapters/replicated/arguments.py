@@ -95,8 +95,8 @@ def _parse_own_addresses(address: object, advertise: object) -> tuple[Address, A
     )
     if not advertised_address.has_specific_host:
         raise InvalidSettings(
-            f"address={address!r} is where the node listens: say with advertise='host:port' where"
-            " the other nodes find it"
+            f"address={address!r} is only a listen address: also pass advertise='host:port', at"
+            " which the other nodes can reach this node"
         )
     return listen_address, advertised_address
 
@@ -120,7 +120,9 @@ def _check_machine(machine: object) -> None:
     if isinstance(machine, type):
         raise _invalid_argument("machine", machine, f"an object: {machine.__name__}()")
     if isinstance(machine, ReplicatedObject) and is_replicated(machine):
-        raise _invalid_argument("machine", machine, "a new object: this one was replicated before")
+        raise _invalid_argument(
+            "machine", machine, "a new object; this one has already been replicated"
+        )
     if isinstance(machine, Machine | DiskObject | DiskMachine):
         return
     is_meant_for_disk = hasattr(machine, "freeze") and not hasattr(machine, "snapshot")
@@ -151,7 +153,8 @@ def _check_initial(initial: object, join_addresses: str | None, *, is_on_disk: b
         raise _invalid_argument("initial", initial, "the path of a file with existing data")
     if not is_on_disk:
         raise InvalidSettings(
-            "initial= is for a state machine on disk: construct any other one with its data"
+            "initial= is only for a state machine on disk: pass the initial data of other machines"
+            " to their constructor"
         )
     if join_addresses is not None and "," not in join_addresses:
         raise InvalidSettings(
@@ -172,7 +175,7 @@ def _parse_join(join: object) -> str | None:
         for address in addresses
     ]
     if not all(address.has_specific_host for address in parsed):
-        raise _invalid_argument("join", join, "addresses at which other nodes are found")
+        raise _invalid_argument("join", join, "addresses at which other nodes can be reached")
     return ",".join(map(str, parsed))
 
 
@@ -180,7 +183,7 @@ def _parse_address_argument(argument: str, value: object) -> Address:
     """Parse `value` as `host:port`, or raise `InvalidSettings` for the named `argument`."""
     address = parse_address(value) if isinstance(value, str) else None
     if address is None:
-        raise _invalid_argument(argument, value, "a text of host and port, such as '10.0.0.1:7001'")
+        raise _invalid_argument(argument, value, "a 'host:port' string, such as '10.0.0.1:7001'")
     return address
 
 

@@ -103,9 +103,7 @@ class NodeHandle(ABC, Generic[MachineT]):
     def check_process(self) -> None:
         """Raise `Refused` if this process was forked from the one that started the node."""
         if os.getpid() != self._process_id:
-            raise Refused(
-                "the node runs in the process that this one was forked from: start it here"
-            )
+            raise Refused("the node belongs to the parent process: start it after the fork")
 
     async def submit(self, ask: Callable[[ResultCallback], None]) -> bytes:
         """Send a request to the node from its own event loop, and wait for the result.
@@ -171,7 +169,7 @@ class NodeHandle(ABC, Generic[MachineT]):
             NotDone: No leader confirmed the read in time. The message gives the last reason.
         """
         patience_s = self._timeout_s if patience_s is None else patience_s
-        last_error: NotDone = Refused(f"no leader has confirmed it within {patience_s} s")
+        last_error: NotDone = Refused(f"no leader confirmed the read within {patience_s} s")
         timeout = asyncio.timeout(patience_s)
         try:
             async with timeout:
@@ -223,7 +221,7 @@ class NodeHandle(ABC, Generic[MachineT]):
             run_task.exception() is not None or run_task.result().exit_code
         ):
             # Log it now, because the program may not make another call for a long time.
-            logs.log(LogLevel.ERROR, "this node has ended", reason=str(stopped_error(run_task)))
+            logs.log(LogLevel.ERROR, "this node has stopped", reason=str(stopped_error(run_task)))
         self._watchers.on_node_stopped(str(stopped_error(run_task)))
         for future in list(self._pending_futures):
             if not future.done():
@@ -379,7 +377,7 @@ class ReplicatedNode(NodeHandle[MachineT]):
             except Exception as error:  # noqa: BLE001 - re-raised in the caller below
                 read_errors.append(error)
             # Check the lease after the read: the process may have been paused since it was granted.
-            on_result(Refused("the lease has run out") if _has_lease_expired(outcome) else b"")
+            on_result(Refused("the lease has expired") if _has_lease_expired(outcome) else b"")
 
         await self.submit(
             lambda on_result: self.program.read(

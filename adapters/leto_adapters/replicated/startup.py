@@ -305,7 +305,7 @@ async def _run_node(
             async with cancel_when_stopped(run_task):
                 yield machine if isinstance(machine, ReplicatedObject) else node
         finally:
-            runner.request_stop("its block has ended")
+            runner.request_stop("the program left the `with` block")
             await _wait_until_done(run_task)
         if not run_task.cancelled() and (
             run_task.exception() is not None or run_task.result().exit_code
@@ -451,11 +451,12 @@ def _describe_join_timeout(server: Server, join_timeout_s: float) -> str:
             "this node's data is damaged, and no healthy majority has replaced it in"
             f" {join_timeout_s:g} s: {repair_wait_reason}"
         )
-    text = f"no node at {settings.join} has admitted this one in {join_timeout_s:g} s"
+    text = f"no node at {settings.join} has let this node join within {join_timeout_s:g} s"
     own_address = str(settings.advertised or settings.listen_address)
     if len(settings.join_addresses) > 1 and own_address not in settings.join_addresses:
         text += (
-            f"; to bootstrap a cluster, each node's join has to name all of them, {own_address} too"
+            "; to bootstrap a cluster, each node's join must list all nodes, including"
+            f" {own_address}"
         )
     return text
 

@@ -56,7 +56,7 @@ def rename(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command(
     "RENAMENX key newkey",
     "write fast; access delete, OW insert; 1.0.0",
-    "Rename a key unless the name exists",
+    "Rename a key only if the new name does not exist",
 )
 def renamenx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     _, key, new_key = arguments
@@ -66,19 +66,21 @@ def renamenx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     return 1
 
 
-@command("EXISTS key ...", "readonly fast; RO; 1.0.0", "Count which of the keys exist")
+@command("EXISTS key ...", "readonly fast; RO; 1.0.0", "Count how many of the given keys exist")
 @command("TOUCH key ...", "readonly fast; RO; 3.2.1", "Count existing keys and reset idle times")
 def exists(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return sum([keyspace.get(key) is not None for key in arguments[1:]])
 
 
 @command(
-    "EXPIRE key seconds [NX | XX | GT | LT]", "write fast; update; 1.0.0", "Set a time to live"
+    "EXPIRE key seconds [NX | XX | GT | LT]",
+    "write fast; update; 1.0.0",
+    "Set a key's time to live in seconds",
 ).with_argument(SECONDS)
 @command(
     "PEXPIRE key milliseconds [NX | XX | GT | LT]",
     "write fast; update; 2.6.0",
-    "Set an expiry in ms",
+    "Set a key's time to live in milliseconds",
 ).with_argument(MILLIS)
 @command(
     "EXPIREAT key unix-time-seconds [NX | XX | GT | LT]",

@@ -38,7 +38,7 @@ def flushall(databases: Databases, _db_index: int, arguments: Request, _stamp_ms
 @command(
     "HOLDEXPIRY milliseconds",
     "write admin noscript fast; 0.2.0",
-    "Keep keys from expiring for some time",
+    "Pause key expiry for some time",
     differs="Used by `leto import --follow`: keys expire only when the followed server says so.",
     level=3,
 ).with_databases

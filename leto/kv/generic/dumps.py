@@ -406,7 +406,7 @@ def _iter_and_check_end(
     """Yield the chunks, then raise `MalformedRdb` unless all `content_bytes` were consumed."""
     yield from chunks
     if source.offset < content_bytes:
-        raise source.malformed_error("the value ends")
+        raise source.malformed_error("unexpected data after the value")
 
 
 def read_redis_dump(payload: bytes) -> bytes | ChunkedCollection | None:

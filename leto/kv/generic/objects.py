@@ -34,7 +34,7 @@ _LARGE_ENCODINGS: Final = {"hash": b"hashtable", "set": b"hashtable", "zset": b"
 command(
     "OBJECT",
     "readonly; 2.2.3",
-    "Describe how a value is kept",
+    "Inspect the internals of a value",
     differs="Refuses IDLETIME with the policy `noeviction`, under which Leto does not record reads. IDLETIME and FREQ are approximate, and may differ between nodes.",
 )
 
@@ -45,7 +45,7 @@ def _object_encoding(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> 
     return None if value is None else _encoding_of(value)
 
 
-@command("OBJECT FREQ key", "RO; 4.0.0", "Return how often a key is used")
+@command("OBJECT FREQ key", "RO; 4.0.0", "Return the access frequency of a key")
 def _object_freq(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     """Return a key's LFU counter. A key without recorded usage counts as just created."""
     key, statistics = arguments[2], keyspace.usage
@@ -69,7 +69,7 @@ def _object_idletime(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> R
     return idle_ms_of(statistics.get(key) or new_usage(stamp_ms), stamp_ms) // 1000
 
 
-@command("OBJECT REFCOUNT key", "RO; 2.2.3", "Return how many keys share the value")
+@command("OBJECT REFCOUNT key", "RO; 2.2.3", "Return the reference count of a value")
 def _object_refcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return None if keyspace.get(arguments[2]) is None else 1
 
@@ -101,7 +101,7 @@ def _encoding_of(value: Value) -> bytes:
     return b"listpackex" if isinstance(value, ExpiringHash) else b"listpack"
 
 
-server_command("MEMORY", "4.0.0", "Report memory")
+server_command("MEMORY", "4.0.0", "Report memory usage")
 
 
 @server_command("MEMORY MALLOC-STATS", "4.0.0", "Return statistics of the allocator")

@@ -53,7 +53,7 @@ _Sortable: TypeAlias = List | Set | SortedSet
 @command(
     "SORT key [BY by-pattern] [LIMIT offset count] [GET get-pattern] ... [ASC | DESC] [ALPHA] [STORE destination]",
     "write denyoom @set @sortedset @list @dangerous; 1.0.0",
-    "Sort a list, set or sorted set, and perhaps store the result",
+    "Sort a list, set or sorted set, and optionally store the result",
     needs_memory_check=always,
     differs="ALPHA compares bytes and ignores the locale.",
     writes_with="STORE",

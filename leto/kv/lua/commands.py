@@ -18,13 +18,13 @@ command(
 command(
     "EVAL_RO script numkeys [key ...] [arg ...]",
     "readonly noscript; 7.0.0",
-    "Run a Lua script that only reads",
+    "Run a read-only Lua script",
     differs="Does not store the script for EVALSHA.",
 )
 command(
     "EVALSHA_RO sha1 numkeys [key ...] [arg ...]",
     "readonly noscript; 7.0.0",
-    "Run a Lua script that only reads by its SHA1 digest",
+    "Run a read-only Lua script by its SHA1 digest",
 )
 command(
     "SCRIPT",
@@ -32,27 +32,31 @@ command(
     "Manage Lua scripts",
     differs="Supports DEBUG NO, EXISTS, FLUSH, KILL, LOAD, SHOW and HELP. Scripts are replicated, so EVALSHA also works after a failover.",
 )
-command("SCRIPT EXISTS sha1 ...", "2.6.0", "Tell which scripts are known")
-command("SCRIPT FLUSH [ASYNC | SYNC]", "2.6.0", "Forget all scripts")
-command("SCRIPT KILL", "allow_busy; 2.6.0", "End the running script")
-command("SCRIPT LOAD script", "stale; 2.6.0", "Remember a script and return its digest")
+command("SCRIPT EXISTS sha1 ...", "2.6.0", "Check which scripts are in the script cache")
+command("SCRIPT FLUSH [ASYNC | SYNC]", "2.6.0", "Remove all scripts from the script cache")
+command("SCRIPT KILL", "allow_busy; 2.6.0", "Stop the running script")
+command(
+    "SCRIPT LOAD script",
+    "stale; 2.6.0",
+    "Load a script into the script cache and return its SHA1 digest",
+)
 command("SCRIPT SHOW sha1", "stale; 8.0.0", "Return the source of a script", level=4)
 command(
     "FCALL function numkeys [key ...] [arg ...]",
     "write noscript; 7.0.0",
     "Call a function",
-    differs="The variables of a library last for one call.",
+    differs="A library's variables are reset after each call.",
 )
 command(
     "FCALL_RO function numkeys [key ...] [arg ...]",
     "readonly noscript; 7.0.0",
-    "Call a function that only reads",
+    "Call a read-only function",
 )
 command("FUNCTION", "write noscript; 7.0.0", "Manage libraries of functions")
 command("FUNCTION DELETE library-name", "@write; 7.0.0", "Delete a library")
 command("FUNCTION DUMP", "7.0.0", "Serialize all libraries")
 command("FUNCTION FLUSH [ASYNC | SYNC]", "@write; 7.0.0", "Delete all libraries")
-command("FUNCTION KILL", "allow_busy; 7.0.0", "End the running function")
+command("FUNCTION KILL", "allow_busy; 7.0.0", "Stop the running function")
 command(
     "FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE]",
     "7.0.0",
@@ -70,9 +74,9 @@ command("FUNCTION STATS", "allow_busy; 7.0.0", "Describe the running function")
 connection_command = CommandGroup("connection", kind=Kind.CONNECTION)
 server_command = CommandGroup("server", kind=Kind.SERVER)
 CommandGroup("scripting", kind=Kind.CONNECTION)(
-    "SCRIPT DEBUG (YES | SYNC | NO)", "3.2.0", "Choose whether scripts are debugged", known_level=4
+    "SCRIPT DEBUG (YES | SYNC | NO)", "3.2.0", "Set the debug mode for scripts", known_level=4
 )
-connection_command("ECHO message", "loading stale fast; 1.0.0", "Return the message")
-connection_command("PING [message]", "fast; 1.0.0", "Answer PONG or the message")
-connection_command("SELECT index", "loading stale fast; 1.0.0", "Choose a database")
+connection_command("ECHO message", "loading stale fast; 1.0.0", "Return the given string")
+connection_command("PING [message]", "fast; 1.0.0", "Return PONG, or the given message")
+connection_command("SELECT index", "loading stale fast; 1.0.0", "Select a database")
 server_command("TIME", "loading stale fast; 2.6.0", "Return the time of this node")

@@ -88,7 +88,7 @@ class RdbInput:
 
     def malformed_error(self, problem: str) -> MalformedRdb:
         """Create an error that reports `problem` at the current offset."""
-        return MalformedRdb(f"{problem} before byte {self.offset}")
+        return MalformedRdb(f"{problem}, before byte {self.offset}")
 
     def read_bytes(self, count: int) -> bytes:
         """Read exactly `count` bytes, or raise `MalformedRdb` if the input ends first."""
@@ -174,7 +174,7 @@ class RdbInput:
         """Read an unsigned integer in RDB's variable-size length encoding."""
         first_byte = self.read_byte()
         if first_byte >= _SPECIAL_ENCODING:
-            raise self.malformed_error("no length")
+            raise self.malformed_error("a missing length")
         return self._read_length_after(first_byte)
 
     def read_time_ms(self) -> int:
@@ -191,7 +191,7 @@ class RdbInput:
             return int.from_bytes(self.read_bytes(4))
         if first_byte == _LENGTH_64:
             return int.from_bytes(self.read_bytes(8))
-        raise self.malformed_error(f"a length of an unknown kind, {first_byte:#x},")
+        raise self.malformed_error(f"an unknown length encoding ({first_byte:#x})")
 
     def read_string(self) -> bytes:
         """Read a string in any encoding: raw, integer or LZF-compressed."""
@@ -217,7 +217,7 @@ class RdbInput:
             case 3:
                 return run_steps(self._read_compressed_string())
             case _:
-                raise self.malformed_error(f"a string of an unknown kind, {first_byte:#x},")
+                raise self.malformed_error(f"an unknown string encoding ({first_byte:#x})")
 
     def read_listpack(self) -> Iterator[list[bytes]]:
         """Read a string that contains a listpack, and yield its elements in chunks."""
@@ -248,7 +248,7 @@ class RdbInput:
         compressed_size, uncompressed_size = self.read_length(), self.read_length()
         if uncompressed_size > self.string_bytes_max:
             raise StringTooBig(
-                f"a string of {uncompressed_size} bytes stands before byte {self.offset}"
+                f"a string of {uncompressed_size} bytes is too large, before byte {self.offset}"
             )
         string = yield from decompress_in_steps(self.read_bytes(compressed_size), uncompressed_size)
         if string is None:

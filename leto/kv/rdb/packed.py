@@ -105,7 +105,7 @@ def decode_listpack(data: bytes, *, is_below_level_4: bool = False) -> Iterator[
             offset += width + 1
             continue
         else:
-            raise CorruptEncoding("an element of an unknown kind in a listpack")
+            raise CorruptEncoding("an unknown element encoding in a listpack")
         elements.append(data[offset : offset + length])
         offset += length
         size = offset - element_start
@@ -115,7 +115,7 @@ def decode_listpack(data: bytes, *, is_below_level_4: bool = False) -> Iterator[
         )
         offset += _backlen_bytes(size) - has_short_backlen
     if offset != end or count not in {yielded_count + len(elements), _UNKNOWN_COUNT}:
-        raise CorruptEncoding("a listpack that does not end where it says")
+        raise CorruptEncoding("a listpack with an incorrect size")
     yield elements
 
 
@@ -125,10 +125,10 @@ def _read_header(data: bytes, header: struct.Struct, encoding_name: str) -> tupl
     Return its size in bytes and its element count.
     """
     if len(data) <= header.size:
-        raise CorruptEncoding(f"a {encoding_name} without an end")
+        raise CorruptEncoding(f"a {encoding_name} without an end marker")
     header_fields = header.unpack_from(data)
     if header_fields[0] != len(data) or data[-1] != _END:
-        raise CorruptEncoding(f"a {encoding_name} of another length than it says")
+        raise CorruptEncoding(f"a {encoding_name} with an incorrect length")
     return header_fields[0], header_fields[-1]
 
 
@@ -221,7 +221,7 @@ def decode_ziplist(data: bytes) -> Iterator[list[bytes]]:
         else:
             width = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}.get(first_byte)
             if width is None:
-                raise CorruptEncoding("an element of an unknown kind in a ziplist")
+                raise CorruptEncoding("an unknown element encoding in a ziplist")
             elements.append(
                 b"%d" % int.from_bytes(data[offset : offset + width], "little", signed=True)
             )
@@ -230,7 +230,7 @@ def decode_ziplist(data: bytes) -> Iterator[list[bytes]]:
         elements.append(data[offset : offset + length])
         offset += length
     if offset != end or count not in {yielded_count + len(elements), _UNKNOWN_COUNT}:
-        raise CorruptEncoding("a ziplist that does not end where it says")
+        raise CorruptEncoding("a ziplist with an incorrect size")
     yield elements
 
 
@@ -243,7 +243,7 @@ def decode_zipmap(data: bytes) -> Iterator[list[bytes]]:
     elements: list[bytes] = []
     offset, end = 1, len(data) - 1
     if end < 1 or data[-1] != _END:
-        raise CorruptEncoding("a zipmap without an end")
+        raise CorruptEncoding("a zipmap without an end marker")
     while offset < end:
         if len(elements) == STRINGS_PER_CHUNK:
             yield elements
@@ -257,11 +257,11 @@ def decode_zipmap(data: bytes) -> Iterator[list[bytes]]:
             padding_bytes = data[offset] if is_value and offset < end else 0
             offset += is_value
             if offset + length > end:
-                raise CorruptEncoding("a zipmap that does not end where it says")
+                raise CorruptEncoding("a zipmap with an incorrect size")
             elements.append(data[offset : offset + length])
             offset += length + padding_bytes
     if offset != end:
-        raise CorruptEncoding("a zipmap that does not end where it says")
+        raise CorruptEncoding("a zipmap with an incorrect size")
     yield elements
 
 
@@ -272,7 +272,7 @@ def decode_intset(data: bytes) -> Iterator[list[bytes]]:
     width, count = _INTSET_HEADER.unpack_from(data)
     format_letter = {2: "h", 4: "i", 8: "q"}.get(width)
     if format_letter is None or len(data) != _INTSET_HEADER.size + width * count:
-        raise CorruptEncoding("an intset of another length than it says")
+        raise CorruptEncoding("an intset with an incorrect length")
     previous: int | None = None
     chunk_bytes = width * STRINGS_PER_CHUNK
     for offset in range(_INTSET_HEADER.size, len(data), chunk_bytes):
@@ -280,6 +280,6 @@ def decode_intset(data: bytes) -> Iterator[list[bytes]]:
         members = struct.unpack(f"<{len(chunk) // width}{format_letter}", chunk)
         with_previous = members if previous is None else (previous, *members)
         if any(first >= second for first, second in pairwise(with_previous)):
-            raise CorruptEncoding("an intset out of order")
+            raise CorruptEncoding("an unsorted intset")
         previous = members[-1]
         yield [b"%d" % member for member in members]

@@ -247,7 +247,7 @@ def _skip_array(source: RdbInput) -> None:
             case _ArrayPart.INTEGER | _ArrayPart.FLOAT:
                 source.read_bytes(8)
             case _:
-                raise source.malformed_error("an element of an unknown kind in an array")
+                raise source.malformed_error("an unknown element encoding in an array")
 
 
 def _skip_module_parts(source: RdbInput) -> None:
@@ -279,4 +279,4 @@ def _verify_checksum(source: RdbInput, version: int) -> None:
     computed = source.checksum()
     stored = int.from_bytes(source.read_bytes(CHECKSUM_BYTES), "little")
     if stored not in {0, computed}:
-        raise source.malformed_error("the checksum does not match, so there is an error somewhere")
+        raise source.malformed_error("a checksum mismatch")

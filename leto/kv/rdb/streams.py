@@ -204,13 +204,13 @@ def _read_consumers(source: RdbInput, version: int) -> Iterator[list[bytes]]:
             if count % _CHUNK_RECORDS == 0:
                 yield []
     if owner_by_id.keys() != deliveries.keys():
-        raise CorruptEncoding("entries that are pending for no consumer")
+        raise CorruptEncoding("pending entries without a consumer")
     for chunk in iter_chunks(sorted(deliveries), _CHUNK_RECORDS):
         parts: list[bytes] = []
         for stream_id in chunk:
             time_ms, delivery_count = deliveries[stream_id]
             if time_ms < 0:
-                raise CorruptEncoding("a delivery before 1970")
+                raise CorruptEncoding("a negative delivery time")
             delivery = Delivery(stream_id, time_ms, delivery_count, owner_by_id[stream_id])
             if stream_id in release_rank_by_id:
                 delivery = Delivery.make_released(

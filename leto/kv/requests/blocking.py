@@ -181,42 +181,42 @@ def parse_blocking(keyspace: Keyspace, arguments: Request) -> tuple[BlockingComm
 @command(
     "BLPOP key ... timeout",
     "write noscript blocking; access delete; 2.0.0",
-    "Remove and return a first element, or wait for one",
+    "Pop the first element of a list, or block until one is available",
 )
 @command(
     "BRPOP key ... timeout",
     "write noscript blocking; access delete; 2.0.0",
-    "Remove and return a last element, or wait for one",
+    "Pop the last element of a list, or block until one is available",
 )
 @command(
     "BLMOVE source destination (LEFT | RIGHT) (LEFT | RIGHT) timeout",
     "write denyoom noscript blocking; access delete, insert; 6.2.0",
-    "Move an element from one list to another, or wait for one",
+    "Move an element from one list to another, or block until one is available",
 )
 @command(
     "BRPOPLPUSH source destination timeout",
     "write denyoom noscript blocking; access delete, insert; 2.2.0",
-    "Move a last element to the front of another list, or wait for one",
+    "Move the last element of a list to the front of another, or block until one is available",
 )
 @command(
     "BLMPOP timeout numkeys key ... (LEFT | RIGHT) [COUNT count]",
     "write blocking; access delete; 7.0.0",
-    "Remove and return elements of the first list that has any, or wait",
+    "Pop elements from the first non-empty list, or block until one is available",
 )
 @sorted_set_command(
     "BZPOPMIN key ... timeout",
     "write noscript blocking fast; access delete; 5.0.0",
-    "Remove and return a member with the lowest score, or wait for one",
+    "Pop the member with the lowest score, or block until one is available",
 )
 @sorted_set_command(
     "BZPOPMAX key ... timeout",
     "write noscript blocking fast; access delete; 5.0.0",
-    "Remove and return a member with the highest score, or wait for one",
+    "Pop the member with the highest score, or block until one is available",
 )
 @sorted_set_command(
     "BZMPOP timeout numkeys key ... (MIN | MAX) [COUNT count]",
     "write blocking; access delete; 7.0.0",
-    "Remove and return members of the first sorted set that has any, or wait",
+    "Pop members from the first non-empty sorted set, or block until one is available",
 )
 def pop_without_blocking(
     keyspace: Keyspace, arguments: Request, stamp_ms: int

@@ -55,7 +55,7 @@ def _find_options(request: Request) -> Request:
 _OPTION_LEVELS: Final = OptionLevels({b"FOR": SHARDING_LEVEL}, _find_options)
 
 command = CommandGroup("session", level=1)
-command("SESSION", "write; 0.1.0", "Perform commands exactly once")
+command("SESSION", "write; 0.1.0", "Execute commands exactly once")
 command(
     "SESSION REGISTER [FOR key-name]",
     "denyoom; 0.1.0",
@@ -65,7 +65,7 @@ command(
 command(
     "SESSION PERFORM session number waiting-from command [arg ...]",
     "denyoom; 0.1.0",
-    "Perform a write once, however often it is sent",
+    "Execute a write only once, even if it is retried",
 )
 command(
     "SESSION CLOSE session [FOR key-name]", "0.1.0", "Close a session", option_levels=_OPTION_LEVELS
@@ -73,7 +73,7 @@ command(
 command(
     "FORWARDED ticket command [arg ...]",
     "write denyoom noscript no_multi; 0.2.0",
-    "Perform a write that a node of an earlier version passes on",
+    "Execute a write that a node of an earlier version has forwarded",
     level=2,
 )
 

@@ -156,7 +156,11 @@ def _count_bits(value: String, bit_range: _Range) -> Steps[Reply]:
     return count
 
 
-@command("BITPOS key bit [start [end [BYTE | BIT]]]", "readonly; 2.8.7", "Find a set or clear bit")
+@command(
+    "BITPOS key bit [start [end [BYTE | BIT]]]",
+    "readonly; 2.8.7",
+    "Find the first bit that is 1 or 0",
+)
 def bitpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     _, key, bit_text, *range_args = arguments
     bit = read_integer(bit_text)
@@ -214,7 +218,7 @@ _OPTION_LEVELS: Final = OptionLevels(
 @command(
     "BITOP (AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE) destination key ...",
     "write denyoom; 2.6.0",
-    "Combine values by bits",
+    "Perform a bitwise operation on strings and store the result",
     needs_memory_check=always,
     option_levels=_OPTION_LEVELS,
 )
@@ -343,7 +347,7 @@ class _BitfieldOperation:
 @command(
     "BITFIELD key [GET encoding offset | SET encoding offset value | INCRBY encoding offset increment | OVERFLOW (WRAP | SAT | FAIL)] ...",
     "write denyoom; 3.2.0",
-    "Read and change integers in a value",
+    "Read and modify integer bit fields in a string",
     writes_with="SET INCRBY",
     needs_memory_check=always,
 )
@@ -378,7 +382,9 @@ def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 @command(
-    "BITFIELD_RO key [GET encoding offset] ...", "readonly fast; 6.0.0", "Read integers in values"
+    "BITFIELD_RO key [GET encoding offset] ...",
+    "readonly fast; 6.0.0",
+    "Read integer bit fields in a string",
 )
 def bitfield_ro(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     operations = _read_bitfield_operations(arguments[2:])

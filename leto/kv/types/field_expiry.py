@@ -199,12 +199,12 @@ def _read_expiry_ms(text: bytes, time_format: TimeFormat, stamp_ms: int, command
 @command(
     "HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
-    "Set the time to live of fields",
+    "Set the time to live of hash fields in seconds",
 ).with_argument(SECONDS)
 @command(
     "HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field ...",
     "write denyoom fast; update; 7.4.0",
-    "Set the time to live of fields in ms",
+    "Set the time to live of hash fields in milliseconds",
 ).with_argument(MILLIS)
 @command(
     "HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field ...",
@@ -276,7 +276,7 @@ def _read_field_names(args: Request) -> Request:
 @command(
     "HPERSIST key FIELDS numfields field ...",
     "write fast; update; 7.4.0",
-    "Let fields stay for good",
+    "Remove the expiry of hash fields",
 )
 def hpersist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     editor = _HashEditor(keyspace, arguments[1], keyspace.get_for_update(arguments[1], Hash))
@@ -376,12 +376,12 @@ def hsetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Inc
 @command(
     "HTTL key FIELDS numfields field ...",
     "readonly fast; 7.4.0",
-    "Return the seconds that fields have to live",
+    "Return the time to live of hash fields in seconds",
 ).with_argument(SECONDS)
 @command(
     "HPTTL key FIELDS numfields field ...",
     "readonly fast; 7.4.0",
-    "Return the milliseconds that fields have to live",
+    "Return the time to live of hash fields in milliseconds",
 ).with_argument(MILLIS)
 @command(
     "HEXPIRETIME key FIELDS numfields field ...",

@@ -173,7 +173,9 @@ def hincrby(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 @command(
-    "HINCRBYFLOAT key field increment", "write denyoom fast; 2.6.0", "Increment a decimal field"
+    "HINCRBYFLOAT key field increment",
+    "write denyoom fast; 2.6.0",
+    "Increment a hash field by a floating-point number",
 )
 def hincrbyfloat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, field, text = arguments
@@ -218,7 +220,7 @@ def hmget(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return tuple([fields.get(field) for field in arguments[2:]])
 
 
-@command("HEXISTS key field", "readonly fast; RO; 2.0.0", "Tell if a field exists")
+@command("HEXISTS key field", "readonly fast; RO; 2.0.0", "Check whether a hash field exists")
 def hexists(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return int(arguments[2] in _get_fields(keyspace, arguments[1]))
 

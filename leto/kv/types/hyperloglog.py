@@ -52,7 +52,7 @@ _Ranks: TypeAlias = dict[int, int]
 
 
 @command(
-    "PFADD key [element ...]", "write denyoom fast; insert; 2.8.9", "Add elements to HyperLogLogs"
+    "PFADD key [element ...]", "write denyoom fast; insert; 2.8.9", "Add elements to a HyperLogLog"
 )
 def pfadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     """Add elements, and return 1 if a register changed or the key was created, otherwise 0.
@@ -76,7 +76,11 @@ def pfadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return 1
 
 
-@command("PFCOUNT key ...", "readonly; RW access; 2.8.9", "Estimate how many elements were added")
+@command(
+    "PFCOUNT key ...",
+    "readonly; RW access; 2.8.9",
+    "Estimate the number of distinct elements in HyperLogLogs",
+)
 def pfcount(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     """Estimate the number of distinct elements in the union of the keys.
 

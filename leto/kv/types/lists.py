@@ -252,7 +252,7 @@ def move_element(
 @command(
     "LMPOP numkeys key ... (LEFT | RIGHT) [COUNT count]",
     "write; access delete; 7.0.0",
-    "Remove and return elements of the first list that has any",
+    "Pop elements from the first non-empty list",
 )
 def lmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     keys, side, count = read_multi_pop(arguments, (b"LEFT", b"RIGHT"))

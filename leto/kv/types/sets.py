@@ -214,13 +214,17 @@ def _get_members(keyspace: Keyspace, key: bytes) -> Members:
     return PackedDict() if set_ is None else set_.members
 
 
-@command("SISMEMBER key member", "readonly fast; RO; 1.0.0", "Tell if a set has a member")
+@command(
+    "SISMEMBER key member", "readonly fast; RO; 1.0.0", "Check whether a value is a member of a set"
+)
 def sismember(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return int(arguments[2] in _get_members(keyspace, arguments[1]))
 
 
 @command(
-    "SMISMEMBER key member ...", "readonly fast; 6.2.0", "Tell which of several members a set has"
+    "SMISMEMBER key member ...",
+    "readonly fast; 6.2.0",
+    "Check whether each of several values is a member of a set",
 )
 def smismember(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     members = _get_members(keyspace, arguments[1])
@@ -456,7 +460,9 @@ def store_combined(
 
 
 @command(
-    "SINTERCARD numkeys key ... [LIMIT limit]", "readonly; 7.0.0", "Count members common to sets"
+    "SINTERCARD numkeys key ... [LIMIT limit]",
+    "readonly; 7.0.0",
+    "Count the members of the intersection of sets",
 )
 def sintercard(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int

@@ -164,7 +164,11 @@ def _read_options(args: Sequence[bytes], allowed: Sequence[bytes]) -> _Options:
     return options
 
 
-@command("SETNX key value", "write denyoom fast; OW insert; 1.0.0", "Set a value unless one exists")
+@command(
+    "SETNX key value",
+    "write denyoom fast; OW insert; 1.0.0",
+    "Set a key's value only if the key does not exist",
+)
 def setnx(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, value = arguments
     if keyspace.get(key) is not None:
@@ -174,14 +178,18 @@ def setnx(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 
 
 @command(
-    "SETEX key seconds value", "write denyoom; OW update; 2.0.0", "Set a value for some seconds"
+    "SETEX key seconds value",
+    "write denyoom; OW update; 2.0.0",
+    "Set a key's value and its time to live in seconds",
 )
 def setex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     return _set_with_ttl(keyspace, arguments, stamp_ms, "setex", SECONDS)
 
 
 @command(
-    "PSETEX key milliseconds value", "write denyoom; OW update; 2.6.0", "Set a value for some ms"
+    "PSETEX key milliseconds value",
+    "write denyoom; OW update; 2.6.0",
+    "Set a key's value and its time to live in milliseconds",
 )
 def psetex(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     return _set_with_ttl(keyspace, arguments, stamp_ms, "psetex", MILLIS)
@@ -359,7 +367,10 @@ def _increment(keyspace: Keyspace, key: bytes, increment: int) -> Reply:
 
 
 @command(
-    "INCRBYFLOAT key increment", "write denyoom fast; 2.6.0", "Increment a decimal value", level=2
+    "INCRBYFLOAT key increment",
+    "write denyoom fast; 2.6.0",
+    "Increment a value by a floating-point number",
+    level=2,
 )
 def incrbyfloat(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, increment_text = arguments
@@ -401,7 +412,11 @@ def mset(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return OK
 
 
-@command("MSETNX (key value) ...", "write denyoom; OW insert; 1.0.1", "Set keys unless one exists")
+@command(
+    "MSETNX (key value) ...",
+    "write denyoom; OW insert; 1.0.1",
+    "Set several keys only if none of the keys exists",
+)
 def msetnx(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     if len(arguments) % 2 == 0:
         return errors.wrong_arity("msetnx")

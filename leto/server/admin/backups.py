@@ -50,13 +50,13 @@ _RDB_VARIANT_BY_LAST_ARG: Final = {
 }
 _RETRY_US: Final = 1_000
 _NO_LEADER: Final = ErrorReply(
-    "CLUSTERDOWN no leader has confirmed that this node is up to date: RAFT BACKUP BEGIN LOCAL"
-    " takes what it has"
+    "CLUSTERDOWN no leader has confirmed that this node is up to date: use RAFT BACKUP BEGIN LOCAL"
+    " to back up its local data anyway"
 )
 _NO_BACKUP_STARTED: Final = ErrorReply(
-    "ERR this connection has no backup: begin with RAFT BACKUP BEGIN"
+    "ERR no backup is in progress on this connection: send RAFT BACKUP BEGIN first"
 )
-_CHUNK_PENDING: Final = ErrorReply("ERR the last piece has not been sent yet")
+_CHUNK_PENDING: Final = ErrorReply("ERR the last part of the backup has not been sent yet")
 
 
 class BackupCommands:

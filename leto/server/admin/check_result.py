@@ -43,7 +43,7 @@ class CheckResult:
             return "equal"
         names = ", ".join([node.name for node in self.diverged_nodes])
         keys = " ".join(map(quote_arg, self.keys))
-        difference = f"keys {keys}" if keys else "what belongs to no key"
+        difference = f"keys {keys}" if keys else "data other than keys"
         return (
             f"{names} differs: {difference}" if self.has_majority else f"nodes differ: {difference}"
         )

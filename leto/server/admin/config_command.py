@@ -15,7 +15,12 @@ command(
     "CONFIG",
     "admin noscript loading stale; 2.0.0",
     "Manage settings",
-    differs="SET changes `notify-keyspace-events`, `maxmemory`, the parameters of eviction and `requirepass` for the whole cluster, and [other parameters](parameters.md) for this node until it restarts. REWRITE has no file. Leto publishes no keyspace event when a read misses a key.",
+    differs=(
+        "SET changes `notify-keyspace-events`, `maxmemory`, the parameters of eviction and"
+        " `requirepass` for the whole cluster, and [other parameters](parameters.md) for this node"
+        " until it restarts. REWRITE is not supported. Leto publishes no keyspace event when a"
+        " read misses a key."
+    ),
 )
 command("CONFIG GET parameter ...", "2.0.0", "Return settings")
 command("CONFIG RESETSTAT", "2.0.0", "Reset the statistics of INFO")

@@ -57,8 +57,8 @@ def _check_disk_progress(server: ServerStatus) -> Iterator[Condition]:
         yield Condition(
             "disk_hangs",
             Severity.NOT_SERVING,
-            f"the disk of {server.settings.name} hangs: an operation has been pending for"
-            f" {stall_us // _SECOND_US} s. Check that disk, and stop no other node",
+            f"the disk of {server.settings.name} is not responding: an operation has been pending"
+            f" for {stall_us // _SECOND_US} s. Check that disk, and stop no other node",
         )
 
 
@@ -121,8 +121,8 @@ def _check_disk_space(server: ServerStatus) -> Iterator[Condition]:
         yield Condition(
             "disk_fills",
             Severity.WARNING,
-            f"the disk of {node_name} will be full in {full_in_us // _HOUR_US} hours, if it keeps filling"
-            " like this: delete keys or other files, or enlarge the disk",
+            f"the disk of {node_name} will be full in {full_in_us // _HOUR_US} hours, at the"
+            " current rate: delete keys or other files, or enlarge the disk",
         )
 
 
@@ -152,8 +152,9 @@ def _check_certificate(server: ServerStatus) -> Iterator[Condition]:
     yield Condition(
         "certificate_expires",
         Severity.PROBLEM if days_left < 0 else Severity.WARNING,
-        f"the certificate of {server.settings.name}, or one that signs it, {expiry_text}: create new"
-        " ones with leto certs or your CA; the node will use them automatically",
+        f"the certificate of {server.settings.name}, or a CA certificate in its chain,"
+        f" {expiry_text}: create new ones with leto certs or your CA; the node will use them"
+        " automatically",
     )
 
 
@@ -163,8 +164,9 @@ def _check_archive(server: ServerStatus) -> Iterator[Condition]:
         yield Condition(
             "archive_fails",
             Severity.WARNING,
-            f"{server.settings.name} cannot write its archive, so recent moments cannot be restored"
-            f" from it: {server.archive_error}. Check the disk of -archive, or lower -archive-keep",
+            f"{server.settings.name} cannot write its archive, so point-in-time recovery is"
+            f" missing the latest writes: {server.archive_error}. Check the disk of -archive, or"
+            " lower -archive-keep",
         )
 
 
@@ -254,7 +256,9 @@ def _check_leader(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
     elif cluster_view.raft.leader is None:
         unreachable_names = " and ".join(_unreachable_voter_names(cluster_view))
         cause = f": it has no link to {unreachable_names}" if unreachable_names else ""
-        yield Condition("no_leader", Severity.NOT_SERVING, f"{node_name} knows no leader{cause}")
+        yield Condition(
+            "no_leader", Severity.NOT_SERVING, f"{node_name} does not know a leader{cause}"
+        )
 
 
 def _check_own_lag(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
@@ -330,8 +334,9 @@ def _check_upgrade(server: ServerStatus, cluster_view: ClusterView) -> Iterator[
         yield Condition(
             "half_upgraded",
             Severity.WARNING,
-            "all nodes run the new release, but the cluster still writes the log for the previous"
-            " one: send RAFT UPGRADE to use all new features. After that, no node can go back",
+            "all nodes run the new release, but the cluster still uses the log format of the"
+            " previous one: send RAFT UPGRADE to enable all new features. After that, no node can"
+            " be downgraded",
         )
 
 
@@ -340,7 +345,7 @@ def _check_divergence(server: ServerStatus, _cluster_view: ClusterView) -> Itera
     check_result = server.last_check_result
     if check_result is not None and check_result.diverged_nodes:
         remedy = (
-            "it copies the data of the others"
+            "it is replacing its data with a copy from the majority"
             if check_result.has_majority
             else "find out which one is wrong, remove it with LEAVE, and start it with an empty data directory"
         )
@@ -355,15 +360,16 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
         yield Condition(
             "no_majority",
             Severity.WARNING,
-            f"{node_name} reaches too few nodes for writes: start {' and '.join(unreachable_names)}. Only if"
-            f" the disks of a majority are permanently lost: RAFT RECOVER LOST {' '.join(unreachable_names)}",
+            f"{node_name} cannot reach a majority, so writes fail: start"
+            f" {' and '.join(unreachable_names)}. Only if the disks of a majority are permanently"
+            f" lost: RAFT RECOVER LOST {' '.join(unreachable_names)}",
         )
     elif spare_voters == 0 and cluster_view.raft.configuration.voters == (server.node_id,):
         yield Condition(
             "survives_no_loss",
             Severity.WARNING,
-            f"{node_name} is the only node that has the data, so its loss would be final: start new nodes"
-            f" with -join {cluster_view.identity.client_address}",
+            f"{node_name} has the only copy of the data, which would be lost with its disk: start"
+            f" new nodes with -join {cluster_view.identity.client_address}",
         )
     elif spare_voters == 0:
         remedy = (
@@ -388,8 +394,9 @@ def _check_priorities(_server: ServerStatus, cluster_view: ClusterView) -> Itera
             yield Condition(
                 "priority_zero",
                 Severity.WARNING,
-                f"{member.name} has priority 0, so a running majority can be left without a leader:"
-                f" send RAFT PRIORITY {member.name} 1, give the others more, and use -hand-back 10s",
+                f"{member.name} has priority 0, so the cluster may be unable to elect a leader"
+                f" even when a majority is up: send RAFT PRIORITY {member.name} 1, give the other"
+                " members a higher priority, and use -hand-back 10s",
                 member.name,
             )
 
@@ -408,8 +415,9 @@ def _check_join_setting(server: ServerStatus, cluster_view: ClusterView) -> Iter
     yield Condition(
         "has_no_join",
         Severity.WARNING,
-        f"{server.settings.name} runs without -join: if it loses its disk, it will start a new, empty"
-        f" cluster. Write -join {join_addresses} into its settings; the next start will use it",
+        f"{server.settings.name} runs without -join: if it loses its disk, it will start a new,"
+        f" empty cluster. Add -join {join_addresses} to its settings; it takes effect at the next"
+        " restart",
     )
 
 

@@ -30,8 +30,8 @@ from leto.server.log.repair.state import RepairState
 
 command = CommandGroup("server", kind=CommandKind.SERVER)
 generic_command = CommandGroup("generic", kind=CommandKind.SERVER)
-command("MEMORY STATS", "4.0.0", "Describe what the memory of this node holds")
-command("MEMORY DOCTOR", "4.0.0", "Say what is wrong with the memory of this node", known_level=4)
+command("MEMORY STATS", "4.0.0", "Return memory usage statistics")
+command("MEMORY DOCTOR", "4.0.0", "Report memory problems of this node", known_level=4)
 command("INFO [section ...]", "loading stale @dangerous; 1.0.0", "Describe this node")
 command(
     "ROLE", "noscript loading stale fast @admin @dangerous; 2.8.12", "Return the role of this node"
@@ -39,13 +39,13 @@ command(
 generic_command(
     "WAIT numreplicas timeout",
     "no_multi @connection; 3.0.0",
-    "Return how many replicas have the writes of the connection",
+    "Return how many replicas have stored this connection's writes",
     differs="Answers at once, because a majority of the nodes has every acknowledged write. In a script, the answer is 0.",
 )
 generic_command(
     "WAITAOF numlocal numreplicas timeout",
     "no_multi @connection; 7.2.0",
-    "Return how many disks have the writes of the connection",
+    "Return how many nodes have synced this connection's writes to disk",
     known_level=3,
 )
 
@@ -205,7 +205,7 @@ def memory_stats(server: ServerStatus) -> Reply:
 def memory_doctor(server: ServerStatus) -> Reply:
     """Build the reply to MEMORY DOCTOR from the health condition about memory, if there is one."""
     condition = next(check_memory(server), None)
-    text = "The memory of this node is in order" if condition is None else condition.text
+    text = "This node has no memory problems" if condition is None else condition.text
     return Verbatim(f"{text}.\n".encode())
 
 

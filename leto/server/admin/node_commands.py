@@ -37,14 +37,14 @@ command("LOLWUT [VERSION version]", "readonly fast; 5.0.0", "Return the version"
 command(
     "REPLICAOF (host port | NO ONE)",
     "admin noscript stale; 5.0.0",
-    "Follow another server, or none",
+    "Make the server a replica or a master",
     known_level=3,
     differs="The leader answers NO ONE with OK. To copy a redis-server, use `leto import --follow`.",
 )
 command(
     "SLAVEOF (host port | NO ONE)",
     "admin noscript stale; 1.0.0",
-    "Follow another server, or none",
+    "Make the server a replica or a master",
     known_level=3,
 )
 command(
@@ -61,7 +61,7 @@ command(
     "Return the Unix time of the last snapshot",
 )
 command(
-    "MONITOR", "admin noscript loading stale no_multi; 1.0.0", "Show the commands of all clients"
+    "MONITOR", "admin noscript loading stale no_multi; 1.0.0", "Stream the commands of all clients"
 )
 command(
     "SYNC",
@@ -74,7 +74,7 @@ command(
 command(
     "PSYNC replicationid offset",
     "admin noscript no_async_loading no_multi; 2.8.0",
-    "Follow a redis-server",
+    "Start replication (sent by a replica)",
     known_level=3,
     differs="Refused, because a redis-server cannot be a replica of a Leto node.",
     arity=-3,
@@ -104,10 +104,10 @@ _RECOVER_WAIT_US: Final = 10_000_000  # detecting a lost quorum takes 2 or 3 ele
 _RECOVER_POLL_US: Final = 100_000
 
 _REPLICAOF_UNSUPPORTED: Final = ErrorReply(
-    "ERR to follow a redis-server there is `leto import --follow`"
+    "ERR Leto cannot be a replica; to replicate from a redis-server, use `leto import --follow`"
 )
 _NOT_PROMOTED: Final = ErrorReply(
-    "ERR a cluster elects its leader; RAFT TRANSFER lets this node lead"
+    "ERR the leader is elected by the cluster; use RAFT TRANSFER to make this node the leader"
 )
 
 

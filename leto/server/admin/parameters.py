@@ -37,14 +37,18 @@ _AUTO: Final = b"auto"  # each node derives `maxmemory` from its available memor
 _MIN_REPLICAS: Final = b"min-replicas-to-write"
 _REPLICATION_SIZE_PARAMETERS: Final = frozenset({b"repl-backlog-size"})
 _YES_OR_NO: Final = frozenset({b"yes", b"no"})
-_ALWAYS_DURABLE_REASON: Final = "each write is on the disks of a majority before it is answered"
+_ALWAYS_DURABLE_REASON: Final = (
+    "every write is synced to disk on a majority before it is acknowledged"
+)
 _IMMUTABLE_REASONS: Final = {
     b"appendfsync": _ALWAYS_DURABLE_REASON,
     b"appendonly": _ALWAYS_DURABLE_REASON,
-    **dict.fromkeys(EVICTION_DEFAULTS, "the nodes of a program have no keys to evict"),
-    b"replicaof": "nodes follow their leader: RAFT TRANSFER chooses another one",
+    **dict.fromkeys(
+        EVICTION_DEFAULTS, "this node replicates a Python object, and has no keys to evict"
+    ),
+    b"replicaof": "every node replicates from the elected leader: use RAFT TRANSFER to change the leader",
     b"save": f"{_ALWAYS_DURABLE_REASON}, and snapshots are taken as the log grows",
-    b"slaveof": "nodes follow their leader: RAFT TRANSFER chooses another one",
+    b"slaveof": "every node replicates from the elected leader: use RAFT TRANSFER to change the leader",
 }
 """The explanation in the error when a client tries to change one of these parameters."""
 
@@ -217,7 +221,9 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
         elif value.lower() != parameters[name]:
             return _config_set_error(
                 display_name,
-                _IMMUTABLE_REASONS.get(name, "can't set immutable config: the node's flags decide"),
+                _IMMUTABLE_REASONS.get(
+                    name, "can't set immutable config: it is determined by the node's flags"
+                ),
             )
         if name in {_KEYSPACE_EVENTS, _MAXMEMORY} or canonical_name in TUNING_DEFAULTS:
             changes.cluster_wide[canonical_name] = value
@@ -268,7 +274,10 @@ def _check_tuning_value(status: ServerStatus, name: bytes, value: bytes) -> str:
         raft = status.raft
         guaranteed_replicas = len(raft.configuration.voters) // 2 if raft is not None else 0
         if parsed > guaranteed_replicas:
-            return f"each write is on a majority, so on {guaranteed_replicas} other nodes, and waits for no more"
+            return (
+                f"a write waits only for a majority, which is the leader and {guaranteed_replicas}"
+                " other nodes"
+            )
     return ""
 
 

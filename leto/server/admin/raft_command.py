@@ -24,19 +24,18 @@ command("RAFT", "admin noscript no_multi; 0.1.0", "Administer the cluster")
 command(
     "RAFT TRANSFER [name]",
     "0.1.0",
-    "Make this member the leader, or without a name the most suitable one",
+    "Transfer leadership to the named member, or to the most suitable one if no name is given",
 )
 command(
     "RAFT PRIORITY name priority",
     "0.1.0",
-    "Prefer members with a higher priority as leaders. A member does not campaign once it knows that"
-    " its priority 0 is committed; a leader keeps leading until RAFT TRANSFER, unless it runs with"
-    " -hand-back",
+    "Prefer members with a higher priority as leaders. A member with priority 0 does not start"
+    " elections. The current leader stays until RAFT TRANSFER, unless it runs with -hand-back",
 )
 command(
     "RAFT ROLE name (VOTER | LEARNER)",
     "0.1.0",
-    "Give a member a vote, or let it only store data and answer reads",
+    "Make a member a voter, or a learner that only replicates data and serves reads",
 )
 command(
     "RAFT LEASE milliseconds",
@@ -46,12 +45,13 @@ command(
 command(
     "RAFT UPGRADE",
     "0.2.0",
-    "Use all features of this release, once all nodes run it; after that no node can go back",
+    "Enable all features of this release, once all nodes run it; after that, no node can be"
+    " downgraded",
 )
 command(
     "RAFT BACKUP (BEGIN [LOCAL | RDB | RDB-REDIS-7 | RDB-REDIS-8.8 | RDB-VALKEY] | NEXT | DONE)",
     "0.2.0",
-    "Freeze all data, then return it in parts; `leto backup` uses this command",
+    "Take a consistent copy of all data and return it in parts; `leto backup` uses this command",
 )
 command(
     "RAFT COMPARE",
@@ -61,35 +61,40 @@ command(
 command(
     "RAFT SPLIT (CANCEL | first-slot name ...)",
     "0.3.0",
-    "Turn these learners into a new shard, which owns the slots from this one on; `leto split` does"
-    " this for you. CANCEL takes the slots back if all these nodes are lost before the shard starts",
+    "Turn these learners into a new shard, which owns the slots from first-slot upwards; `leto"
+    " split` does this for you. CANCEL returns the slots to this shard if all those nodes are lost"
+    " before the new shard starts",
 )
-command("RAFT DIVIDE (CANCEL | first-slot name ...)", "0.3.0", "Run RAFT SPLIT, by its former name")
+command(
+    "RAFT DIVIDE (CANCEL | first-slot name ...)",
+    "0.3.0",
+    "Run RAFT SPLIT (DIVIDE is its former name)",
+)
 command("RAFT WEIGH", "0.3.0", "Find the slot that splits the data of this shard into two halves")
 command(
     "RAFT MEET address [REPLACE slots] [INTO store-id]",
     "0.3.0",
-    "Add this shard, which was restored from a backup, to the cluster at this address, in the place"
-    " of a lost shard. The error says when REPLACE or INTO is needed",
+    "Replace a lost shard of the cluster at the given address with this restored shard. If REPLACE"
+    " or INTO is needed, the error says so",
 )
 command(
     "RAFT SERVE",
     "0.3.0",
-    "Let this restored shard serve its slots although there is no other shard to meet",
+    "Make this restored shard serve its slots when no other shard is left",
     known_level=7,
 )
 command(
     "RAFT FOUND WITHOUT address ...",
     "0.2.0",
-    "Found a new cluster although these nodes are dead at its first start: send this to a node that"
-    " waits for them",
+    "Bootstrap a new cluster without the given nodes, which will never start. Send this to a node"
+    " that is waiting for them",
     known_level=4,
 )
 command(
     "RAFT RECOVER LOST name ...",
     "0.1.0",
-    "Continue without these members after a majority is lost for good, and without data that only"
-    " they had: send this to the survivor with the longest log",
+    "Force the removal of these members after a majority is permanently lost. Writes that only"
+    " they stored are lost. Send this to the survivor with the longest log",
 )
 command(
     "RAFT REPLACE old-id new-id",
@@ -144,14 +149,18 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
                 needs_leadership=False,
             )
         case b"FOUND", _:
-            return ErrorReply("ERR name the nodes that are dead: RAFT FOUND WITHOUT 10.0.0.3")
+            return ErrorReply(
+                "ERR list the nodes that will never start, as in RAFT FOUND WITHOUT 10.0.0.3"
+            )
         case b"RECOVER", [option, *names] if option.upper() == "LOST" and names:
             return AdminCommand(
                 lambda node, on_reply: _force_recovery(node, names, on_reply),
                 needs_leadership=False,
             )
         case b"RECOVER", _:
-            return ErrorReply("ERR name the members that are lost for good: RAFT RECOVER LOST name")
+            return ErrorReply(
+                "ERR list the members that are permanently lost: RAFT RECOVER LOST name"
+            )
         case _:
             return help_or_error(request)
 
@@ -163,7 +172,7 @@ def _parse_priority(name: str, priority_text: str) -> AdminCommand | ErrorReply:
     """Parse RAFT PRIORITY, which sets the leader priority of the member called `name`."""
     priority = parse_integer(priority_text.encode())
     if priority is None or not 0 <= priority <= PRIORITY_MAX:
-        return ErrorReply(f"ERR a priority is a number from 0 to {PRIORITY_MAX}")
+        return ErrorReply(f"ERR the priority must be a number from 0 to {PRIORITY_MAX}")
     return AdminCommand(
         lambda node, on_reply: node.membership.change_member(
             name, lambda node_id: ChangePriority(node_id, priority), on_reply
@@ -185,7 +194,7 @@ def _parse_role(name: str, role_text: str) -> AdminCommand | ErrorReply:
     """
     role = _ROLES.get(role_text.upper())
     if role is None:
-        return ErrorReply(f"ERR a role is VOTER or LEARNER, not '{role_text}'")
+        return ErrorReply(f"ERR the role must be VOTER or LEARNER, not '{role_text}'")
 
     def change_role(local_member: LocalMember, on_reply: ReplyCallback) -> None:
         member = local_member.raft_driver.status.configuration.named(name)
@@ -214,7 +223,7 @@ def _parse_lease(duration_text: str) -> AdminCommand | ErrorReply:
     """Parse RAFT LEASE, which sets the duration of read leases in milliseconds."""
     milliseconds = parse_integer(duration_text.encode())
     if milliseconds is None or milliseconds < 0:
-        return ErrorReply("ERR a lease is a number of milliseconds, 0 for none")
+        return ErrorReply("ERR the lease must be a number of milliseconds, or 0 to turn leases off")
     return AdminCommand(
         lambda node, on_reply: node.membership.change_lease(
             ChangeLease(milliseconds * 1000), on_reply
@@ -247,9 +256,12 @@ def _transfer_leadership(
 def _transfer_reply(outcome: Outcome, name: str | None) -> Reply:
     """Convert the outcome of a leadership transfer to the member `name` into a reply."""
     refusal_texts = {
-        Refusal.CANNOT_LEAD: "no other member can lead; nothing was changed"
+        Refusal.CANNOT_LEAD: "no other member can become the leader; nothing was changed"
         if name is None
-        else f"'{name}' cannot lead: it is not a voter, has priority 0, or lacks too much",
+        else (
+            f"'{name}' cannot become the leader: it is not a voter, has priority 0, or is too far"
+            " behind"
+        ),
         Refusal.TIMED_OUT: "the member did not take over in time; nothing was changed",
     }
     return _outcome_to_reply(outcome, refusal_texts, errors.CHANGE_UNKNOWN)
@@ -306,14 +318,15 @@ def _force_recovery(
 
 _RECOVERY_REFUSAL_TEXTS: Final = {
     Refusal.QUORUM_ALIVE: (
-        "a quorum seems to be alive; nothing was changed. `leto status` shows the leader"
+        "a majority of the voters still seems to be running; nothing was changed. `leto status`"
+        " shows the leader"
     ),
     Refusal.CANNOT_LEAD: (
-        "this node is itself among the lost, or was removed: send the command to a survivor"
+        "this node is listed as lost, or was removed: send the command to a survivor"
     ),
     Refusal.SPLIT_PENDING: (
-        "this node is about to move to a new shard, so it cannot continue the old one; nothing was changed."
-        " Send the command to a survivor that stays"
+        "this node is about to move to a new shard, so it cannot recover the old one; nothing was"
+        " changed. Send the command to a survivor that stays in the old shard"
     ),
     Refusal.SURVIVOR_SILENT: (
         "a survivor has not voted for this node; nothing was changed. If its log is longer, send the"

@@ -23,7 +23,9 @@ command(
     "Describe the leader as Sentinel does",
     differs="Supports CKQUORUM, GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS, MYID, REPLICAS (SLAVES), SENTINELS and HELP. Every node answers, and accepts any name for the master.",
 )
-command("SENTINEL CKQUORUM master-name", "2.8.4", "Tell if enough nodes are up to elect a leader")
+command(
+    "SENTINEL CKQUORUM master-name", "2.8.4", "Check whether enough nodes are up to elect a leader"
+)
 command("SENTINEL GET-MASTER-ADDR-BY-NAME master-name", "2.8.4", "Return the address of the leader")
 command("SENTINEL MASTER master-name", "2.8.4", "Describe the leader")
 command("SENTINEL MASTERS", "2.8.4", "List the masters")

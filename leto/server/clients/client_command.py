@@ -40,7 +40,11 @@ command(
 )
 command("CLIENT CACHING (YES | NO)", "6.0.0", "Track or skip the keys of the next command")
 command("CLIENT GETNAME", "2.6.9", "Return the name of the connection")
-command("CLIENT GETREDIR", "6.0.0", "Return the client that is told of changed keys")
+command(
+    "CLIENT GETREDIR",
+    "6.0.0",
+    "Return the id of the client that receives this connection's invalidation messages",
+)
 command("CLIENT ID", "5.0.0", "Return the id of the connection")
 command("CLIENT INFO", "6.2.0", "Describe the connection")
 command(
@@ -54,7 +58,11 @@ command(
     "Describe connections",
 )
 command("CLIENT NO-EVICT (ON | OFF)", "admin; 7.0.0", "Exempt the connection from eviction")
-command("CLIENT NO-TOUCH (ON | OFF)", "7.2.0", "Leave the times of last use as they are")
+command(
+    "CLIENT NO-TOUCH (ON | OFF)",
+    "7.2.0",
+    "Keep this connection's commands from updating the access times of keys",
+)
 command(
     "CLIENT PAUSE timeout [WRITE | ALL]",
     "admin; 2.9.50",
@@ -64,16 +72,20 @@ command("CLIENT REPLY (ON | OFF | SKIP)", "3.2.0", "Choose whether the connectio
 command(
     "CLIENT SETINFO (LIB-NAME libname | LIB-VER libver)",
     "7.2.0",
-    "Name the client's library or its version",
+    "Set the name or version of the client library",
 )
-command("CLIENT SETNAME connection-name", "2.6.9", "Name the connection")
+command("CLIENT SETNAME connection-name", "2.6.9", "Set the name of the connection")
 command(
     "CLIENT TRACKING (ON | OFF) [REDIRECT client-id] [PREFIX prefix] ... [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
     "6.0.0",
-    "Learn when keys that were read have changed",
+    "Turn key tracking for client-side caching on or off",
 )
-command("CLIENT TRACKINGINFO", "6.2.0", "Describe the tracking of keys")
-command("CLIENT UNBLOCK client-id [TIMEOUT | ERROR]", "admin; 5.0.0", "Unblock a client that waits")
+command("CLIENT TRACKINGINFO", "6.2.0", "Describe this connection's key tracking")
+command(
+    "CLIENT UNBLOCK client-id [TIMEOUT | ERROR]",
+    "admin; 5.0.0",
+    "Unblock a client that is in a blocking command",
+)
 command("CLIENT UNPAUSE", "admin; 6.2.0", "Resume the commands of all clients")
 
 _FIRST_PRINTABLE, _LAST_PRINTABLE = 33, 126

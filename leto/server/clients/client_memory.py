@@ -20,7 +20,7 @@ from leto.server.runtime_config import RuntimeConfig
 
 STATE_MEMORY_EXCEEDED: Final = ErrorReply(
     "OOM the transactions, subscriptions and other state of all clients use too much memory (see"
-    " 'maxmemory-clients'), not done"
+    " 'maxmemory-clients'), not applied"
 )
 
 # Upper estimates for a connection with small buffers.

@@ -123,7 +123,7 @@ class ClientTable(ConnectionOwner):
             len(self.connected) >= _CLIENTS_ALWAYS_ACCEPTED
             and not self.memory.has_space_for_connections
         ):
-            self._reject_client(connection, "the node has no memory for more")
+            self._reject_client(connection, "the node has no memory for more connections")
             return connection
         connection.client_mode = self._default_client_mode
         self.assign_default_user(connection)
@@ -170,7 +170,7 @@ class ClientTable(ConnectionOwner):
         if self._turn.now >= self._next_protocol_warning_at:
             self._next_protocol_warning_at = self._turn.now + _PROTOCOL_WARNING_INTERVAL_US
             self._turn.log_warning(
-                "client left the protocol", client=connection.remote_address, reason=violation
+                "protocol error from a client", client=connection.remote_address, reason=violation
             )
 
     def disconnect(self, connection: ClientConnection, reason: str | None) -> None:

@@ -27,7 +27,9 @@ from leto.server.clients.reply_filter import ReplyMode
 command = CommandGroup("connection", kind=Kind.CONNECTION)
 node_command = CommandGroup("connection", kind=Kind.SERVER)
 cluster_command = CommandGroup("cluster", kind=Kind.CONNECTION)
-cluster_command("ASKING", "fast @connection; 3.0.0", "Accept the redirection of a slot")
+cluster_command(
+    "ASKING", "fast @connection; 3.0.0", "Signal that the next command follows an ASK redirect"
+)
 
 _PING_WITH_MESSAGE_ARGS: Final = 2
 _HELLO_NEEDS_AUTH: Final = ErrorReply(
@@ -39,7 +41,7 @@ _NO_PASSWORD: Final = ErrorReply(
     "ERR AUTH <password> called without any password configured for the default user."
     " Are you sure your configuration is correct?"
 )
-_NO_DEBUGGER: Final = ErrorReply("ERR Leto has no debugger for scripts")
+_NO_DEBUGGER: Final = ErrorReply("ERR Leto does not support the Lua debugger")
 
 
 def ping(connection: ClientConnection, request: Request) -> Reply:
@@ -67,7 +69,7 @@ def select(connection: ClientConnection, request: Request) -> Reply:
 @node_command(
     "HELLO [protover [AUTH username password] [SETNAME clientname]]",
     "noscript loading stale fast no_auth allow_busy; 6.0.0",
-    "Choose the protocol and introduce the connection",
+    "Select the protocol version, and optionally authenticate",
 ).server_handler
 def hello(
     connection: ClientConnection, request: Request, access: AccessControl, *, is_master: bool

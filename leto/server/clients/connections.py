@@ -544,7 +544,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             UNREAD_MESSAGES_BYTES_MAX if receives_pushes else self._limits.output_hard_bytes
         )
         if self.replies.unsent_bytes > unsent_bytes_max:
-            self._owner.disconnect(self, "too many bytes of its replies are unread")
+            self._owner.disconnect(self, "its output buffer exceeds the limit")
         elif self._accounted_bytes and self._owner.must_evict(self):
             self._owner.disconnect(self, "the node has no memory for its unread replies")
         else:

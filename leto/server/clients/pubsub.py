@@ -37,18 +37,18 @@ command = CommandGroup("pubsub", kind=CommandKind.CONNECTION)
 command(
     "SUBSCRIBE channel ...",
     f"{_FLAGS}; 2.0.0",
-    "Listen to channels",
+    "Subscribe to channels",
     differs="Refused in transactions, like all commands that subscribe, because messages would arrive between the replies of EXEC.",
 )
-command("UNSUBSCRIBE [channel ...]", f"{_FLAGS}; 2.0.0", "Stop listening to channels")
-command("PSUBSCRIBE pattern ...", f"{_FLAGS}; 2.0.0", "Listen to the channels that match patterns")
+command("UNSUBSCRIBE [channel ...]", f"{_FLAGS}; 2.0.0", "Unsubscribe from channels")
+command("PSUBSCRIBE pattern ...", f"{_FLAGS}; 2.0.0", "Subscribe to channel patterns")
 command(
     "PUNSUBSCRIBE [pattern ...]",
     f"{_FLAGS}; 2.0.0",
-    "Stop listening to the channels that match patterns",
+    "Unsubscribe from channel patterns",
 )
-command("SSUBSCRIBE shardchannel ...", f"{_FLAGS}; 7.0.0", "Listen to shard channels")
-command("SUNSUBSCRIBE [shardchannel ...]", f"{_FLAGS}; 7.0.0", "Stop listening to shard channels")
+command("SSUBSCRIBE shardchannel ...", f"{_FLAGS}; 7.0.0", "Subscribe to shard channels")
+command("SUNSUBSCRIBE [shardchannel ...]", f"{_FLAGS}; 7.0.0", "Unsubscribe from shard channels")
 command("PUBSUB", "pubsub loading stale; 2.8.0", "Describe the subscriptions of all nodes' clients")
 command("PUBSUB CHANNELS [pattern]", "2.8.0", "List the channels that have subscribers")
 command("PUBSUB NUMPAT", "2.8.0", "Count the patterns that have subscribers")

@@ -54,5 +54,5 @@ class LeadershipRequester:
         if reason:
             remedy = "upgrade the leader, or transfer leadership to this node"
             self._host.turn.log_warning(
-                "the leader takes no writes from here", reason=reason, remedy=remedy
+                "the leader does not accept forwarded writes", reason=reason, remedy=remedy
             )

@@ -145,7 +145,7 @@ class PeerDialer:
         The member that has moved away will dial this node.
         """
         route.suspect_until = None
-        self.schedule_redial(route, f"{name} is there now")
+        self.schedule_redial(route, f"the address now belongs to {name}")
 
     def schedule_redial(self, route: Route, reason: str) -> None:
         """Schedule the next dial with exponential backoff, and log `reason` if it is new.

@@ -519,7 +519,7 @@ class Links(LinkOwner):
         ):
             # This node has dialled itself.
             link.report_handshake(our_hello)
-            self.drop(link, "this node has dialled itself")
+            self.drop(link, "this node has connected to itself")
             return
         # Only `handshake_with` sets `on_handshake`, for example to verify a JOIN. A node that is
         # dialled in this way counts as joining even if it has been a member before.
@@ -575,9 +575,9 @@ class Links(LinkOwner):
             and listener.is_of_other_cluster(peer_hello)
         ):
             explanation = (
-                "has taken the place of a member"
+                "answers at the address of a member"
                 if link.expected_node_id
-                else "looks for a member here"
+                else "expects one of its own members at this address"
             )
             remote, reported = (
                 parse_address(link.resolved_address),
@@ -612,17 +612,18 @@ class Links(LinkOwner):
         if hello_error is not None:
             return hello_error.removeprefix(f"{our_hello} refuses {peer_hello}: ")
         if peer_hello.blank and not link.is_outbound:
-            rejection = "it is not a member yet, and we did not dial it"
+            rejection = "it is not a member yet, and this node did not initiate the connection"
         elif not self._dialer.accept_incarnation(peer_hello.node_id, peer_hello.incarnation):
             # Both copies would vote under one node id, and would keep replacing each other's links.
             rejection = (
-                "a copy of its data was started after it; stop one of them, and restart the other"
+                "another node was started later from a copy of its data directory; stop one of"
+                " them, and restart the other"
             )
         elif (is_member or not is_joining) and (
             peer_hello.command_level < self._listener.command_level
         ):
             # The peer would skip the commands that it does not know, and its data would diverge.
-            rejection = "its Leto is too old for this log; upgrade it"
+            rejection = "its version of Leto is too old for this cluster's log; upgrade it"
         else:
             return None
         return rejection
@@ -691,7 +692,7 @@ class Links(LinkOwner):
                     self._emit_event(PeerGone(link.hello.node_id))
                 case GoodbyeCode.REFUSED:
                     self._dialer.on_rejected(link.hello.node_id)
-        self.drop(link, f"it said: {goodbye.text}")
+        self.drop(link, f"closed by the peer: {goodbye.text}")
 
     # --- liveness ----------------------------------------------------------------
 
@@ -707,7 +708,7 @@ class Links(LinkOwner):
             self.drop(link, "the handshake timed out")
         elif silence_us >= self._limits.link_silence_max_us:
             self._abort(link)
-            self._on_link_lost(link, "it has been silent for too long")
+            self._on_link_lost(link, "it has sent nothing for too long")
         else:
             wait_us = self._limits.link_silence_max_us - silence_us
             self._timers.call_in(wait_us, lambda: self._check_liveness(link))

@@ -36,7 +36,7 @@ SECRET_REMEDY: Final = "start every node with the same -secret"  # noqa: S105 - 
 
 _RESPONDER_LABEL, _REQUESTER_LABEL = b"asked", b"asker"
 _ACCEPTOR_LABEL, _DIALER_LABEL = b"dialled", b"dialler"
-_WRONG_SECRET: Final = ErrorReply(f"NOAUTH that is not the secret of this cluster: {SECRET_REMEDY}")
+_WRONG_SECRET: Final = ErrorReply(f"NOAUTH wrong cluster secret: {SECRET_REMEDY}")
 
 
 Challenge: TypeAlias = tuple[bytes, bytes]
@@ -110,7 +110,7 @@ class ClusterSecret:
         if not self.is_set or (not peer_hello.nonce and self.is_optional):
             return peer_hello
         if not peer_hello.nonce:
-            return f"{our_hello} refuses {peer_hello}: it knows no secret: {SECRET_REMEDY}"
+            return f"{our_hello} refuses {peer_hello}: it has no secret: {SECRET_REMEDY}"
         our_challenge, peer_challenge = (
             b"%d %b" % (our_hello.node_id, nonce),
             b"%d %b" % (peer_hello.node_id, peer_hello.nonce),
@@ -126,7 +126,7 @@ class ClusterSecret:
             response.proof, peer_label, *challenges
         ):
             return peer_hello
-        return f"{our_hello} refuses {peer_hello}: it has another secret: {SECRET_REMEDY}"
+        return f"{our_hello} refuses {peer_hello}: it has a different secret: {SECRET_REMEDY}"
 
     # --- the client port -------------------------------------------------------------------
 

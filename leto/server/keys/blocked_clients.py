@@ -51,7 +51,7 @@ from leto.server.sharding.manager import ShardManager
 
 UNBLOCKED: Final = ErrorReply("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 UNBLOCKED_NOT_LEADER: Final = ErrorReply(
-    "UNBLOCKED force unblock from blocking operation, this node does not lead any more"
+    "UNBLOCKED force unblock from blocking operation, this node is no longer the leader"
 )
 _TYPE_NONE: Final = Simple("none")
 _FAIRNESS_DELAY_US: Final = 20_000  # a follower may apply a push 10 ms after the leader

@@ -55,7 +55,7 @@ _CHUNK_TIMEOUTS_MAX: Final = 30
 _REPORTED_KEYS_MAX: Final = 5  # differing keys in a result
 _DIVERGENCE_THRESHOLD: Final = 2  # consecutive failed checks after which a node stops serving
 
-_STILL_RUNNING: Final = Simple("Comparing: `leto status` and INFO will tell the result")
+_STILL_RUNNING: Final = Simple("Comparing: `leto status` and INFO will show the result")
 
 
 def _parse_key_digest(fields: Reply) -> Iterator[KeyDigest]:
@@ -160,7 +160,8 @@ class ConsistencyCheck:
             self._start_timer.set_in(_FIRST_CHECK_DELAY_US)
             on_reply(
                 ErrorReply(
-                    "ERR nodes compare after RAFT UPGRADE, which needs every node to run this release"
+                    "ERR comparing data needs RAFT UPGRADE: upgrade every node to this release,"
+                    " then send RAFT UPGRADE"
                 )
             )
             return
@@ -298,7 +299,9 @@ class ConsistencyCheck:
         After a timeout, the transfer restarts with the next peer.
         """
         machine, status = self._machine, self._raft_driver.status
-        self._host.turn.log_warning("taking over the content of another node, since ours differs")
+        self._host.turn.log_warning(
+            "replacing this node's data with a copy from the majority, because it differs"
+        )
         peer_ids = [node.node_id for node in status.configuration.members]
         peer_ids.remove(self._identity.node_id)
         # Prefer peers that have not diverged, and only then the leader. Otherwise two diverged
@@ -490,7 +493,7 @@ class ConsistencyCheck:
             return
         self._status.last_check_result = result
         if result.diverged_nodes:
-            self._host.turn.log_error("nodes do not hold the same", result=str(result))
+            self._host.turn.log_error("nodes have different data", result=str(result))
         has_diverged = self._has_diverged(result)
         self._log.admission.set_diverged(has_diverged=has_diverged)
         if has_diverged and self._raft_driver.is_leading:

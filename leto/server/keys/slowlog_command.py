@@ -16,8 +16,8 @@ SubcommandHandler: TypeAlias = Callable[[SlowLog, Request], Reply]
 
 _INVALID_COUNT: Final = ErrorReply("ERR count should be greater than or equal to -1")
 _DOCTOR_ADVICE: Final = (
-    b"LATENCY HISTOGRAM tells how long clients have waited for the answers to each command, once"
-    b" CONFIG SET latency-monitor-threshold <milliseconds> has asked for it.\n"
+    b"LATENCY HISTOGRAM shows the latency of each command. Enable it with CONFIG SET"
+    b" latency-monitor-threshold <milliseconds>.\n"
 )
 _DEFAULT_ENTRY_COUNT: Final = 10  # for SLOWLOG GET without a count, as in Redis
 

@@ -61,7 +61,9 @@ def boot(
     if isinstance(outcome, Corrupt):
         return outcome
     if outcome.dropped_tail is not None:
-        turn.log_warning("unsynced tail dropped", what=outcome.dropped_tail)
+        turn.log_warning(
+            "discarded an incomplete write at the end of the log", what=outcome.dropped_tail
+        )
     if outcome.head is not None and (wrong_owner := check_owner(outcome.head, settings)):
         return wrong_owner
     opened = _open_or_create_log(outcome, settings, rng)
@@ -73,8 +75,8 @@ def boot(
     restored, log = opened.restored, opened.log
     if not has_configuration(restored) and settings.join is None:
         return (
-            "the data directory belongs to a node that has not joined a cluster yet:"
-            " say which with -join, or give another -raftdir"
+            "the data directory belongs to a node that has not joined a cluster yet: start it with"
+            " -join, or choose another -raftdir"
         )
     _log_startup(turn, restored, log.cluster_id)
     yield opened.steps
@@ -88,8 +90,8 @@ def check_owner(head: SegmentHead, settings: Settings) -> str | None:
     if owner == settings.name:
         return None
     return (
-        f"the data directory belongs to node {owner!r}, not to {settings.name!r}:"
-        f" start it with -id {owner}, or give another -raftdir"
+        f"the data directory belongs to node {owner!r}, not to {settings.name!r}: start it with"
+        f" -id {owner}, or choose another -raftdir"
     )
 
 
@@ -116,10 +118,10 @@ def _log_startup(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
     """Log whether the node has yet to join a cluster, has created one, or was restored."""
     node_id_hex = f"{restored.node_id:016x}"
     if cluster_id == NO_CLUSTER:
-        turn.log_info("node new: looking for its cluster", node=node_id_hex)
+        turn.log_info("new node: looking for a cluster to join", node=node_id_hex)
         return
     turn.log_info(
-        "node founded" if restored.incarnation == 1 else "node loaded from disk",
+        "new cluster bootstrapped" if restored.incarnation == 1 else "node loaded from disk",
         node=node_id_hex,
         cluster=f"{cluster_id:016x}",
         incarnation=restored.incarnation,

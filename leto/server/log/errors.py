@@ -22,14 +22,20 @@ SNAPSHOT_IN_PROGRESS: Final = ErrorReply("UNKNOWN the snapshot is still being wr
 NO_LEADER: Final = ErrorReply("CLUSTERDOWN no leader is known, not applied")
 TRANSFER_IN_PROGRESS: Final = ErrorReply("CLUSTERDOWN leadership is being transferred, not applied")
 READ_TIMED_OUT: Final = ErrorReply("CLUSTERDOWN no leader has confirmed the read in time")
-NOT_PROPOSED: Final = ErrorReply("CLUSTERDOWN this node was too busy to replicate it, not applied")
+NOT_PROPOSED: Final = ErrorReply(
+    "CLUSTERDOWN this node was too busy to replicate the write, not applied"
+)
 SCRIPT_LOST_WITH_LEADER: Final = ErrorReply(
     "CLUSTERDOWN the leader was lost while it had this script, not applied"
 )
-TERM_CHANGED: Final = ErrorReply("CLUSTERDOWN leaders have changed meanwhile, not applied")
-USERS_CHANGED: Final = ErrorReply("CLUSTERDOWN users have changed meanwhile, not applied")
+TERM_CHANGED: Final = ErrorReply(
+    "CLUSTERDOWN the leader changed while the request was pending, not applied"
+)
+USERS_CHANGED: Final = ErrorReply(
+    "CLUSTERDOWN ACL users changed while the request was pending, not applied"
+)
 STOPPING: Final = ErrorReply("CLUSTERDOWN this node is stopping, not applied")
-STALLED: Final = ErrorReply("CLUSTERDOWN this node stood still for a while, not applied")
+STALLED: Final = ErrorReply("CLUSTERDOWN this node was stalled for too long, not applied")
 MAX_CLIENTS_REACHED: Final = ErrorReply("ERR max number of clients reached")
 DISK_FULL: Final = ErrorReply(
     "MISCONF the leader's disk is full, not applied: delete keys, or other files there, and writes are"
@@ -44,17 +50,15 @@ LOCAL_DISK_FULL: Final = ErrorReply(
 )
 OUT_OF_MEMORY: Final = ErrorReply("OOM command not allowed when used memory > 'maxmemory'.")
 CLIENT_MEMORY_EXCEEDED: Final = ErrorReply(
-    "OOM large requests and unread replies of all clients exceed 'maxmemory-clients', not done: try"
-    " again"
+    "OOM large requests and unread replies of all clients exceed 'maxmemory-clients', not applied:"
+    " try again"
 )
 NOT_A_MEMBER: Final = ErrorReply(
     "CLUSTERDOWN this node is not a member of its cluster any more, not applied"
 )
-NO_KEYSPACE: Final = ErrorReply(
-    "ERR this node replicates an object of its program's; it has no keys"
-)
+NO_KEYSPACE: Final = ErrorReply("ERR this node replicates a Python object, and has no keys")
 TOO_MUCH_UNCOMMITTED: Final = ErrorReply(
-    "BUSY too much is waiting to be committed, not applied: try again"
+    "BUSY too many writes are waiting to be committed, not applied: try again"
 )
 _NOT_LEADER_PREFIX: Final = "not leader "
 _ERRORS_BY_REFUSAL: Final = {
@@ -82,7 +86,7 @@ def is_retriable(error: ErrorReply) -> bool:
 
 def too_large(size_bytes: int, size_max: int) -> ErrorReply:
     """Return the error for a command that is too large for a log entry."""
-    return ErrorReply(f"ERR the command has {size_bytes} bytes, at most {size_max} are possible")
+    return ErrorReply(f"ERR the command has {size_bytes} bytes, but the limit is {size_max}")
 
 
 def needs_upgrade(command: str, level: int, names: list[str]) -> ErrorReply:
@@ -91,7 +95,8 @@ def needs_upgrade(command: str, level: int, names: list[str]) -> ErrorReply:
     `level` is the command level (feature version of the log) that the command needs.
     """
     return ErrorReply(
-        f"ERR '{command}' needs every node to speak command level {level}: upgrade {', '.join(names)}"
+        f"ERR '{command}' needs every node to support command level {level}: upgrade"
+        f" {', '.join(names)}"
     )
 
 
@@ -99,15 +104,15 @@ def peer_versions_unknown(names: list[str]) -> ErrorReply:
     """Return the error for a command that members of unknown version may not support."""
     have = "has" if len(names) == 1 else "have"
     return ErrorReply(
-        f"CLUSTERDOWN {', '.join(names)} {have} not said yet which commands to expect, not applied"
+        f"CLUSTERDOWN {', '.join(names)} {have} not reported a command level yet, not applied"
     )
 
 
 def needs_raft_upgrade(command: str) -> ErrorReply:
     """Return the error for a command that prevents a downgrade, and so needs RAFT UPGRADE."""
     return ErrorReply(
-        f"ERR '{command}' is new: send RAFT UPGRADE first, after which no node can go back to the last"
-        " release"
+        f"ERR '{command}' is new in this release: send RAFT UPGRADE first, after which no node can"
+        " be downgraded"
     )
 
 
@@ -121,8 +126,8 @@ def from_refusal(refusal: Refusal) -> ErrorReply:
 def two_clusters(own_cluster_id: int, other_cluster_id: int) -> ErrorReply:
     """Return the error of a single-node cluster whose node seems to belong to another cluster."""
     return ErrorReply(
-        f"CLUSTERDOWN this node founded cluster {own_cluster_id:016x} alone, and seems to belong to"
-        f" cluster {other_cluster_id:016x}, not applied: see its log"
+        f"CLUSTERDOWN this node bootstrapped cluster {own_cluster_id:016x} on its own, but seems"
+        f" to belong to cluster {other_cluster_id:016x}, not applied: see its log"
     )
 
 

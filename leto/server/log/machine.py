@@ -24,9 +24,9 @@ class CannotApply(LetoError):
     def __init__(self, index: Index, error: Exception) -> None:
         """Describe the failure of entry `index`, and how the operator can skip that entry."""
         super().__init__(
-            f"entry {index} of the log cannot be applied ({type(error).__name__}: {error}). If no node"
-            f" can apply it, all can pass over it: start each with -pass-over {index} (of a program:"
-            f" pass_over=[{index}])"
+            f"entry {index} of the log cannot be applied ({type(error).__name__}: {error}). If no"
+            f" node can apply it, skip it by starting every node with -pass-over {index} (in"
+            f" Python: pass_over=[{index}])"
         )
 
 

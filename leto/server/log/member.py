@@ -91,12 +91,18 @@ def _reject_consistency_check(on_reply: Callable[[Reply], None]) -> None:
     The request is to compare the nodes' data. Nodes that replicate an embedding program's own state
     machine do that continuously instead.
     """
-    on_reply(ErrorReply("ERR a program's nodes compare the results of its commands by themselves"))
+    on_reply(
+        ErrorReply(
+            "ERR the nodes of a replicated Python object compare their command results automatically"
+        )
+    )
 
 
 def _reject_shard_command(_request: Request, on_reply: Callable[[Reply], None]) -> None:
     """Reply with an error: this is the default handler, for nodes that cannot be sharded."""
-    on_reply(ErrorReply("ERR only a cluster with keys can be split, not the nodes of a program"))
+    on_reply(
+        ErrorReply("ERR only a key-value cluster can be split, not a replicated Python object")
+    )
 
 
 class LocalMember(LinkListener):
@@ -277,13 +283,16 @@ class LocalMember(LinkListener):
     ) -> None:
         """Force a configuration of the `survivors` after a lost quorum, and log the outcome."""
         self._turn.log_error(
-            "RECOVERY: members are said to be lost for good", lost=",".join(lost_names)
+            "RECOVERY: members were declared permanently lost", lost=",".join(lost_names)
         )
 
         def log_outcome(outcome: Outcome) -> None:
             match outcome:
                 case Committed():
-                    self._turn.log_error("RECOVERY: the survivors go on", lost=",".join(lost_names))
+                    self._turn.log_error(
+                        "RECOVERY: the cluster continues with the surviving members",
+                        lost=",".join(lost_names),
+                    )
                 case Refused(refusal=refusal):
                     self._turn.log_error("RECOVERY: refused", reason=refusal.value)
                 case _:
@@ -399,16 +408,16 @@ class LocalMember(LinkListener):
             target_name = self._name_of(status.transfer_target)
             if status.is_handing_back:
                 self._turn.log_info(
-                    "handing the leadership back to a higher priority", to=target_name
+                    "transferring leadership to a member with a higher priority", to=target_name
                 )
             else:
                 has_space = self._host.disk_space.has_space
                 reason = (
                     "too few reachable nodes have disk space"
                     if has_space
-                    else "the disk stays full"
+                    else "this node's disk is still full"
                 )
-                self._turn.log_warning(f"handing over: {reason}", to=target_name)
+                self._turn.log_warning(f"transferring leadership: {reason}", to=target_name)
         self._has_logged_transfer = is_transferring
 
     # --- callbacks from the Raft core --------------------------------------------

@@ -239,7 +239,9 @@ class CallSubmitter:
             self._finish_call(session_id, pending, outcome.result)
         elif may_have_run:
             self._finish_call(
-                session_id, pending, Unknown("its session has ended: it may have been done")
+                session_id,
+                pending,
+                Unknown("the session has expired: the command may or may not have been applied"),
             )
         else:
             # The session expired after an idle hour and never saw this call, so a retry in a new
@@ -265,7 +267,7 @@ class CallSubmitter:
 
         def on_reply(reply: Reply | NotDone, _may_have_run: object) -> None:
             if reply is None:
-                reply = GivenUp("it was not done, and never will be")
+                reply = GivenUp("the command was not applied, and never will be")
             assert isinstance(reply, bytes | NotDone), (
                 "a program's state machine must reply with bytes"
             )
@@ -317,9 +319,7 @@ class CallSubmitter:
         try:
             return self._machine.cached_reply(request)
         except KeyError:
-            return Unknown(
-                f"it may have been done; when it was sent again, the answer was: {rejection}"
-            )
+            return Unknown(f"the command may have been applied; its retry failed with: {rejection}")
 
 
 def _ignore_reply(_reply: Reply) -> None:

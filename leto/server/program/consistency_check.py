@@ -64,9 +64,10 @@ class OutcomesDiffer(LetoError):
 def _divergence_error(compared_to: str, reference_nodes: str) -> OutcomesDiffer:
     """Build the divergence error. The arguments are phrases that name the other nodes."""
     return OutcomesDiffer(
-        f"commands had other results here than {compared_to}. Either the nodes run different versions"
-        f" of the program: start this node with the program that {reference_nodes}. Or a command uses a"
-        " clock (instead of self.now_ms), random numbers, or something else that differs"
+        f"commands returned different results on this node than {compared_to}. Either the nodes"
+        " run different versions of the program: start this node with the program that"
+        f" {reference_nodes}. Or a command uses a clock (instead of self.now_ms), random numbers,"
+        " or something else that differs"
     )
 
 

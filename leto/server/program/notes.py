@@ -119,7 +119,7 @@ class Notes:
         """
         header_row = rows.get(_HEADER_KEY, b"")
         if not header_row:
-            raise SnapshotUnreadable("it has no notes, so Leto has not written it")
+            raise SnapshotUnreadable("it contains no Leto metadata, so it was not created by Leto")
         if header_row[0] != _FORMAT:
             raise SnapshotUnreadable("it was written by a newer Leto")
         _, is_imported, cluster_id, term, index, stamp_ms, session_count, self._last_ordinal = (

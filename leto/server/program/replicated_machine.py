@@ -141,8 +141,8 @@ class ReplicatedMachine(SessionMachine):
         own_version = self.commands.version
         if version > own_version:
             raise ProgramTooOld(
-                f"every node had version {version} of the program, and this is version {own_version}:"
-                " start the newer one"
+                f"the cluster already uses version {version} of the program, but this is version"
+                f" {own_version}: start the newer version"
             )
 
     def _read_state(self, lines: list[bytes]) -> None:
@@ -203,7 +203,10 @@ class ReplicatedMachine(SessionMachine):
         if self._reader is None:
             levels = SNAPSHOT_FORMATS.get(chunk[:1])
             if levels is None:
-                raise SnapshotUnreadable("it is of another kind of program, or of a newer Leto")
+                raise SnapshotUnreadable(
+                    "it was written by a different kind of state machine, or by a newer version of"
+                    " Leto"
+                )
             chunk = chunk[1:]
             self.command_level, encoding_level = levels
             convert_to_level(self.machine, encoding_level)
@@ -257,7 +260,7 @@ class ReplicatedMachine(SessionMachine):
     def finish_restore(self) -> None:
         """Install the restored state in the program's object, and notify the observers."""
         if self._reader is None or self._partial_frame or not self._sessions_reader.is_done:
-            raise SnapshotUnreadable("it is not whole")
+            raise SnapshotUnreadable("it is incomplete")
         self._reader.finish()
         self._reader = None
         self._notify_restored()

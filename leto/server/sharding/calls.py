@@ -239,7 +239,7 @@ class ShardCall:
             self._pool.discard(route.shard.shard_id)
         for position in rejected_positions:
             if replies[position].startswith(_REDIRECT_PREFIXES):  # the client cannot follow it
-                reason = f"{route.node.name}: it does not lead that shard"
+                reason = f"{route.node.name}: it is not the leader of that shard"
                 replies[position] = _encode_unreachable_error(requests[position].slot, reason)
         final_count = _count_final_replies(requests, replies)
         if final_count == len(replies):

@@ -204,7 +204,7 @@ class ShardConnection(Endpoint):
                 self._sent.popleft()
                 pending.on_response(pending.replies)
         if self._splitter.error is not None:
-            self.fail("that is not the client port of a Leto")
+            self.fail("that is not the client port of a Leto node")
         self._close_if_retired()
 
     def on_backlog(self, unsent_bytes: int) -> None:

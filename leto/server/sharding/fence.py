@@ -100,7 +100,8 @@ class Fence:
             self._timer.set_in(_CONFIRMATION_POLL_US)
         elif remotes and not has_report:
             self._host.turn.log_warning(
-                "no other shard has answered, so this node serves its slots unconfirmed"
+                "no other shard has answered, so this node serves its slots without confirming"
+                " that it still owns them"
             )
         if not self.lost_shard_warning:
             self._set_error(None if is_wait_over else _UNCONFIRMED)

@@ -189,7 +189,8 @@ class ShardInfo:
         """
         name_list = " and ".join(node_names)
         problem = (
-            f"the split waits for {name_list}, and the log grows until then: start {name_list}."
+            f"the split is waiting for {name_list}, and the log grows until then: start"
+            f" {name_list}."
         )
         if self._machine.stored_shard_map.pending_split_slot is None:
             return f"{problem} If {node_names[0]} is permanently lost, send LEAVE {node_names[0]} to the new shard"

@@ -155,7 +155,7 @@ def _check_replaceable(
                 else f"The restored shard has the slots {format_slot_range(slots)}: restore only"
                 " the lost ones, with leto restore --slots FIRST-LAST"
             )
-            raise MeetRejected(f"{shard_description} is alive there. {remedy}")
+            raise MeetRejected(f"{shard_description} is still running. {remedy}")
         if shard.first_slot in survey.pending_split_slots:
             raise MeetRejected(
                 f"{shard_description} has never served, so the shard that it was split from still has all"

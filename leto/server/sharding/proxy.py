@@ -60,7 +60,7 @@ from leto.server.sharding.routes import ConnectionPool, Routes
 from leto.steps import run_steps
 
 OVERTAKEN: Final = ErrorReply(
-    "CLUSTERDOWN the key moved to a new shard while later requests were under way, not applied"
+    "CLUSTERDOWN the key moved to a new shard while later requests were in flight, not applied"
 )
 _PUSH_BACK_RETRY_US: Final = 100_000
 _EVALSHA_TO_EVAL: Final = {b"EVALSHA": b"EVAL", b"EVALSHA_RO": b"EVAL_RO"}
@@ -251,11 +251,13 @@ class ShardProxy:
         if self._host.cluster_secret.is_set:
             return ""
         if client.guard is not None:
-            return "the requests of a restricted user can be passed on only if the nodes have a -secret"
+            return (
+                "the requests of a restricted user can be proxied only if the nodes have a -secret"
+            )
         if client.identity.name != DEFAULT_USER and any(
             map(self._is_user_owned_session_command, requests)
         ):
-            return "the sessions of a named user can be passed on only if the nodes have a -secret"
+            return "the sessions of a named user can be proxied only if the nodes have a -secret"
         return ""
 
     def should_proxy(self, client: ClientConnection, rejection: Reply) -> bool:

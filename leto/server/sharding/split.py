@@ -266,7 +266,7 @@ class ShardSplitter:
             or self._is_membership_change_pending
             or self._raft.configuration.splitting
         ):
-            return ErrorReply("BUSY another split has not ended; nothing was changed")
+            return ErrorReply("BUSY another split is in progress; nothing was changed")
         if self._machine.stored_shard_map.swept_bucket_count is not None:
             return ErrorReply(
                 "BUSY the keys of the last split are still being deleted; nothing was changed"
@@ -308,8 +308,8 @@ class ShardSplitter:
         slots, raft = self.shard_map.own_slots, self._raft
         if not slots.start < first_slot < slots.stop:
             return admin_error(
-                f"this shard has the slots {slots.start} to {slots.stop - 1}, and keeps its first one:"
-                f" it cannot give away the slots from {first_slot} on"
+                f"this shard has the slots {slots.start} to {slots.stop - 1}, and must keep at"
+                f" least the first one: it cannot be split at slot {first_slot}"
             )
         for node_name in node_names:
             member = raft.configuration.named(node_name)
@@ -323,7 +323,7 @@ class ShardSplitter:
                 )
             if member.node_id == self._member.identity.node_id:
                 return ErrorReply(
-                    f"BUSY {node_name} is a learner, but still leads; nothing was changed"
+                    f"BUSY {node_name} is a learner, but is still the leader; nothing was changed"
                 )
             lag = raft.commit_index - raft.followers_by_id[member.node_id].match_index
             is_up = (
@@ -344,7 +344,7 @@ class ShardSplitter:
         shard_map, split_slot = self.shard_map, self._machine.stored_shard_map.pending_split_slot
         row = None if split_slot is None else shard_map.row_at(split_slot)
         if row is None or self._has_new_shard_started or self._pending_writes:
-            on_reply(admin_error("no split waits for its new shard"))
+            on_reply(admin_error("no split is waiting for its new shard"))
             return
         links = self._member.links
         alive_names = [
@@ -530,7 +530,7 @@ class ShardSplitter:
             elif self._should_stop_waiting_for(row) and self._may_remove_splitting_member(node_id):
                 node_name = next(node.name for node in row.initial_nodes if node.node_id == node_id)
                 self._host.turn.log_warning(
-                    "giving up a node that has not moved to its new shard", node=node_name
+                    "removing a node that has not moved to its new shard", node=node_name
                 )
                 member_changes.append(RemoveMember(node_id))
             elif node_id not in self._probed_node_ids:

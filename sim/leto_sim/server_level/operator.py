@@ -44,7 +44,7 @@ _REMOVAL_GRACE_US: Final = 1_000 * MS  # time for a removed server to exit by it
 _NEW_ADDRESS_SHARE: Final = 0.5  # probability that a wiped machine also gets a new port
 REMOVED_MESSAGE: Final = "move its data directory away"
 _TOO_OLD_MESSAGE: Final = "upgrade it first"
-_NAME_TAKEN_MESSAGE: Final = "belongs to a member with other data"
+_NAME_TAKEN_MESSAGE: Final = "belongs to a member with a different data directory"
 _DAMAGED_MESSAGE: Final = "the data directory is damaged"
 # The reasons for which a server with automatic repair may still exit because of damage.
 _UNREPAIRABLE_MESSAGES: Final = ("id cannot be read", "damaged again", "replacing at offset")
@@ -464,7 +464,7 @@ class ServerOperator(Operator[ServerMachine]):
                     RECOVERY_REMOVES_LOST,
                     f"the survivors do not recover from the loss of {', '.join(lost_names)}",
                 )
-            if "a quorum seems to be alive" in reply_text:
+            if "a majority of the voters still seems to be running" in reply_text:
                 self._cluster.checker_set.coverage.record(CoveragePoint.FORCING_REFUSED)
 
         args = (b"RAFT", b"RECOVER", b"LOST", *(lost_name.encode() for lost_name in lost_names))

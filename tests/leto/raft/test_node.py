@@ -57,7 +57,7 @@ def test_time_does_not_go_back(make):
     host = make.host()
     host.handle(events.TimerFired(), after=10)
 
-    with pytest.raises(ClockWentBack, match="now went back: 9 < 10"):
+    with pytest.raises(ClockWentBack, match="time must not go backwards: 9 < 10"):
         host.node.handle(events.TimerFired(), 9)
     assert [] == host.node.handle(events.TimerFired(), 10)
 
@@ -133,7 +133,7 @@ def test_a_driver_that_forgets_to_report_applied_is_reminded():
 def test_a_node_that_has_ordered_nothing_is_answered_nothing(make):
     node = Node(Config(), make.host().on_restored, random.Random(0))
 
-    with pytest.raises(EventOutOfOrder, match="nothing has been ordered yet"):
+    with pytest.raises(EventOutOfOrder, match="has not issued any yet"):
         node.handle(events.Written(1), 5_000_000)
 
     assert 0 == node.deadline

@@ -126,11 +126,11 @@ def test_whose_own_snapshot_is_overtaken_waits_for_the_leaders(make, mark, *, is
 
 def test_a_restore_that_was_not_ordered_is_the_callers_mistake(make, mark):
     host = make.host()
-    with pytest.raises(EventOutOfOrder, match="5@1 was not to be restored"):
+    with pytest.raises(EventOutOfOrder, match="5@1 has no pending RestoreSnapshot"):
         host.handle(SnapshotRestored(mark.last_included))
 
     restored = make.host(term=1, snapshot=attrs.evolve(mark, before_log=mark.last_included))
-    with pytest.raises(EventOutOfOrder, match="4@1 was not to be restored"):
+    with pytest.raises(EventOutOfOrder, match="4@1 has no pending RestoreSnapshot"):
         restored.handle(SnapshotRestored(EntryId(1, 4)))
     restored.handle(SnapshotRestored(mark.last_included))
     assert 5 == restored.status.last_applied

@@ -239,12 +239,12 @@ def machine_with(hint, **more):
 @pytest.mark.parametrize(
     "hint, message",
     [
-        (dict[str, list[str]], "its values must not change, but a list may change: let it be"),
-        (dict[str, frozenset[str]], "let it be a tuple"),
-        (list[dict[str, int]], "a dict may change"),
-        (attrs.make_class("Loose", ["number"]), "Loose may change: make it frozen"),
-        (dict[str, Loose], "Loose may change: make it frozen"),
-        (deque[int], "a deque may change"),
+        (dict[str, list[str]], "its values must be immutable, but a list is mutable: use"),
+        (dict[str, frozenset[str]], "use a tuple"),
+        (list[dict[str, int]], "a dict is mutable"),
+        (attrs.make_class("Loose", ["number"]), "Loose is mutable: make it frozen"),
+        (dict[str, Loose], "Loose is mutable: make it frozen"),
+        (deque[int], "a deque is mutable"),
         (dict[str, Machine], "Unsupported type|cannot"),
         (object, "it needs a default"),
         (tuple[int, int], "it needs a default"),
@@ -256,7 +256,7 @@ def test_a_field_that_cannot_be_replicated_is_refused_when_the_machine_is_made(h
 
 
 def test_a_field_cannot_have_the_name_of_a_method():
-    with pytest.raises(TypeError, match="a machine has a method of that name"):
+    with pytest.raises(TypeError, match="already used by a method"):
         type("Wrong", (Machine,), {"__annotations__": {"now_ms": int}})()
 
 
@@ -292,7 +292,7 @@ def test_a_generic_machine_stands_by_itself_too():
 
 
 def test_a_command_cannot_wait():
-    with pytest.raises(TypeError, match="cannot wait"):
+    with pytest.raises(TypeError, match="must not be async"):
 
         @command
         async def wait(self): ...
@@ -305,5 +305,5 @@ def test_types_that_only_the_type_checker_knows_are_named():
 
     with pytest.raises(NotPlain, match=r"sell: the type Missing .*outside of `if TYPE_CHECKING:`"):
         BytesAdapter(unknown())
-    with pytest.raises(NotPlain, match="Wrong: the type Missing is not known"):
+    with pytest.raises(NotPlain, match="Wrong: the type Missing is not defined"):
         machine_with("Missing")()

@@ -53,7 +53,7 @@ def test_nothing_is_acknowledged_before_it_is_durable(world):
 
 def test_a_second_life_has_the_same_identity_and_another_incarnation(world):
     machine = world.founded()
-    (first,) = machine.messages("node founded")
+    (first,) = machine.messages("new cluster bootstrapped")
 
     machine.kill()
     machine.start()
@@ -144,7 +144,9 @@ def test_a_node_told_to_stop_answers_and_says_goodbye(world):
     assert stop is not None
     assert (0, "") == (stop.exit_code, stop.message)
     assert [OK] == client.received()
-    assert "it said: this node stops" in [m["reason"] for m in machines[1].messages("link down")]
+    assert "closed by the peer: this node stops" in [
+        m["reason"] for m in machines[1].messages("link down")
+    ]
 
 
 def test_a_stopping_node_waits_a_second_for_what_is_on_its_way(world):

@@ -39,7 +39,7 @@ def test_a_leader_with_a_full_disk_logs_its_successor(world):
     first.tell(DiskSpaceMeasured(0))
     world.run_until(lambda: first.role is not RoleName.LEADER)
 
-    (said,) = first.messages("handing over: the disk stays full")
+    (said,) = first.messages("transferring leadership: this node's disk is still full")
     assert world.leader(machines[1:]).name == said["to"]
 
 
@@ -49,7 +49,7 @@ def test_a_transfer_that_was_asked_for_is_not_blamed_on_the_disk(world):
 
     assert OK == world.client(first).execute("RAFT TRANSFER")
 
-    assert [] == first.messages("handing over: the disk stays full")
+    assert [] == first.messages("transferring leadership: this node's disk is still full")
 
 
 def test_recovery_is_loud(world):
@@ -61,11 +61,13 @@ def test_recovery_is_loud(world):
     world.client(machines[2]).send("RAFT RECOVER LOST id1 id2")
     world.run(1_000)
 
-    (warning,) = machines[2].messages("RECOVERY: members are said to be lost for good")
+    (warning,) = machines[2].messages("RECOVERY: members were declared permanently lost")
     assert "id1,id2" == warning["lost"]
     assert {"id3"} == machines[2].members.keys()
     assert [{"members": "id3"}] == machines[2].messages("RECOVERY: the configuration was forced")
-    assert [{"lost": "id1,id2"}] == machines[2].messages("RECOVERY: the survivors go on")
+    assert [{"lost": "id1,id2"}] == machines[2].messages(
+        "RECOVERY: the cluster continues with the surviving members"
+    )
 
 
 def test_a_recovery_that_is_refused_is_told_of(world):
@@ -74,7 +76,7 @@ def test_a_recovery_that_is_refused_is_told_of(world):
     world.client(machines[2]).execute("RAFT RECOVER LOST id1 id2")
 
     (told,) = machines[2].messages("RECOVERY: refused")
-    assert "a quorum seems to be alive" == told["reason"]
+    assert "a majority of the voters still seems to be running" == told["reason"]
 
 
 def test_while_the_disk_hangs_nothing_piles_up(world):

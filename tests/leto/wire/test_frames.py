@@ -50,7 +50,7 @@ def test_nothing_is_delivered_after_an_error():
     found = reader.feed(stream_of([Frame(1, b"")]))
 
     assert [] == found
-    assert reader.error == "this is not a frame of Leto's: it begins with 0x0000"
+    assert reader.error == "this is not a Leto frame: it begins with 0x0000"
 
 
 LONG = bytes(range(250)) * 8_000  # 2 MB

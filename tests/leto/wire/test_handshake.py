@@ -83,7 +83,7 @@ def test_hello_with_a_text_that_no_node_has_is_unreadable(with_text):
 
     assert longest == decode(frame_of(longest))
     unreadable = decode(frame_of(too_long))
-    assert "no name or address has 1025 bytes" in unreadable.reason
+    assert "a name or address of 1025 bytes is too long" in unreadable.reason
 
 
 def test_long_goodbye_is_cut():
@@ -96,7 +96,15 @@ def test_long_goodbye_is_cut():
     "ours, theirs, situation, refusal",
     [
         (OURS, attrs.evolve(THEIRS, minor=THEIRS.minor + 1), {}, None),
-        (OURS, OURS, {}, "it has our own id: this is ourselves, or a copy of our data"),
+        (
+            OURS,
+            OURS,
+            {},
+            (
+                "it has this node's id: it is this node itself, or runs on a copy of its data"
+                " directory"
+            ),
+        ),
         (
             OURS,
             THEIRS,
@@ -107,11 +115,16 @@ def test_long_goodbye_is_cut():
             OURS,
             attrs.evolve(THEIRS, cluster_id=ClusterId(0xC2)),
             {},
-            "it belongs to cluster 00000000000000c2, we to 00000000000000c1",
+            "it belongs to cluster 00000000000000c2, but this node belongs to 00000000000000c1",
         ),
         (OURS, BLANK, {"we_dialled": True}, None),
-        (OURS, BLANK, {}, "it belongs to no cluster, and we did not ask for it"),
-        (BLANK, OURS, {"expected_cluster": NO_CLUSTER}, "we belong to no cluster yet"),
+        (
+            OURS,
+            BLANK,
+            {},
+            "it belongs to no cluster, and this node did not initiate the connection",
+        ),
+        (BLANK, OURS, {"expected_cluster": NO_CLUSTER}, "this node has not joined a cluster yet"),
     ],
 )
 def test_who_does_not_belong_here_is_refused_with_the_reason(ours, theirs, situation, refusal):
@@ -126,7 +139,6 @@ def test_other_major_version_is_refused_and_both_sides_are_named():
     refusal = check_hello(OURS, alien, expected_cluster=CLUSTER)
 
     assert refusal == (
-        "'id1' (node 0000000000000001 at 10.0.0.1:15379) refuses "
-        "'id2' (node 0000000000000002 at 10.0.0.2:15379): "
-        "it speaks version 2.7 of the wire, we speak 1.2"
+        "'id1' (node 0000000000000001 at 10.0.0.1:15379) refuses 'id2' (node 0000000000000002 at"
+        " 10.0.0.2:15379): it uses version 2.7 of the peer protocol, but this node uses 1.2"
     )

@@ -54,11 +54,11 @@ HEAD, MEMBER = ALONE[:5], ALONE[7:-2]
 @pytest.mark.parametrize(
     "read, data, complaint",
     [
-        (lambda reader: reader.blob(4), b"abc", "4 bytes wanted, 3 left"),
-        (Reader.text, U16.pack(2) + b"\xff\xff", "not UTF-8"),
-        (Reader.counter, U64.pack(COUNTER_LIMIT), "as large as"),
-        (read_hard_state, bytes(8) + b"\x04" + bytes(8), "a hard state has the flags 0x4"),
-        (read_entries, U32.pack(2**32 - 1) + bytes(100), "4294967295 items announced"),
+        (lambda reader: reader.blob(4), b"abc", "4 bytes expected, 3 left"),
+        (Reader.text, U16.pack(2) + b"\xff\xff", "not valid UTF-8"),
+        (Reader.counter, U64.pack(COUNTER_LIMIT), "is too large"),
+        (read_hard_state, bytes(8) + b"\x04" + bytes(8), "a hard state has the invalid flags 0x4"),
+        (read_entries, U32.pack(2**32 - 1) + bytes(100), "4294967295 items expected"),
         (read_entries, NOOP[:20] + b"\x09" + NOOP[21:], "kind 9"),
         (read_configuration, HEAD + U16.pack(1) + U64.pack(1) + b"\x04" + bytes(10), "role 4"),
         (read_configuration, HEAD + U16.pack(2) + MEMBER * 2 + U16.pack(0), "not in order"),

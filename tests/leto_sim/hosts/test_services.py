@@ -82,6 +82,6 @@ def test_a_seed_gives_the_same_run_in_another_process(services):
 def test_a_missing_sync_in_letos_own_disk_thread_is_found(name, wrong, monkeypatch):
     monkeypatch.setattr(disk, name, wrong)
 
-    with pytest.raises(Exception, match=f"{WRITTEN_IS_RESTORED}|{NEW_INCARNATION}|with other data"):  # noqa: PT012
+    with pytest.raises(Exception, match=f"{WRITTEN_IS_RESTORED}|{NEW_INCARNATION}|different data"):  # noqa: PT012
         for seed in range(20):
             HostWorld(seed=seed).run(lambda w: SERVICES["replicate"](w, 20))

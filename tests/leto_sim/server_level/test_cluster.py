@@ -8,7 +8,7 @@ from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.world.time import SECOND
 
-TOO_OLD = (("reason", "its Leto is too old for this log; upgrade it"),)
+TOO_OLD = (("reason", "its version of Leto is too old for this cluster's log; upgrade it"),)
 
 
 def formed(**scenario):

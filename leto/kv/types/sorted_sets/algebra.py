@@ -292,7 +292,7 @@ def _read_operation(keyspace: Keyspace, arguments: Request) -> _Operation:
     "Return the intersection of sorted sets",
 ).with_argument(_intersect)
 @command(
-    "ZDIFF numkeys key ... [WITHSCORES]", "readonly; 6.2.0", "Return a difference of sorted sets"
+    "ZDIFF numkeys key ... [WITHSCORES]", "readonly; 6.2.0", "Return the difference of sorted sets"
 ).with_argument(_subtract)
 def reply_with_combined(
     combine: _Combine, keyspace: Keyspace, arguments: Request, _stamp_ms: int
@@ -306,7 +306,9 @@ def reply_with_combined(
 
 
 @command(
-    "ZINTERCARD numkeys key ... [LIMIT limit]", "readonly; 7.0.0", "Count members common to sets"
+    "ZINTERCARD numkeys key ... [LIMIT limit]",
+    "readonly; 7.0.0",
+    "Count the members of the intersection of sorted sets",
 )
 def zintercard(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int
@@ -340,7 +342,7 @@ def zintercard(
 @command(
     "ZDIFFSTORE destination numkeys key ...",
     "write denyoom; 6.2.0",
-    "Store a difference of sets",
+    "Store the difference of sorted sets",
     needs_memory_check=always,
 ).with_argument(_subtract)
 def store_combined(

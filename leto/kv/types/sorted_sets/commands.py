@@ -293,7 +293,7 @@ def zadd_options(arguments: Request) -> list[bytes]:
 @command(
     "ZADD key [NX | XX] [GT | LT] [CH] [INCR] (score member) ...",
     "write denyoom fast; update; 1.2.0",
-    "Add members with scores, or change these",
+    "Add members to a sorted set, or update their scores",
     differs="Scores are decimal and finite, or `inf`. Leto refuses `0x10` and `1e400`, here and in all commands on sorted sets.",
 )
 def zadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
@@ -399,14 +399,18 @@ def _score_reply(score: float | None) -> Double | None:
 
 
 @command(
-    "ZRANK key member [WITHSCORE]", "readonly fast; 2.0.0", "Return a member's rank, lowest first"
+    "ZRANK key member [WITHSCORE]",
+    "readonly fast; 2.0.0",
+    "Return a member's rank, lowest score first",
 )
 def zrank(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return _rank_reply(keyspace, arguments, highest_first=False)
 
 
 @command(
-    "ZREVRANK key member [WITHSCORE]", "readonly fast; 2.0.0", "Return the rank, highest first"
+    "ZREVRANK key member [WITHSCORE]",
+    "readonly fast; 2.0.0",
+    "Return a member's rank, highest score first",
 )
 def zrevrank(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     return _rank_reply(keyspace, arguments, highest_first=True)
@@ -429,13 +433,19 @@ def _rank_reply(keyspace: Keyspace, arguments: Request, *, highest_first: bool) 
 
 
 @command(
-    "ZPOPMIN key [count]", "write fast; access delete; 5.0.0", "Remove and return lowest members"
+    "ZPOPMIN key [count]",
+    "write fast; access delete; 5.0.0",
+    "Pop the members with the lowest scores",
 )
 def zpopmin(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _pop(keyspace, arguments, highest=False)
 
 
-@command("ZPOPMAX key [count]", "write fast; access delete; 5.0.0", "Remove and return top members")
+@command(
+    "ZPOPMAX key [count]",
+    "write fast; access delete; 5.0.0",
+    "Pop the members with the highest scores",
+)
 def zpopmax(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _pop(keyspace, arguments, highest=True)
 
@@ -476,7 +486,7 @@ def pop_members(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) ->
 @command(
     "ZMPOP numkeys key ... (MIN | MAX) [COUNT count]",
     "write; access delete; 7.0.0",
-    "Remove and return members of the first sorted set that has any",
+    "Pop members from the first non-empty sorted set",
 )
 def zmpop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     keys, side, count = read_multi_pop(arguments, (b"MIN", b"MAX"))

@@ -60,7 +60,7 @@ _VERTICES_MIN: Final = 3
 @command(
     "GEOADD key [NX | XX] [CH] (longitude latitude member) ...",
     "write denyoom; update; 3.2.0",
-    "Add places to a geospatial index",
+    "Add members to a geospatial index",
 )
 def geoadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     """Encode each position as a score, and add the members with ZADD."""
@@ -84,7 +84,9 @@ def _read_position(longitude_text: bytes, latitude_text: bytes) -> Position:
     return longitude, latitude
 
 
-@command("GEOPOS key [member ...]", "readonly; 3.2.0", "Return longitudes and latitudes")
+@command(
+    "GEOPOS key [member ...]", "readonly; 3.2.0", "Return the longitude and latitude of members"
+)
 def geopos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     sorted_set = get_sorted_set(keyspace, arguments[1])
     scores = [sorted_set.score(member) for member in arguments[2:]]
@@ -102,14 +104,18 @@ def _position_reply(position: Position) -> tuple[Double, ...]:
     return tuple([Double(degrees, text) for degrees, text in zip(position, texts, strict=True)])
 
 
-@command("GEOHASH key [member ...]", "readonly; 3.2.0", "Return geohashes")
+@command("GEOHASH key [member ...]", "readonly; 3.2.0", "Return the geohash strings of members")
 def geohash(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     sorted_set = get_sorted_set(keyspace, arguments[1])
     scores = [sorted_set.score(member) for member in arguments[2:]]
     return tuple([None if score is None else format_geohash(score) for score in scores])
 
 
-@command("GEODIST key member1 member2 [M | KM | FT | MI]", "readonly; 3.2.0", "Return a distance")
+@command(
+    "GEODIST key member1 member2 [M | KM | FT | MI]",
+    "readonly; 3.2.0",
+    "Return the distance between two members",
+)
 def geodist(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, member, other_member, *units = arguments
     if len(units) > 1:
@@ -324,7 +330,7 @@ class _Search:
 @command(
     "GEOSEARCH key [FROMMEMBER member | FROMLONLAT longitude latitude] (BYRADIUS radius (M | KM | FT | MI) | BYBOX width height (M | KM | FT | MI) | BYPOLYGON num-vertices (longitude latitude) ...) [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     "readonly; 6.2.0",
-    "Find places in a circle, a box or a polygon",
+    "Find the members inside a circle, a box or a polygon",
     differs="Also finds all members on the other side of the 180th meridian; Redis misses some of them.",
     arity=-7,
 )
@@ -335,7 +341,7 @@ def geosearch(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
 @command(
     "GEOSEARCHSTORE destination source [FROMMEMBER member | FROMLONLAT longitude latitude] (BYRADIUS radius (M | KM | FT | MI) | BYBOX width height (M | KM | FT | MI) | BYPOLYGON num-vertices (longitude latitude) ...) [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
     "write denyoom; 6.2.0",
-    "Store the places in a circle, a box or a polygon",
+    "Store the members found inside a circle, a box or a polygon",
     needs_memory_check=always,
     option_levels=_OPTION_LEVELS,
     arity=-8,
@@ -350,14 +356,14 @@ def geosearchstore(
 @command(
     "GEORADIUS key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE destination | STOREDIST destination]",
     "write denyoom; 3.2.0",
-    "Find or store the places in a circle",
+    "Find the members within a radius of a point, and optionally store the result",
     needs_memory_check=always,
     writes_with="STORE STOREDIST",
 )
 @command(
     "GEORADIUS_RO key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
     "readonly; 3.2.10",
-    "Find the places in a circle",
+    "Find the members within a radius of a point",
 )
 def georadius(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     """Search around a position, by rewriting the center and radius as GEOSEARCH options.
@@ -372,14 +378,14 @@ def georadius(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply |
 @command(
     "GEORADIUSBYMEMBER key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE destination | STOREDIST destination]",
     "write denyoom; 3.2.0",
-    "Find or store the places around a member",
+    "Find the members within a radius of a member, and optionally store the result",
     needs_memory_check=always,
     writes_with="STORE STOREDIST",
 )
 @command(
     "GEORADIUSBYMEMBER_RO key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
     "readonly; 3.2.10",
-    "Find the places around a member",
+    "Find the members within a radius of a member",
 )
 def georadiusbymember(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int

@@ -189,25 +189,29 @@ def zrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
 
 
 @command(
-    "ZREVRANGE key start stop [WITHSCORES]", "readonly; 1.2.0", "Return members, highest first"
+    "ZREVRANGE key start stop [WITHSCORES]",
+    "readonly; 1.2.0",
+    "Return a range of members, highest score first",
 ).with_argument(partial(_Options, is_reverse=True))
 @command(
     "ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]",
     "readonly; 1.0.5",
-    "Return a range by scores",
+    "Return the members in a score range",
 ).with_argument(partial(_Options, _BY_SCORE))
 @command(
     "ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]",
     "readonly; 2.2.0",
-    "Return a range by scores, highest first",
+    "Return the members in a score range, highest score first",
 ).with_argument(partial(_Options, _BY_SCORE, is_reverse=True))
 @command(
-    "ZRANGEBYLEX key min max [LIMIT offset count]", "readonly; 2.8.9", "Return a range by names"
+    "ZRANGEBYLEX key min max [LIMIT offset count]",
+    "readonly; 2.8.9",
+    "Return the members in a lexicographical range",
 ).with_argument(partial(_Options, _BY_LEX))
 @command(
     "ZREVRANGEBYLEX key max min [LIMIT offset count]",
     "readonly; 2.8.9",
-    "Return a range by names, last first",
+    "Return the members in a lexicographical range, in reverse order",
 ).with_argument(partial(_Options, _BY_LEX, is_reverse=True))
 def legacy_range(
     new_options: Callable[[], _Options], keyspace: Keyspace, arguments: Request, _stamp_ms: int
@@ -250,12 +254,12 @@ def _select_range(
     return options.select_entries(get_sorted_set(keyspace, key), select_ranks)
 
 
-@command("ZCOUNT key min max", "readonly fast; 2.0.0", "Count a range by scores").with_argument(
-    _read_score_range
-)
-@command("ZLEXCOUNT key min max", "readonly fast; 2.8.9", "Count a range by names").with_argument(
-    _read_lex_range
-)
+@command(
+    "ZCOUNT key min max", "readonly fast; 2.0.0", "Count the members in a score range"
+).with_argument(_read_score_range)
+@command(
+    "ZLEXCOUNT key min max", "readonly fast; 2.8.9", "Count the members in a lexicographical range"
+).with_argument(_read_lex_range)
 def count_range(
     parse_range: _RangeParser, keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply:
@@ -265,13 +269,17 @@ def count_range(
 
 
 @command(
-    "ZREMRANGEBYRANK key start stop", "write; delete; 2.0.0", "Remove a range by ranks"
+    "ZREMRANGEBYRANK key start stop",
+    "write; delete; 2.0.0",
+    "Remove the members in a range of ranks",
 ).with_argument(_read_rank_range)
 @command(
-    "ZREMRANGEBYSCORE key min max", "write; delete; 1.2.0", "Remove a range by scores"
+    "ZREMRANGEBYSCORE key min max", "write; delete; 1.2.0", "Remove the members in a score range"
 ).with_argument(_read_score_range)
 @command(
-    "ZREMRANGEBYLEX key min max", "write; delete; 2.8.9", "Remove a range by names"
+    "ZREMRANGEBYLEX key min max",
+    "write; delete; 2.8.9",
+    "Remove the members in a lexicographical range",
 ).with_argument(_read_lex_range)
 def remove_range(
     parse_range: _RangeParser, keyspace: Keyspace, arguments: Request, _stamp_ms: int

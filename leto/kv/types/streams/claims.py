@@ -52,7 +52,7 @@ _parse_claim_count: Final = count_parser(1, errors.CLAIM_COUNT_NOT_POSITIVE, _CL
 @command(
     "XCLAIM key group consumer min-idle-time id ... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
     "write fast; update; 5.0.0",
-    "Hand pending entries to another consumer",
+    "Transfer pending entries to another consumer",
     needs_memory_check=always,
 )
 def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
@@ -171,7 +171,7 @@ _CLAIM_OPTIONS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
 @command(
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]",
     "write fast; delete; 6.2.0",
-    "Hand entries that were pending for long to another consumer",
+    "Transfer idle pending entries to another consumer",
     needs_memory_check=always,
 )
 def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:

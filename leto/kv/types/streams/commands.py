@@ -424,7 +424,7 @@ def xsetid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command(
     "XCFGSET key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize]",
     "write fast; update; 8.6.0",
-    "Set for how long, and for how many entries, a stream recognizes what XADD IDMP sends again",
+    "Set how long a stream keeps the idempotent ids of XADD IDMP, and how many",
     level=4,
 )
 def xcfgset(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
@@ -463,7 +463,9 @@ def xrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
 
 
 @command(
-    "XREVRANGE key end start [COUNT count]", "readonly; 5.0.0", "Return entries, the last first"
+    "XREVRANGE key end start [COUNT count]",
+    "readonly; 5.0.0",
+    "Return a range of entries in reverse order",
 )
 def xrevrange(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _xrange(keyspace, arguments, arguments[3], arguments[2], is_reversed=True)

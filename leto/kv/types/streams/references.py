@@ -74,7 +74,7 @@ def _delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
 @command(
     "XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id ...",
     "write fast; delete; 8.2.0",
-    "Delete entries and, if wanted, what groups know of the entries",
+    "Delete entries, and optionally their references in consumer groups",
 )
 def xdelex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     return _delete_each(keyspace, arguments[1], None, arguments[2:], _delete)
@@ -83,7 +83,7 @@ def xdelex(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
 @command(
     "XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id ...",
     "write fast; delete; 8.2.0",
-    "Acknowledge entries and delete the entries",
+    "Acknowledge and delete entries",
 )
 def xackdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     """Acknowledge entries in one group, delete them as the policy allows, and return their codes.

@@ -143,9 +143,9 @@ class AddressChanges:
             if isinstance(result, Hello) and result.node_id == member.node_id:
                 self._propose_address(member, address)
             else:
-                reason = result if isinstance(result, str) else f"{result} is there"
+                reason = result if isinstance(result, str) else f"the address belongs to {result}"
                 self._turn.log_warning(
-                    "member not found where it says it is",
+                    "member not reachable at its advertised address",
                     peer=member.name,
                     address=address,
                     reason=reason,
@@ -158,7 +158,7 @@ class AddressChanges:
 
         def on_outcome(outcome: Outcome) -> None:
             if isinstance(outcome, Committed):
-                self._turn.log_info("member moved", peer=member.name, address=address)
+                self._turn.log_info("member address changed", peer=member.name, address=address)
             if isinstance(outcome, Committed | Refused):
                 self._postpone(member, self._turn.now + _RETRY_US)
 

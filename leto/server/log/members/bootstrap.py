@@ -163,11 +163,11 @@ class Bootstrap:
         unknown = [target for target in excluded if target not in self._targets]
         remaining_count = len(self._targets) - len(excluded)
         if unknown:
-            return f"{unknown[0]} is not one of the nodes that -join names: {self._targets_text}"
+            return f"{unknown[0]} is not listed in -join: {self._targets_text}"
         if remaining_count * 2 <= len(self._targets):
             return (
-                f"more than half of the nodes that -join names have to be there: {self._targets_text}."
-                " For fewer, change -join, or start one node without it"
+                f"a majority of the nodes in -join must be running: {self._targets_text}. To"
+                " bootstrap with fewer nodes, change -join, or start one node without it"
             )
         return None
 

@@ -82,11 +82,12 @@ class ClusterMismatch:
         key_count = "an unknown number of" if self._key_count is None else str(self._key_count)
         other_summary = f"cluster {self._cluster_id:016x}{location} has {key_count} keys"
         rejects_writes = self._identity.other_cluster_id != NO_CLUSTER
-        writes_notice = f" {name} takes no writes until then." if rejects_writes else ""
+        writes_notice = f" {name} refuses writes until then." if rejects_writes else ""
         return (
-            f"TWO CLUSTERS: which one holds your data? {our_summary}, {other_summary}. Keep the one with your"
-            " data. Stop each node of the other one and move its data directory away; in the cluster that you"
-            f" keep, LEAVE its name if that is still a member; then start the node with -join.{writes_notice}"
+            f"TWO CLUSTERS: which one holds your data? {our_summary}, {other_summary}. Keep the"
+            " one with your data. Stop each node of the other one and move its data directory"
+            " away; if it is still a member of the cluster that you keep, remove it with LEAVE;"
+            f" then start the node with -join.{writes_notice}"
         )
 
     # --- helpers -----------------------------------------------------------------------------

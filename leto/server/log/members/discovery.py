@@ -148,7 +148,7 @@ class PeerDiscovery:
             return
         if self._own_membership.is_of_other_cluster(result.cluster_id):
             self._cluster_mismatch.on_detected(
-                result.cluster_id, self._probe.address, "-join leads there"
+                result.cluster_id, self._probe.address, "it answers at an address in -join"
             )
             return
         member = self._status.configuration.member(result.node_id) if result.node_id else None

@@ -54,10 +54,10 @@ _LOG_INTERVAL_MAX_US: Final = 300_000_000
 _EXCLUSION_TTL_US: Final = 60_000_000  # how long RAFT FOUND WITHOUT stays in effect
 _REPLY_TIMEOUT_US: Final = 3_500_000
 _BOOTSTRAP_UNDECIDED: Final = ErrorReply(
-    "UNKNOWN the nodes have not founded the cluster yet: `leto status` says for which node they wait"
+    "UNKNOWN the cluster is not bootstrapped yet: `leto status` shows which node is missing"
 )
 _SUPERSEDED_BY_NEWER_COMMAND: Final = ErrorReply(
-    "ERR another RAFT FOUND has taken the place of this one"
+    "ERR this RAFT FOUND was superseded by a later one"
 )
 
 _TRANSIENT_ERROR_PREFIXES: Final = ("LOADING", "CLUSTERDOWN", "UNKNOWN", "BUSY", "ERR cannot reach")
@@ -95,7 +95,7 @@ class Joiner:
         self._backoff_us = self._limits.dial_backoff_min_us
         self._failure_reasons: dict[str, str] = {}  # why each target failed in the current round
         # A summary of the last round, for the operator.
-        self.wait_reason = f"it asks {', '.join(self._targets)}"
+        self.wait_reason = f"it is contacting {', '.join(self._targets)}"
         self._is_stopped = False
         self._bootstrap_callback: Callable[[Reply], None] | None = None  # replies to RAFT FOUND
         self._reply_timer = Timer(
@@ -134,7 +134,9 @@ class Joiner:
         self._reply_to_bootstrap_command(_SUPERSEDED_BY_NEWER_COMMAND)
         self._bootstrap_callback = on_reply
         self.bootstrap.excluded_targets = excluded
-        self._turn.log_error("RAFT FOUND: nodes are said to be dead", without=",".join(excluded))
+        self._turn.log_error(
+            "RAFT FOUND: bootstrapping without some nodes", without=",".join(excluded)
+        )
         self._reply_timer.set_in(_REPLY_TIMEOUT_US)
         self._exclusion_timer.set_in(_EXCLUSION_TTL_US)
         self._backoff_us = self._limits.dial_backoff_min_us
@@ -189,7 +191,7 @@ class Joiner:
         if self._current_target in self.bootstrap.excluded_targets:
             self._clear_exclusions()
             self._reply_to_bootstrap_command(
-                ErrorReply(f"ERR {self._current_target} answers; nothing was changed")
+                ErrorReply(f"ERR {self._current_target} is running; nothing was changed")
             )
         if result is not None:
             self._identity.learn_host(self._probe.local_address)
@@ -223,12 +225,14 @@ class Joiner:
             self._stop()
             self._host.stop(
                 EXIT_FAILED,
-                f"-join names only this node itself, {self._host.settings.join}: leave -join out to"
-                " begin a new cluster, or name a node of the cluster that this one is to join",
+                f"-join names only this node itself, {self._host.settings.join}: omit -join to"
+                " bootstrap a new cluster, or give the address of a node in an existing cluster",
             )
             return
         if bootstrap.may_bootstrap:
-            self._turn.log_info("founding", cluster=f"{self._identity.cluster_id:016x}")
+            self._turn.log_info(
+                "bootstrapping a new cluster", cluster=f"{self._identity.cluster_id:016x}"
+            )
             bootstrap.bootstrap()
             return
         vote = bootstrap.next_founder_vote
@@ -251,8 +255,8 @@ class Joiner:
             for target in self.bootstrap.missing_targets
         ]
         if not missing:
-            return "the nodes agree which of them founds the cluster"
-        return ": ".join(filter(None, (f"it waits for {', '.join(missing)}", self._remedy)))
+            return "the nodes are deciding which of them bootstraps the cluster"
+        return ": ".join(filter(None, (f"it is waiting for {', '.join(missing)}", self._remedy)))
 
     @property
     def _remedy(self) -> str:
@@ -296,17 +300,17 @@ class Joiner:
         """
         is_self = result.node_id == self._identity.node_id
         if self._is_replacement and result.is_blank:
-            self._try_next_target("" if is_self else "it belongs to no cluster yet")
+            self._try_next_target("" if is_self else "it has not joined a cluster yet")
         elif self._is_replacement:
             self._send_join()  # another shard redirects it, and another cluster cannot admit it
         elif result.is_blank and self._current_target not in self._targets:
             # A redirect has led to this blank node, which may even be this node itself, if it was
             # the leader before it lost its data.
-            self._try_next_target("the leader that it names has no data")
+            self._try_next_target("the node that it reports as the leader has no data")
         elif result.is_blank and (len(self._targets) > 1 or is_self):
             self._handle_blank_node(result, is_self=is_self)
         elif result.cluster_id == NO_CLUSTER:
-            self._try_next_target("it belongs to no cluster yet")
+            self._try_next_target("it has not joined a cluster yet")
         elif result.cluster_id == self._identity.cluster_id:
             self._send_join()
         else:
@@ -324,7 +328,7 @@ class Joiner:
             self._try_next_target("it is still starting")
             return
         self.bootstrap.record_blank(self._current_target, result)
-        self._try_next_target("" if is_self else "it belongs to no cluster yet")
+        self._try_next_target("" if is_self else "it has not joined a cluster yet")
 
     def _persist_cluster_id(self, cluster_id: ClusterId, on_durable: Callable[[], None]) -> None:
         """Make the cluster id durable, then call `on_durable` unless joining has ended by then.
@@ -347,7 +351,7 @@ class Joiner:
         """Send JOIN to the current target, unless this node's disk is full."""
         if not self._host.disk_space.has_space:
             # A member with a full disk would never catch up, and the operator would not see why.
-            self._try_next_target("the disk has no room: make some, or lower -diskreserve")
+            self._try_next_target("the disk is full: free some space, or lower -diskreserve")
         else:
             address = str(self._identity.peer_address)
             self._turn.log_info("asking to join", target=self._current_target, address=address)

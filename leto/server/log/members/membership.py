@@ -61,8 +61,10 @@ configuration may now be different.
 """
 
 NOTHING_TO_REPLACE: Final = ErrorReply("ERR neither id is a member; nothing was changed")
-_NO_MAJORITY: Final = ErrorReply("CLUSTERDOWN no majority answers the leader; nothing was changed")
-_TIMED_OUT: Final = ErrorReply("CLUSTERDOWN it took too long; nothing was changed")
+_NO_MAJORITY: Final = ErrorReply(
+    "CLUSTERDOWN the leader cannot reach a majority; nothing was changed"
+)
+_TIMED_OUT: Final = ErrorReply("CLUSTERDOWN the request timed out; nothing was changed")
 
 _TRANSIENT_REFUSALS: Final = frozenset(
     {Refusal.CHANGE_PENDING, Refusal.LEADER_NOT_READY, Refusal.TRANSFER_PENDING}
@@ -152,7 +154,7 @@ class Membership:
         elif hello_or_error.name != name:
             rejection = f"the node at {address} is named '{hello_or_error.name}', not '{name}'"
         elif hello_or_error.command_level < self._machine.command_level:
-            rejection = f"{name} would not know every command of the log: upgrade it first"
+            rejection = f"{name} does not support all commands in the log: upgrade it first"
         else:
             role = MemberRole.JOINING
             joiner = Member(node_id=hello_or_error.node_id, name=name, address=address, role=role)
@@ -232,7 +234,7 @@ class Membership:
             configuration = self._status.configuration
             member = configuration.named(name)
             if member is not None and configuration.voters == (member.node_id,):
-                text = f"ERR '{name}' is the last voter: a cluster without one can do nothing"
+                text = f"ERR '{name}' is the last voter, and cannot be removed"
                 return ErrorReply(text)
             if member is not None:
                 if (yield RemoveMember(member.node_id)):
@@ -462,8 +464,8 @@ def check_peer_address(text: str, others: Iterable[str]) -> str | None:
             and other_address.is_loopback is not address.is_loopback
         ):
             return (
-                f"loopback and other addresses do not mix: {text} joins {other_address};"
-                " start the nodes with -advertise and a host that all of them can reach"
+                f"a cluster cannot mix loopback and other addresses ({text} and {other_address});"
+                " set -advertise on each node to a host that all nodes can reach"
             )
     return None
 
@@ -475,12 +477,12 @@ def _check_joiner(configuration: Configuration, joiner: Member) -> str | None:
             continue
         if member.name == joiner.name:
             return (
-                f"the name '{joiner.name}' belongs to a member with other data;"
-                f" LEAVE {joiner.name} first"
+                f"the name '{joiner.name}' belongs to a member with a different data directory;"
+                f" send LEAVE {joiner.name} first"
             )
         if member.address == joiner.address:
             return (
-                f"the address {joiner.address} belongs to '{member.name}';"
-                f" LEAVE {member.name} first"
+                f"the address {joiner.address} belongs to '{member.name}'; send LEAVE"
+                f" {member.name} first"
             )
     return None

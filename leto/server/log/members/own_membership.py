@@ -79,7 +79,7 @@ class OwnMembership:
     ) -> None:
         """Pass RAFT FOUND WITHOUT to the joiner, or reject it if this node has already joined."""
         if self._joiner is None:
-            text = "this node belongs to a cluster: only a node without data founds one"
+            text = "this node already belongs to a cluster: only an empty node can bootstrap one"
             on_reply(ErrorReply(f"ERR {text}; nothing was changed"))
         else:
             self._joiner.bootstrap_without(addresses, on_reply)
@@ -170,5 +170,5 @@ class OwnMembership:
         name = self._identity.settings.name
         self._host.stop(
             EXIT_NOT_A_MEMBER,
-            f"{reason}; to come back, move its data directory away and start {name} with -join",
+            f"{reason}; to rejoin, move its data directory away and start {name} with -join",
         )

@@ -90,7 +90,7 @@ class Probe:
         Only a node's peer port sends data that starts with `FRAME_MAGIC`.
         """
         if data.startswith(FRAME_MAGIC):  # a peer port starts with a Hello frame
-            self.fail("that is the port for nodes: give the member's -listen port")
+            self.fail("that is a Raft port (-raftbind): use the member's client port (-listen)")
             return
         self._parser.feed(data)
         for reply in self._parser.take(1):  # only one request is outstanding at a time

@@ -65,7 +65,7 @@ class ReplaceRequest:
             old=f"{record.old_id:016x}",
             new=f"{record.new_id:016x}",
         )
-        self._state.wait_reason = f"it asks {', '.join(self._targets)}"
+        self._state.wait_reason = f"it is contacting {', '.join(self._targets)}"
         self._timer.set_in(0)
 
     def _probe_target(self, address: str) -> None:
@@ -106,8 +106,8 @@ class ReplaceRequest:
         elif error == NOTHING_TO_REPLACE and is_own_cluster:
             self._host.stop(
                 EXIT_NOT_A_MEMBER,
-                f"{damage}, and this node is not a member of the cluster; to come back, move its"
-                f" data directory away and start {self._host.settings.name} with -join",
+                f"{damage}, and this node is not a member of the cluster; to rejoin, move its data"
+                f" directory away and start {self._host.settings.name} with -join",
             )
         elif "unknown subcommand" in error.message and target_info.is_leader and is_own_cluster:
             self._host.stop(

@@ -51,7 +51,7 @@ _EXPECTED_ERRORS: Final = (
     "ACL failure in script",
     "user executing the script",
     "UNBLOCKED",
-    "needs every node to speak",
+    "needs every node to support command level",
     "RAFT UPGRADE",
 )
 

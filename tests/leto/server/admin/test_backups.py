@@ -71,9 +71,9 @@ def test_pieces_come_one_at_a_time_and_are_not_kept_for_ever(world, connection):
     gone = client.execute("RAFT BACKUP NEXT")
 
     assert isinstance(piece, bytes)
-    assert ErrorReply("ERR the last piece has not been sent yet") == refused
+    assert ErrorReply("ERR the last part of the backup has not been sent yet") == refused
     assert isinstance(gone, ErrorReply)
-    assert gone.message.startswith("ERR this connection has no backup")
+    assert gone.message.startswith("ERR no backup is in progress")
 
 
 def test_a_write_that_takes_several_turns_is_in_it_as_a_whole(world, connection):

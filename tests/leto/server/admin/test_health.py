@@ -43,13 +43,15 @@ def test_a_node_whose_disk_hangs_is_not_ready_and_the_disk_is_named(world):
     world.run(3_000)
 
     assert (False, True) == (is_ready(follower), is_ready(leader))
-    assert "problem0:the disk of id2 hangs" in str(world.client(follower).execute("INFO health"))
+    assert "problem0:the disk of id2 is not responding" in str(
+        world.client(follower).execute("INFO health")
+    )
     assert "check the disk and the process of id2" in problems(leader)["member_unresponsive"]
     metrics = render_metrics(follower.server.status, LatencyHistogram()).decode()
     assert "leto_ready 0.0" in metrics
     assert '{condition="disk_hangs",severity="not_serving",subject=""} 1.0' in metrics
     world.run(20_000)
-    assert any(log.event.startswith("the disk of id2 hangs") for log in follower.logs)
+    assert any(log.event.startswith("the disk of id2 is not responding") for log in follower.logs)
 
     follower.release_disk()
     world.run(1_000)
@@ -66,7 +68,7 @@ def test_leto_status_fails_while_a_disk_hangs(world, monkeypatch, capsys):
     monkeypatch.setattr(subcommand, "fetch_info_at", lambda address, *_: infos[address.port])
 
     assert 1 == status.main([str(leader.settings.listen_address.port)])
-    assert "problem: the disk of id2 hangs" in capsys.readouterr().out
+    assert "problem: the disk of id2 is not responding" in capsys.readouterr().out
 
 
 def test_leto_status_notes_the_nodes_that_are_not_compiled(world, monkeypatch, capsys):
@@ -102,7 +104,9 @@ def test_a_node_that_cannot_reach_the_leader_names_the_links(world):
     world.run(3_000)
 
     assert not is_ready(follower)
-    assert {"no_leader": "id2 knows no leader: it has no link to id1 and id3"} == problems(follower)
+    assert {"no_leader": "id2 does not know a leader: it has no link to id1 and id3"} == problems(
+        follower
+    )
     assert "id2 has not responded to its leader id1" in problems(leader)["member_unresponsive"]
     assert "the link between them is down" in problems(leader)["member_unresponsive"]
 
@@ -173,7 +177,7 @@ def test_a_healthy_cluster_has_nothing_to_say(world):
     assert [{}, {}] == [warnings(machine) for machine in others]
     (text,) = warnings(first).values()  # it began the cluster
     assert "id1 runs without -join" in text
-    assert "Write -join 127.0.0.1:1379,127.0.0.1:2379,127.0.0.1:3379 into its settings" in text
+    assert "Add -join 127.0.0.1:1379,127.0.0.1:2379,127.0.0.1:3379 to its settings" in text
     assert {} == warnings(world.founded(4))
 
 
@@ -203,7 +207,7 @@ def test_without_a_majority_the_remedy_is_one_that_works_then(world):
     assert "LEAVE" not in str(warnings(first))
 
     assert OK == world.client(first).execute("RAFT RECOVER LOST id2 id3")
-    assert "its loss would be final" in warnings(first)["survives_no_loss"]
+    assert "has the only copy of the data" in warnings(first)["survives_no_loss"]
     assert 0 == spare_voter_count(first.server.status)
 
 

@@ -35,17 +35,23 @@ def test_parameters_come_by_their_patterns(client):
                 "notify-keyspace-events", "Invalid event class character. Use 'Ag$lshzxetdKEn'."
             ),
         ),
-        ("SET port 1", failed("port", "can't set immutable config: the node's flags decide")),
+        (
+            "SET port 1",
+            failed("port", "can't set immutable config: it is determined by the node's flags"),
+        ),
         (
             "SET appendfsync everysec",
-            failed("appendfsync", "each write is on the disks of a majority before it is answered"),
+            failed(
+                "appendfsync",
+                "every write is synced to disk on a majority before it is acknowledged",
+            ),
         ),
         ("SET min-replicas-to-write 0 repl-backlog-size 10mb repl-diskless-sync no", OK),
         (
             "SET min-replicas-to-write 1",
             failed(
                 "min-replicas-to-write",
-                "each write is on a majority, so on 0 other nodes, and waits for no more",
+                "a write waits only for a majority, which is the leader and 0 other nodes",
             ),
         ),
         ("SET timeout 0 timeout 0", failed("timeout", "duplicate parameter")),

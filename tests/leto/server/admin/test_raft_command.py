@@ -30,19 +30,25 @@ def test_help_names_every_subcommand(world):
         ("RAFT HELP me", "ERR wrong number of arguments for 'raft|help' command"),
         ("RAFT transfer a b", "ERR wrong number of arguments for 'raft|transfer' command"),
         ("RAFT PRIORITY id1", "ERR wrong number of arguments for 'raft|priority' command"),
-        ("RAFT PRIORITY id1 high", "ERR a priority is a number from 0 to 100"),
-        ("RAFT PRIORITY id1 101", "ERR a priority is a number from 0 to 100"),
+        ("RAFT PRIORITY id1 high", "ERR the priority must be a number from 0 to 100"),
+        ("RAFT PRIORITY id1 101", "ERR the priority must be a number from 0 to 100"),
         ("RAFT PRIORITY id9 1", "ERR no such member 'id9'"),
-        ("RAFT ROLE id1 KING", "ERR a role is VOTER or LEARNER, not 'KING'"),
+        ("RAFT ROLE id1 KING", "ERR the role must be VOTER or LEARNER, not 'KING'"),
         ("RAFT ROLE id9 VOTER", "ERR no such member 'id9'"),
-        ("RAFT LEASE -1", "ERR a lease is a number of milliseconds, 0 for none"),
-        ("RAFT LEASE 60001", "ERR a lease lasts from 0 to 60 seconds; nothing was changed"),
+        (
+            "RAFT LEASE -1",
+            "ERR the lease must be a number of milliseconds, or 0 to turn leases off",
+        ),
+        ("RAFT LEASE 60001", "ERR a lease must be between 0 and 60 seconds; nothing was changed"),
         ("RAFT TRANSFER id9", "ERR no such member 'id9'"),
-        ("RAFT TRANSFER", "ERR no other member can lead; nothing was changed"),
-        ("RAFT RECOVER id2", "ERR name the members that are lost for good: RAFT RECOVER LOST name"),
+        ("RAFT TRANSFER", "ERR no other member can become the leader; nothing was changed"),
+        (
+            "RAFT RECOVER id2",
+            "ERR list the members that are permanently lost: RAFT RECOVER LOST name",
+        ),
         (
             "RAFT RECOVER LOST",
-            "ERR name the members that are lost for good: RAFT RECOVER LOST name",
+            "ERR list the members that are permanently lost: RAFT RECOVER LOST name",
         ),
         ("RAFT RECOVER LOST id9", "ERR no such member 'id9'; nothing was changed"),
     ],
@@ -79,7 +85,8 @@ def test_a_member_of_priority_0_is_given_no_leadership(world):
 
     assert 0 == machines[0].members["id3"].priority
     assert ErrorReply(
-        "ERR 'id3' cannot lead: it is not a voter, has priority 0, or lacks too much"
+        "ERR 'id3' cannot become the leader: it is not a voter, has priority 0, or is too far"
+        " behind"
     ) == client.execute("RAFT TRANSFER id3")
 
 
@@ -146,9 +153,9 @@ def test_a_survivor_goes_on_alone_when_it_is_told_to(world):
     assert b"b" == client.execute("GET a")
     assert OK == client.execute("SET a c")
     assert isinstance(lost_itself, ErrorReply)
-    assert lost_itself.message.startswith("ERR this node is itself among the lost")
+    assert lost_itself.message.startswith("ERR this node is listed as lost")
     assert machines[2].raft.configuration.is_forced
-    told = machines[2].messages("RECOVERY: members are said to be lost for good")
+    told = machines[2].messages("RECOVERY: members were declared permanently lost")
     assert {"lost": "id1,id2"} == told[-1]
 
 

@@ -81,7 +81,7 @@ def test_a_browser_is_told_and_closed_before_it_can_do_harm(world):
     client.send_raw(b"GET / HTTP/1.1\r\nHost: localhost:5379\r\n\r\nSET a b\r\n")
 
     told = client.received()
-    assert ErrorReply("ERR Protocol error: that is HTTP") == told[-1]
+    assert ErrorReply("ERR Protocol error: received an HTTP request") == told[-1]
     assert client.is_closed
     assert world.client(machine).execute("GET a") is None
 
@@ -350,7 +350,7 @@ def test_a_client_with_too_much_unread_output_is_closed_and_logged(world):
     assert client.is_closed
     assert Close(connection, abort=True) in machine.orders
     (line,) = machine.messages("client dropped")
-    assert "too many bytes of its replies are unread" == line["reason"]
+    assert "its output buffer exceeds the limit" == line["reason"]
 
 
 def test_a_client_that_hangs_up_loses_its_replies_but_not_its_write(world):
@@ -382,13 +382,13 @@ def test_of_many_that_leave_the_protocol_the_operator_is_told_of_one_a_second(wo
     machine = world.founded()
     for _ in range(3):
         world.client(machine).send_raw(b"POST / HTTP/1.1\r\n")
-    told = machine.messages("client left the protocol")
+    told = machine.messages("protocol error from a client")
 
     world.run(1_000)
     world.client(machine).send_raw(b"*x\r\n")
 
-    assert ["Protocol error: that is HTTP"] == [line["reason"] for line in told]
-    assert 2 == len(machine.messages("client left the protocol"))
+    assert ["Protocol error: received an HTTP request"] == [line["reason"] for line in told]
+    assert 2 == len(machine.messages("protocol error from a client"))
 
 
 def test_a_client_that_sends_nothing_more_gets_every_reply(world):

@@ -111,7 +111,7 @@ def test_a_silent_link_is_given_up(world):
     world.run(5_500)
 
     (down,) = machines[0].messages("link down")
-    assert ("id3", "it has been silent for too long") == (down["peer"], down["reason"])
+    assert ("id3", "it has sent nothing for too long") == (down["peer"], down["reason"])
 
 
 @pytest.mark.parametrize(
@@ -153,7 +153,7 @@ INTRUDERS = [
     (lambda hello: attrs.evolve(hello, cluster_id=ClusterId(5)), "it belongs to cluster"),
     (lambda hello: attrs.evolve(hello, major=9), "version 9"),
     (lambda hello: attrs.evolve(hello, blank=True), "it is not a member yet"),
-    (lambda hello: attrs.evolve(hello, cluster_id=NO_CLUSTER), "we did not ask for it"),
+    (lambda hello: attrs.evolve(hello, cluster_id=NO_CLUSTER), "did not initiate the connection"),
 ]
 
 
@@ -205,7 +205,7 @@ def test_of_two_processes_with_the_data_of_one_node_the_later_one_stays(world):
     links = [machine.raft.leader for machine in (copy, other)]
     assert [founder.raft.node_id, None] == links
     refused = founder.messages("peer refused")
-    assert "a copy of its data was started after it" in str(refused[0]["reason"])
+    assert "started later from a copy of its data directory" in str(refused[0]["reason"])
     assert len(refused) < 10
 
 

@@ -33,7 +33,7 @@ def old(monkeypatch):
 
 
 def needs(command):
-    return ErrorReply(f"ERR '{command}' needs every node to speak command level 2: upgrade id2")
+    return ErrorReply(f"ERR '{command}' needs every node to support command level 2: upgrade id2")
 
 
 @pytest.mark.plain
@@ -65,8 +65,11 @@ def test_a_newer_command_is_taken_once_every_member_knows_it(world, old):
     old.add("id2")  # whoever goes back to the old version is left alone
     second.start()
     world.run(20_000)  # meanwhile it asks to join, too
-    assert "its Leto is too old for this log" in first.messages("peer refused")[-1]["reason"]
-    assert "refused_for=its Leto is too old for this log" in str(
+    assert (
+        "its version of Leto is too old for this cluster's log"
+        in first.messages("peer refused")[-1]["reason"]
+    )
+    assert "refused_for=its version of Leto is too old for this cluster's log" in str(
         world.client(first).execute("INFO raft")
     )
     assert 1 == world.client(world.leader((first, third))).execute("HSET h i 1")
@@ -116,7 +119,7 @@ def test_an_old_node_is_not_admitted_where_the_log_has_newer_commands(world, old
     joiner.start()
     world.run(1_000)
 
-    assert "id2 would not know every command of the log: upgrade it first" in joiner.stop.message
+    assert "id2 does not support all commands in the log: upgrade it first" in joiner.stop.message
 
 
 @pytest.mark.parametrize("command", ["HOLDEXPIRY 1000", "SET a 1", "SET a 1 IFEQ 1"])
@@ -156,7 +159,7 @@ def test_a_member_that_has_not_been_heard_is_not_said_to_be_old(world, old):
     third.start()
     client = world.client(world.leader((first, third)))
 
-    unheard = "CLUSTERDOWN id2 has not said yet which commands to expect, not applied"
+    unheard = "CLUSTERDOWN id2 has not reported a command level yet, not applied"
     assert ErrorReply(unheard) == client.execute("HSET h f 1")
 
     second.start()
@@ -190,7 +193,7 @@ def test_nothing_new_enters_the_log_before_every_member_knows_it(world, old):
 
     for line in [*OPTIONS, *COMMANDS]:
         name = line.split()[0].lower()
-        refusal = f"ERR '{name}' needs every node to speak command level 4: upgrade id2"
+        refusal = f"ERR '{name}' needs every node to support command level 4: upgrade id2"
         assert ErrorReply(refusal) == client.execute(line)
     assert index == leader.raft.last_applied
 

@@ -103,7 +103,7 @@ def test_what_belongs_to_no_key_is_compared_too(world, cluster):
 
     answer = world.client(cluster[0]).execute("RAFT COMPARE")
 
-    assert ErrorReply(f"ERR {odd.name} differs: what belongs to no key") == answer
+    assert ErrorReply(f"ERR {odd.name} differs: data other than keys") == answer
 
 
 @pytest.mark.plain

@@ -176,7 +176,7 @@ def test_a_leader_takes_what_was_passed_on_in_its_term(world, cluster):
     replies = replies_to(node, f"FORWARDED {now}.1 INCR a", f"FORWARDED {now}.2 INCR b")
     assert [1, 1] == replies
     *_, refused = replies_to(node, f"FORWARDED {now}.3 INCR a", f"FORWARDED {late}.4 INCR a")
-    assert "leaders have changed" in refused.message
+    assert "the leader changed" in refused.message
     assert [3] == replies_to(node, f"forwarded {now}.5 incr a")
     assert "wrong number" in node.execute(f"FORWARDED {now}.6").message
     assert [b"3"] == replies_to(world.client(follower), "GET a")

@@ -42,7 +42,7 @@ def test_a_write_that_fits_no_frame_is_refused_and_its_neighbours_are_not(world)
 
     client.send("SET a 1", "SET b " + "x" * 100, "SET c 3", "MGET a b c")
 
-    refused = ErrorReply("ERR the command has 128 bytes, at most 100 are possible")
+    refused = ErrorReply("ERR the command has 128 bytes, but the limit is 100")
     assert [OK, refused, OK, (b"1", None, b"3")] == client.received()
 
 

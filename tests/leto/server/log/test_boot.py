@@ -57,7 +57,7 @@ def test_a_torn_tail_is_dropped_and_said(world):
     world.leader()
 
     assert b"b" == world.client(machine).execute("GET a")
-    assert 1 == len(machine.messages("unsynced tail dropped"))
+    assert 1 == len(machine.messages("discarded an incomplete write at the end of the log"))
 
 
 def test_what_is_read_at_a_time_is_a_limit(world):
@@ -114,4 +114,4 @@ def test_a_blank_node_without_join_says_what_is_missing(world):
     bare.start()
 
     assert bare.stop is not None
-    assert "has not joined a cluster yet: say which with -join" in bare.stop.message
+    assert "has not joined a cluster yet: start it with -join" in bare.stop.message

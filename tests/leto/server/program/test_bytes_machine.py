@@ -201,7 +201,7 @@ def test_a_node_whose_commands_come_to_something_else_ends():
     say(new, same, old, commands=(b"add", b"multiply"))
     word = word_of(new)
     same.machine.begin(word, 0)
-    with pytest.raises(OutcomesDiffer, match="other results here"):
+    with pytest.raises(OutcomesDiffer, match="different results on this node"):
         old.machine.begin(word, 0)
 
 

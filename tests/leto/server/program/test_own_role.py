@@ -65,6 +65,8 @@ def test_the_leadership_goes_to_a_preferred_node_without_failing_a_write(world):
         world.run(10)
 
     assert preferred.role is RoleName.LEADER
-    assert not any("handing over" in log.event for log in founder.logs)  # which blames the disk
-    (hand_back,) = founder.messages("handing the leadership back to a higher priority")
+    assert not any(
+        "transferring leadership:" in log.event for log in founder.logs
+    )  # which blames the disk
+    (hand_back,) = founder.messages("transferring leadership to a member with a higher priority")
     assert "id2" == hand_back["to"]

@@ -159,7 +159,7 @@ def test_a_copy_never_replaces_a_live_shard_in_either_direction(operator, lower,
     assert OK == operator.send(upper, "SET a noon")
 
     for sender, other in ((copy, lower), (lower, copy), (upper, copy), (copy, upper)):
-        assert "is alive there" in operator.meet(sender, other).message
+        assert "is still running" in operator.meet(sender, other).message
 
     assert b"noon" == operator.send(lower, "GET a")
 
@@ -395,7 +395,10 @@ def test_a_shard_serves_after_its_start_although_the_others_are_down(operator, w
     world.run(2_500)
 
     assert OK == operator.send(upper, "SET a alone")
-    assert upper.messages("no other shard has answered, so this node serves its slots unconfirmed")
+    assert upper.messages(
+        "no other shard has answered, so this node serves its slots without confirming that it"
+        " still owns them"
+    )
 
 
 # --- reports ---

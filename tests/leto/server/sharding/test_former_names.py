@@ -37,7 +37,7 @@ def test_a_rule_is_stored_with_the_former_name_and_covers_both(world, name, rule
     world.run_until(lambda: operator.received() == [OK])
     assert operator.execute("RAFT WEIGH").message.startswith("NOPERM")
     for subcommand in ("SPLIT", "DIVIDE"):
-        assert "no split waits" in operator.execute(f"RAFT {subcommand} CANCEL").message
+        assert "no split is waiting" in operator.execute(f"RAFT {subcommand} CANCEL").message
 
 
 def test_a_stored_denial_covers_the_current_name():

@@ -313,7 +313,7 @@ def test_a_leader_that_has_just_become_a_learner_is_not_divided_off(undivided, w
     leader.handle(BytesReceived(second.connection, f"RAFT SPLIT 8192 {leader.name}\r\n".encode()))
     world.run(100)
 
-    assert "still leads" in second.received()[0].message
+    assert "is still the leader" in second.received()[0].message
 
 
 def test_a_node_that_was_away_gets_the_entry_and_not_a_snapshot(with_learners, world):
@@ -385,7 +385,7 @@ def test_a_new_node_that_has_moved_alone_continues_the_new_group_on_order(undivi
 
 
 def test_a_division_cannot_be_cancelled_once_the_new_group_serves(divided):
-    assert "no split waits" in divided.execute(divided.leader, "RAFT SPLIT CANCEL").message
+    assert "no split is waiting" in divided.execute(divided.leader, "RAFT SPLIT CANCEL").message
 
 
 def test_the_new_nodes_hear_of_the_commit_after_the_old_group_is_recovered(undivided, world):
@@ -483,8 +483,11 @@ def test_a_wrong_order_changes_nothing(undivided):
         ("RAFT SPLIT 8192 id4 id9", "no such member 'id9'"),
         ("RAFT SPLIT 8192 id4 id4", "'id4' is named twice"),
         ("RAFT SPLIT 8192 id4 id2", "id2 is not a learner: send RAFT ROLE id2 LEARNER"),
-        ("RAFT SPLIT 0 id4", "this shard has the slots 0 to 16383, and keeps its first one"),
-        ("RAFT SPLIT 16384 id4", "cannot give away the slots from 16384 on"),
+        (
+            "RAFT SPLIT 0 id4",
+            "this shard has the slots 0 to 16383, and must keep at least the first one",
+        ),
+        ("RAFT SPLIT 16384 id4", "cannot be split at slot 16384"),
         ("RAFT SPLIT id4 id5", "name the first slot and the nodes"),
         ("RAFT SPLIT 8192", "name the first slot and the nodes"),
         ("RAFT SPLIT", "wrong number of arguments"),

@@ -107,7 +107,9 @@ def assert_found(world, pods):
     assert OK == client.execute("SET a b")
     assert str(leader.consensus.identity.client_address).startswith(leader.host)
     world.run(15_000)
-    assert not [m for pod in pods for m in pod.messages("member not found where it says it is")]
+    assert not [
+        m for pod in pods for m in pod.messages("member not reachable at its advertised address")
+    ]
 
 
 def test_members_whose_machines_get_other_addresses_one_by_one_are_found(world, pods):
@@ -162,5 +164,5 @@ def test_an_address_at_which_the_member_is_not_found_is_not_recorded(world):
     world.run(3_000)
 
     assert {"id1": 15379, "id2": 25379} == places(founder)
-    (warning,) = founder.messages("member not found where it says it is")
+    (warning,) = founder.messages("member not reachable at its advertised address")
     assert ("id2", "connection refused") == (warning["peer"], warning["reason"])

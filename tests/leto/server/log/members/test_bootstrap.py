@@ -49,7 +49,7 @@ def test_nothing_is_founded_while_a_named_node_does_not_answer(world, blank):
 
     assert set() == clusters(blank[1:])
     (waits_for,) = {m.node_at_work.own_membership.wait_reason for m in blank[1:]}
-    assert waits_for.startswith("it waits for 127.0.0.1:1379 (connection refused): start")
+    assert waits_for.startswith("it is waiting for 127.0.0.1:1379 (connection refused): start")
 
     blank[0].start()
     world.run_until(lambda: all(len(machine.members) == 3 for machine in blank), 8_000)
@@ -75,7 +75,7 @@ def test_the_operators_word_is_for_once(world, blank):
     world.run(2_000)
     blank[2].kill()
     reply = world.client(blank[1]).execute("RAFT FOUND WITHOUT 127.0.0.1:1379")
-    assert reply.message.startswith("UNKNOWN the nodes have not founded the cluster yet")
+    assert reply.message.startswith("UNKNOWN the cluster is not bootstrapped yet")
 
     world.run(70_000)
     blank[2].start()
@@ -87,10 +87,10 @@ def test_the_operators_word_is_for_once(world, blank):
 @pytest.mark.parametrize(
     "without,reason",
     [
-        ("127.0.0.1:3379", "127.0.0.1:3379 answers"),
-        ("10.0.0.9", "10.0.0.9:5379 is not one of the nodes that -join names"),
-        ("127.0.0.1:1379 127.0.0.1:3379", "more than half of the nodes that -join names"),
-        ("", "name the nodes that are dead"),
+        ("127.0.0.1:3379", "127.0.0.1:3379 is running"),
+        ("10.0.0.9", "10.0.0.9:5379 is not listed in -join"),
+        ("127.0.0.1:1379 127.0.0.1:3379", "a majority of the nodes in -join"),
+        ("", "list the nodes that will never start"),
     ],
 )
 def test_an_operators_word_that_is_wrong_changes_nothing(world, blank, without, reason):
@@ -108,7 +108,7 @@ def test_an_operators_word_that_is_wrong_changes_nothing(world, blank, without, 
 def test_a_node_with_data_is_told_to_found_nothing(world):
     reply = world.client(world.founded()).execute("RAFT FOUND WITHOUT 127.0.0.1:2379")
 
-    assert "this node belongs to a cluster" in reply.message
+    assert "this node already belongs to a cluster" in reply.message
 
 
 def test_machines_that_lost_their_disks_wait_for_the_one_that_has_the_data(world, blank):
@@ -256,7 +256,7 @@ def test_a_node_that_names_only_itself_ends_and_says_what_to_write(world, join):
     world.run(1)
 
     assert 1 == machine.exit_code
-    assert "leave -join out to begin a new cluster" in machine.stop.message
+    assert "omit -join to bootstrap a new cluster" in machine.stop.message
 
 
 def other_cluster(machine):

@@ -49,7 +49,7 @@ def test_a_node_whose_disk_has_no_room_waits_for_some_and_says_so(world):
 
     assert ["id1"] == [*roles(founder)]
     complaint = joiner.messages("cannot join yet, trying again")[-1]
-    assert "the disk has no room: make some, or lower -diskreserve" == complaint["reason"]
+    assert "the disk is full: free some space, or lower -diskreserve" == complaint["reason"]
 
     joiner.tell(DiskSpaceMeasured(1 << 40))
     world.run_until(lambda: "id2" in roles(founder))
@@ -64,7 +64,7 @@ def test_a_node_that_joins_a_node_that_has_not_joined_waits(world):
     world.run(1_000)
 
     reasons = {m["reason"] for m in joiner.messages("cannot join yet, trying again")}
-    assert {"it belongs to no cluster yet"} == reasons
+    assert {"it has not joined a cluster yet"} == reasons
 
 
 def test_a_taken_name_ends_the_joiner_with_the_remedy_until_it_is_free(world):
@@ -132,7 +132,7 @@ def test_a_passing_refusal_is_no_end(world, reply):
     "answer,reason",
     [
         (b"HTTP/1.1 400 Bad Request\r\n", "not a Leto node"),
-        (b"LR\x00\x01", "that is the port for nodes: give the member's -listen port"),
+        (b"LR\x00\x01", "that is a Raft port (-raftbind): use the member's client port (-listen)"),
     ],
 )
 def test_a_port_that_serves_no_clients_is_told(world, answer, reason):

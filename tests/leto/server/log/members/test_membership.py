@@ -69,7 +69,7 @@ def test_join_of_a_copy_of_our_data_is_refused(world):
 
     reply = world.client(founder).execute("JOIN 127.0.0.1:16379 id1")
 
-    assert "this is ourselves, or a copy of our data" in text(reply)
+    assert "it is this node itself, or runs on a copy" in text(reply)
     assert ["id1"] == names(founder)
 
 
@@ -91,7 +91,7 @@ def test_join_of_an_address_that_another_member_has_is_refused(world):
     stranger.start()
     world.run(2_000)
 
-    assert "belongs to 'id2'; LEAVE id2 first" in stranger.stop.message
+    assert "belongs to 'id2'; send LEAVE id2 first" in stranger.stop.message
     assert ["id1", "id2", "id3"] == names(founder)
 
 
@@ -123,7 +123,7 @@ def test_loopback_and_other_addresses_do_not_mix():
 
     assert check_peer_address("127.0.0.1:1", [local]) is None
     assert check_peer_address("10.0.0.2:1", [remote, ":1"]) is None
-    assert "do not mix" in str(check_peer_address("10.0.0.2:1", [local]))
+    assert "cannot mix" in str(check_peer_address("10.0.0.2:1", [local]))
     assert "-advertise" in str(check_peer_address("127.0.0.1:1", [remote]))
 
 
@@ -277,7 +277,7 @@ def test_answers_that_come_after_patience_has_ended_are_dropped(bench):
 
     left, joined = map(text, bench.replies)
     assert "UNKNOWN the change may still be made: LEAVE of id3 is not committed" == left
-    assert "CLUSTERDOWN it took too long; nothing was changed" == joined
+    assert "CLUSTERDOWN the request timed out; nothing was changed" == joined
     assert bench.timers.deadline is None
 
 
