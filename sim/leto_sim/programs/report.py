@@ -1,6 +1,7 @@
 """The report for a failed test: the injected faults, and the programs' requests and replies."""
 
 import logging
+import shlex
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
@@ -53,8 +54,8 @@ def add_failure_note(
     """
     lines = [headline, "", *format_call_table(world.calls)]
     if request is not None:
-        test_id = request.node.nodeid.partition("[")[0]
-        lines += ["", f'rerun       pytest "{test_id}" --leto-seeds {run_number}..{run_number}']
+        test_id = shlex.quote(request.node.nodeid)
+        lines += ["", f"rerun       pytest {test_id} --leto-seeds {run_number}..{run_number}"]
         if not isinstance(world, RealWorld) and world.is_recorded:
             page = request.config.rootpath / FOLDER / f"{file_name(request.node.nodeid)}.html"
             lines += [

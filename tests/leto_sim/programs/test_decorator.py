@@ -57,7 +57,7 @@ def test_the_call_at_which_a_kill_does_harm_is_named_and_repeated(run, pytester)
                 "*id1 * is killed, and restarts after a second",
                 "*worker-1  RPOP jobs  *no reply: *",
                 "*worker-1  RPOP jobs * None",
-                '*rerun * pytest "test_it.py::test_done_once" --leto-seeds 2..2',
+                "*rerun * pytest test_it.py::test_done_once --leto-seeds 2..2",
                 "*view *leto-runs*test_it.py-test_done_once.html",
             ]
         )
@@ -134,3 +134,20 @@ def test_the_fixture_runs_a_test_once_for_each_seed(run):
 def test_a_wrong_argument_is_refused_where_it_is_written(wrong):
     with pytest.raises(ValueError, match=r"invalid value '.+'; choose from "):
         world.test(**wrong)
+
+
+def test_the_replay_command_selects_the_parameters_that_failed(run):
+    test = """
+    @pytest.mark.leto(seeds=1, nodes=1)
+    @pytest.mark.parametrize("word", ["a b"])
+    def test_word(leto_world, word):
+        async def main(w):
+            raise ValueError(word)
+        leto_world.run(main)
+"""
+    test_id = "test_it.py::test_word[seed0-a b]"
+
+    result = run(test, test_id, "--leto-seeds", "0..0")
+
+    result.assert_outcomes(failed=1)
+    assert f"pytest '{test_id}' --leto-seeds 0..0" in result.stdout.str()
