@@ -66,6 +66,7 @@ from leto.kv.storage.databases import (
     DATABASE_COUNT,
     SCRIPTS_DB,
     Databases,
+    DenialHook,
     FlushHook,
     ScriptRecord,
 )
@@ -286,13 +287,17 @@ class KeyValueMachine(KeyValueState):
             # get the same ACL check for SORT as in the release that wrote it.
             if self._fork_recorder is None and self.command_level < EXACT_SORT_CHECK_LEVEL:
                 acl_user = acl_user.with_legacy_sort_check()
-            execute = self._restricted_to_user(execute, username, acl_user)
+            # The denials of an old log entry are not reported, since each restart repeats them.
+            on_denial = None if self._fork_recorder is None else self._databases.on_script_denial
+            execute = self._restricted_to_user(execute, username, acl_user, on_denial)
         return execute
 
-    def _restricted_to_user(self, execute: Execute, username: bytes, user: User) -> Execute:
+    def _restricted_to_user(
+        self, execute: Execute, username: bytes, user: User, on_denial: DenialHook | None
+    ) -> Execute:
         """Wrap `execute` so that it enforces the user's ACL rules, also in nested scripts."""
         execute = partial(_pass_user_to_scripts, username, execute)
-        return AsUser(user, username, self.command_level, execute)
+        return AsUser(user, username, self.command_level, execute, on_denial)
 
     def _restricted_to_shard(self, execute: Execute) -> Execute:
         """Wrap `execute` so that it rejects the keys of other shards, if there are any."""
@@ -490,7 +495,8 @@ class KeyValueMachine(KeyValueState):
             execute = self._restricted_to_shard(partial(self._read_to_end, unix_ms))
             if username is not None:
                 user = self.users[username] or User()
-                execute = self._restricted_to_user(execute, username, user)
+                on_denial = self._databases.on_script_denial
+                execute = self._restricted_to_user(execute, username, user, on_denial)
             return self._run_script(db_index, command, request, unix_ms, execute, ScriptMode.READ)
         assert command.kind_of(request) is Kind.READ, _NOT_A_READ_MESSAGE
         if command.function is not None:

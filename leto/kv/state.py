@@ -20,7 +20,13 @@ from leto.kv.requests.transactions import watch_token_of
 from leto.kv.sharding.changes import BEGIN, SPLIT, StoredShardMap
 from leto.kv.sharding.shared_state import SharedState, StoredSharedState
 from leto.kv.sharding.slots import first_session_id
-from leto.kv.storage.databases import LIBRARIES_DB, SETTINGS_DB, Databases, release_databases
+from leto.kv.storage.databases import (
+    LIBRARIES_DB,
+    SETTINGS_DB,
+    Databases,
+    DenialHook,
+    release_databases,
+)
 from leto.kv.storage.frozen_state import FrozenState
 from leto.kv.storage.keyspace import DirtyKeys, Keyspace
 from leto.kv.storage.meter import Headroom
@@ -316,6 +322,10 @@ class KeyValueState:
         None removes the hook.
         """
         self._databases.on_script_call = hook
+
+    def set_script_denial_hook(self, hook: DenialHook) -> None:
+        """Install a hook that is called when ACL rules deny a command in a script."""
+        self._databases.on_script_denial = hook
 
     def set_script_read_flag(self) -> None:
         """Record that a script has read keys; see `pop_script_read_flag`."""

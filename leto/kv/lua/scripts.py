@@ -36,7 +36,13 @@ from leto.kv.lua.sandbox import SCRIPT_CHUNK_NAME, strip_shebang
 from leto.kv.lua.script_cache import SourceCache
 from leto.kv.requests.blocking import may_block
 from leto.kv.requests.classify import may_grow, runs_script
-from leto.kv.storage.databases import DATABASE_COUNT, SCRIPTS_DB, Databases, ScriptRecord
+from leto.kv.storage.databases import (
+    DATABASE_COUNT,
+    SCRIPTS_DB,
+    Databases,
+    DenialHook,
+    ScriptRecord,
+)
 from leto.levels import NAMED_DENIALS_LEVEL
 from leto.resp import OK, PONG, ErrorReply, Reply, Request, parse_integer
 from leto.steps import Incremental, Steps, run_to_end
@@ -295,12 +301,15 @@ class AsUser:
     username: bytes
     command_level: int  # the level of the log, which selects the text of an error
     execute: Execute  # the unrestricted executor
+    on_denial: DenialHook | None
 
     def __call__(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
         """Execute the request, or return a permission error if the user may not run it."""
         denial = self.user.check(request)
         if denial is None:
             return self.execute(db_index, request)
+        if self.on_denial is not None:
+            self.on_denial(self.username, denial.reason, denial.name)
         if self.command_level < NAMED_DENIALS_LEVEL:
             return denial.legacy_error_in_script()
         return denial.error_in_script(self.username)

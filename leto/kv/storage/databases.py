@@ -41,6 +41,9 @@ FrozenDatabases: TypeAlias = dict[int, FrozenKeyspace]
 """
 
 
+DenialHook: TypeAlias = Callable[[bytes, str, bytes], None]
+"""A function that gets the user, the reason and the object of an ACL denial in a script."""
+
 FlushHook: TypeAlias = Callable[[str, int], None]
 """A hook that gets the text of a FLUSHALL or FLUSHDB command, and the number of keys it deletes."""
 
@@ -155,6 +158,7 @@ class Databases:
         self.scripts_have_read = False
         # Reports the commands of scripts, for MONITOR.
         self.on_script_call: Callable[[int, Request], None] | None = None
+        self.on_script_denial: DenialHook | None = None
         # The running script's writes; only on a fork.
         self.script_record: ScriptRecord | None = None
         self.on_flush: FlushHook = lambda _command, _key_count: None
@@ -210,6 +214,7 @@ class Databases:
                 copied.meter = meter
         copy._command_level = self._command_level
         copy.script_calls, copy.on_script_call = self.script_calls, self.on_script_call
+        copy.on_script_denial = self.on_script_denial
         return copy
 
     @property

@@ -364,17 +364,29 @@ class AccessControl:
     def log_denial(
         self, connection: ClientConnection, reason: str, name: bytes, user: bytes | None = None
     ) -> None:
-        """Record a denial in ACL LOG, merging it with a recent equal entry.
+        """Record the denial of a client's request in ACL LOG.
 
         `name` is the denied command, key or channel. `user` defaults to the connection's user.
         """
-        self.denial_counts[reason] += 1
         context = "toplevel" if connection.transaction is None else "multi"
         user = connection.identity.name if user is None else user
+        self._add_log_entry(reason, context, name, user, format_client_info(connection))
+
+    def log_script_denial(self, user: bytes, reason: str, name: bytes) -> None:
+        """Record in ACL LOG that a script was denied the command, key or channel `name`.
+
+        The entry describes no client, because the script may have come from another node.
+        """
+        if reason != "option":  # as outside of scripts
+            self._add_log_entry(reason, "lua", name, user, b"")
+
+    def _add_log_entry(
+        self, reason: str, context: str, name: bytes, user: bytes, client_info: bytes
+    ) -> None:
+        """Count a denial and add it to ACL LOG, merging it with a recent equal entry."""
+        self.denial_counts[reason] += 1
         entry_id, now = self._next_entry_id, self._turn.now
-        entry = AclLogEntry(
-            reason, context, name, user, format_client_info(connection), now, entry_id, now
-        )
+        entry = AclLogEntry(reason, context, name, user, client_info, now, entry_id, now)
         for earlier in self.acl_log:
             if (
                 earlier == entry

@@ -160,6 +160,7 @@ class KeyValueFrontend(AdminFrontend):
 
     def _register_status_hooks(self, machine: KeyValueMachine) -> None:
         """Connect the keyspace and the shards to the node's status, INFO and topology."""
+        machine.set_script_denial_hook(self.access_control.log_script_denial)
         status = self.status
         keyspace_info = KeyspaceInfo(machine, self._tracking, self._blocked_clients)
         shard_info = self._shard_manager.create_info(status)

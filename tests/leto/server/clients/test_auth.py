@@ -126,6 +126,20 @@ def test_a_script_may_do_what_its_user_may(world, script):
     assert admin.execute("GET a") is None
 
 
+@pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
+def test_a_denial_in_a_script_is_logged_even_if_the_script_ignores_it(world, command):
+    machine = world.founded()
+    admin = world.client(machine)
+    admin.execute("ACL SETUSER bob on >secret ~own:* +@all")
+    script = "redis.acl_check_cmd('get','asked');redis.pcall('get','other');return(1)"
+
+    assert 1 == user(world, machine).execute(f"{command} {script} 0")
+
+    (entry,) = admin.execute("ACL LOG")
+    assert (1, b"key", b"lua", b"other", b"bob") == entry[1:10:2]
+    assert b"acl_access_denied_key:1" in admin.execute("INFO stats")
+
+
 def test_a_node_that_did_not_know_of_a_password_yet_lets_nobody_stay_without_it(world):
     machines = world.cluster()
     machines[2].cut_off()
