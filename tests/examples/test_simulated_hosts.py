@@ -35,7 +35,7 @@ def test_the_tutorial_finds_the_missing_sync_and_repeats_the_run(run, pytester):
 
     # The first seeds only take time. A slow machine must not cut the shrinking short.
     found = run("--leto-seeds", "5..20", "--leto-shrink", "600")
-    (command,) = [line for line in report_of(found) if line.startswith("again")]
+    (command,) = [line for line in report_of(found) if line.startswith("rerun")]
     again = run(*shlex.split(command)[2:])
 
     found.stdout.fnmatch_lines(

@@ -42,7 +42,7 @@ def test_a_report_for_people_ends_with_what_never_occurred(capsys, tmp_path):
 
     output, told = capsys.readouterr().out, json.loads(file.read_text())
     assert output.startswith("4 seeds at node level, 0 violations\n")
-    assert "     never  configuration rolled back" in output
+    assert "     never  a truncation rolls back a configuration" in output
     assert (4, 0, []) == (told["seeds"], told["remaining_seeds"], told["violations"])
     assert "configuration rolled back" in told["never"]
     assert 1 == main([*SMALL, "--enforce-sometimes"])

@@ -127,7 +127,7 @@ def test_the_fixture_runs_a_test_once_for_each_seed(run):
     """)
 
     result.assert_outcomes(passed=1, failed=1)
-    result.stdout.fnmatch_lines(["*seed 1", "*RPOP jobs*None", "*again*test_it.py::test_it*1..1"])
+    result.stdout.fnmatch_lines(["*seed 1", "*RPOP jobs*None", "*rerun*test_it.py::test_it*1..1"])
 
 
 @pytest.mark.parametrize("wrong", [{"kill": "follower"}, {"keeps": "some"}, {"kill": ["x"]}])
