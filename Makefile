@@ -128,7 +128,7 @@ compiled: $(VENV)/check.stamp ## Compile Leto for a part of the tests, and run t
 wheel: $(VENV)/check.stamp ## Make a wheel in dist/ whose hot path is compiled for this machine
 	HATCH_BUILD_HOOK_ENABLE_CUSTOM=true $(BIN)/python -m pip wheel --no-deps --no-build-isolation --wheel-dir dist .
 
-native: wheel  # as it was called first
+native: wheel  # an alias
 
 format: $(VENV)/check.stamp ## Format, and repair what the linter can repair
 	$(BIN)/ruff check --fix-only
