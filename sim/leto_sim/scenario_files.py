@@ -34,7 +34,10 @@ from leto_sim.world.scenario import AnyScenario
 FORMAT: Final = 1
 _KEYS: Final = ("format", "level", "violates", "made_with", "scenario")
 # Keys that older files contain; they are accepted and ignored.
-_OBSOLETE_KEYS: Final = "twins loners monitors pairs crowd joins_by_hand newer strangers".split()  # noqa: SIM905
+_OBSOLETE_KEYS: Final = (
+    *("twins", "loners", "monitors", "pairs", "crowd", "joins_by_hand", "newer", "strangers"),
+    *("guests", "queues", "lists", "ruled", "recorded"),
+)
 _TYPE_DESCRIPTIONS: Final = {
     int: "a whole number",
     float: "a number",

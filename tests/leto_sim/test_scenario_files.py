@@ -215,3 +215,10 @@ def test_every_mistake_is_told_at_once():
         "scenario.seed: must be a whole number, not True",
         "scenario.nodes: must be a whole number, not 0.5",
     ] == str(refused.value).splitlines()
+
+
+def test_the_fields_of_removed_clients_are_ignored():
+    text = 'format = 1\nlevel = "server"\n[scenario]\nseed = 1\n[scenario.workload]\nclients = 2\n'
+    removed = "guests = 2\nqueues = 3\nlists = 2\nruled = 1\nrecorded = 4\n"
+
+    assert read_scenario(text) == read_scenario(text + removed)

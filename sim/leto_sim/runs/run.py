@@ -288,7 +288,6 @@ class Run(ABC):
             self._healed_quorum = quorum
             self.nemesis.heal_quorum(quorum, rng)
             self._await_progress()
-            self._await_final_outcomes()
             self._healed_quorum = ()
         self.nemesis.heal_all()
         self._await_progress()
@@ -338,11 +337,8 @@ class Run(ABC):
     def _await_progress(self) -> None:
         """Wait until a request made from now on is committed."""
 
-    def _await_final_outcomes(self) -> None:  # noqa: B027 - optional hook
-        """Wait until the outcome of every client request is final."""
-
     def _run_after_healing(self) -> None:  # noqa: B027 - optional hook
-        """Give applications time to do most of their work, without faults."""
+        """Run the level's own checks of the healed cluster, while the clients still work."""
 
     def _check_liveness(self) -> None:  # noqa: B027 - optional hook
         """Let clients work without faults for a while, and check that the cluster is healthy."""

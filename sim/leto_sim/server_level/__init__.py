@@ -6,8 +6,8 @@ Start with `scenario` and `run`. `level` chooses the kind of run: `key_value_run
 `nemesis` injects the `faults`, `damage` corrupts files, `operator` administers the cluster, and
 `old_versions` simulates an upgrade.
 
-The Redis clients are in `redis_client`, `workloads` and `applications`. Programs that embed a
-server are in `program_clients`, `user_machine` and `objects`.
+The Redis clients are in `redis_client`, `workloads`, `command_fuzzer` and `expiry_client`.
+Programs that embed a server are in `program_clients`, `user_machine` and `objects`.
 
 `observer` connects each server to the checkers, and `trace` records its events. The checks of this
 level are in `server_log`, `reply_checker`, `client_sockets`, `history`, `key_comparison`,

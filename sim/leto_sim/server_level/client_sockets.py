@@ -128,10 +128,6 @@ class ClientConnectionChecker:
     )
     _acknowledged_changes: list[Request] = attrs.Factory(list)  # JOIN and LEAVE, in this turn
 
-    def has_pending(self, request: Request) -> bool:
-        """Return whether any client has sent `request` and is still waiting for its reply."""
-        return any(request in client.pending for client in self._clients.values())
-
     def on_fact(self, fact: world.Fact, now: Micros) -> None:
         """Track client connections, their requests and their output backlog."""
         match fact:

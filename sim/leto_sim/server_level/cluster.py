@@ -270,13 +270,6 @@ class ServerCluster:
         now = self.scheduler.now
         return [machine.clock.now(now) for machine in self._by_name.values()]
 
-    def node_at(self, client_address: str) -> NodeId | None:
-        """Return the ID of the node at this client address, if there is one."""
-        node_ids = (
-            machine.node_id for machine in self.machines if machine.client_address == client_address
-        )
-        return next(node_ids, None)
-
     def log_times_ms(self) -> Sequence[int]:
         """Return each running node's reading of the replicated clock, by which its keys expire.
 

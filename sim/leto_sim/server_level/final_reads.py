@@ -8,7 +8,6 @@ from leto.kv import KeyValueMachine
 from leto.resp import Reply, Request
 from leto.server import WriteMode
 from leto_sim.lincheck.strings import KeyCommand, KeyReply, Verb
-from leto_sim.server_level.applications.blocking_workers import BLOCKED_CLIENT_SERVED
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.history import History
 from leto_sim.server_level.key_comparison import format_machine_diff, restore_machine
@@ -18,7 +17,7 @@ from leto_sim.server_level.redis_client import (
     request_outcome_of,
     strings_in,
 )
-from leto_sim.server_level.reply_checker import RequestOutcome
+from leto_sim.server_level.reply_checker import IN_CLIENT_ORDER, RequestOutcome
 from leto_sim.server_level.workloads import (
     Workload,
     expiring_keys,
@@ -147,7 +146,7 @@ class FinalReader:
         """
         if isinstance(push_replies[0], int) and not reply:
             message = f"BLPOP returns null although an RPUSH precedes it in the pipeline, in the {self._name}"
-            raise PropertyViolated(BLOCKED_CLIENT_SERVED, message, node=self.machine.name)
+            raise PropertyViolated(IN_CLIENT_ORDER, message, node=self.machine.name)
         self._has_written = isinstance(reply, tuple) or not self._forwards_writes
 
     def _read(self, key: bytes) -> ClientRequest:

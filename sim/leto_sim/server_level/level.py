@@ -16,7 +16,7 @@ from leto_sim.runs.system_under_test import (
     keys_and_values,
     replicated_object,
 )
-from leto_sim.server_level.applications.command_fuzzer import command_variants
+from leto_sim.server_level.command_fuzzer import command_variants
 from leto_sim.server_level.key_value_run import KeyValueRun
 from leto_sim.server_level.program_runs import MachineRun, ObjectRun
 from leto_sim.server_level.scenario import ServerScenario, draw_server_scenario

@@ -12,14 +12,9 @@ from typing import Final, Literal, TypeAlias
 
 import attrs
 
-from leto.control_commands import CLOCK, LEVEL
-from leto.kv import unwrap_envelope
-from leto.kv.requests.envelope import COMPARE
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId, Index, Micros
 from leto.resp import Request
-from leto_sim.checkers.state_machine import format_bytes
-from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.server_log import TOKEN, timestamp_of
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND, format_duration
@@ -30,12 +25,6 @@ ONLY_REQUESTED_APPLIED: Final = "only writes sent by clients are applied, each a
 IN_CLIENT_ORDER: Final = "a client's commands take effect in the order they were sent"
 NO_LATE_WRITES: Final = "a write enters the log within 15 seconds or never"
 WRITE_DEADLINE_US: Final = 15 * SECOND
-PROGRESS_KEY: Final = b"progress"
-"""The key that the run itself writes, to check that the cluster accepts writes."""
-
-_CONTROL_COMMANDS: Final = frozenset(
-    {LEVEL, CLOCK, COMPARE}
-)  # the servers write these to the log themselves
 
 # The log position and token of a missing value.
 _NOT_IN_LOG: Final[tuple[int, bytes | None]] = (-1, None)
@@ -90,9 +79,6 @@ class ReplyChecker:
         # Returns the reading of every host's monotonic clock. Clocks drift, so a write counts as
         # late only if every clock shows that its deadline has passed.
         self.clocks: Callable[[], Sequence[Micros]] = tuple
-        # Set once all clients have been paused for longer than the deadline. A client's write in an
-        # entry after this index is late, and fails the run.
-        self.writes_banned_after_index: Index | None = None
         self.scripts: dict[bytes, Request] = {}  # EVAL requests to verify, by their token
         self._sent_at: dict[bytes, Sequence[Micros]] = {}  # clock readings at sending, by token
         self._written_at: dict[EntryId, Sequence[Micros]] = {}  # clock readings at the first write
@@ -141,9 +127,7 @@ class ReplyChecker:
     def on_applied(self, entries: Iterable[Entry]) -> None:
         """Check the tokens in each entry when the first node applies it.
 
-        Also record how long the clients' history was at that moment. `writes_banned_after_index` is
-        set while all clients have long been paused, so that no later entry may have a client's
-        write.
+        Also record how long the clients' history was at that moment.
         """
         for entry in entries:
             index = entry.id.index
@@ -156,23 +140,6 @@ class ReplyChecker:
                     )
                     for token in self._tokens_in(entry.payload.data):
                         self._on_token_applied(token, entry.id)
-                    if (
-                        self.writes_banned_after_index is not None
-                        and index > self.writes_banned_after_index
-                    ):
-                        self._check_no_late_write(entry.id, entry.payload.data)
-
-    def _check_no_late_write(self, entry_id: EntryId, data: bytes) -> None:
-        """Fail the run if this entry has a client's write, although all clients have long paused.
-
-        The servers' own control commands, and the run's writes of `PROGRESS_KEY`, are allowed.
-        """
-        for request in map(unwrap_envelope, client_requests_in(data)):
-            if request[0] not in _CONTROL_COMMANDS and PROGRESS_KEY not in request:
-                message = f"{format_bytes(b' '.join(request))} is in entry {entry_id}, although no client has sent it"
-                raise PropertyViolated(
-                    NO_LATE_WRITES, f"{message} for {format_duration(WRITE_DEADLINE_US)}"
-                )
 
     def _on_token_applied(self, token: bytes, entry_id: EntryId) -> None:
         """Check that an applied write was requested, not rejected, not duplicated and not late.

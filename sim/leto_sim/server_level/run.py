@@ -36,13 +36,14 @@ from leto_sim.server_level.nemesis import ServerNemesis
 from leto_sim.server_level.objects import new_object
 from leto_sim.server_level.operator import ServerOperator, is_acknowledged, is_not_rejected
 from leto_sim.server_level.redis_client import ClientBehaviour, RedisClient, RequestSource
-from leto_sim.server_level.reply_checker import PROGRESS_KEY, ReplyChecker
+from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US, ServerScenario
 from leto_sim.server_level.workloads import RandomKeyClient, counter_keys
 from leto_sim.workloads import check_linearizable
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 
+_PROGRESS_KEY: Final = b"progress"
 _NO_REDIRECTS: Final = ClientBehaviour(follows=False)
 _BLOCKING_BEHAVIOUR: Final = ClientBehaviour(
     follows=False, idle_us=SECOND, patience_us=3_600 * SECOND
@@ -206,9 +207,9 @@ class ServerLevelRun(Run):
         """
         # An administrative client may have set maxmemory, which rejects SET but not DEL.
         write = (
-            (b"DEL", PROGRESS_KEY)
+            (b"DEL", _PROGRESS_KEY)
             if self._scenario.workload.operators
-            else (b"SET", PROGRESS_KEY, b"")
+            else (b"SET", _PROGRESS_KEY, b"")
         )
         healed_addresses = [
             machine.client_address

@@ -45,11 +45,6 @@ _WORKLOAD_CHOICES: Final[Choices] = {  # few keys, so that clients conflict
     "anything": (2,),
     "operators": (0, 0, 0, 1),
     "expiries": (2,),
-    "guests": (0, 2),
-    "queues": (2, 3),
-    "lists": (2, 3),
-    "ruled": (1,),
-    "recorded": (4, 6),
 }
 _BEHAVIOUR_CHOICES: Final[Choices] = {  # from well-behaved to disruptive
     "think_us": (2 * MS, 10 * MS, 50 * MS),
@@ -181,16 +176,7 @@ class ServerScenario(AnyScenario):
 
 
 # The `Workload` fields of the clients whose data must not be deleted by others.
-_CHECKED_CLIENT_FIELDS: Final = (
-    "clients",
-    "counters",
-    "queues",
-    "lists",
-    "ruled",
-    "recorded",
-    "guests",
-    "expiries",
-)
+_CHECKED_CLIENT_FIELDS: Final = ("clients", "counters", "expiries")
 _SPECIAL_CASES: Final[Mapping[float, Mapping[str, object]]] = {
     # Almost no capacity for uncommitted entries: writes are rejected behind pending reads.
     0.15: {
@@ -226,7 +212,6 @@ _SPECIAL_CASES: Final[Mapping[float, Mapping[str, object]]] = {
         "older_level": 1,
         "secret": "",
         "replicates_registers": False,
-        "workload": {"recorded": 0},
     },
     0.12: {
         "workload": {"anything": 4, "is_alone": True} | dict.fromkeys(_CHECKED_CLIENT_FIELDS, 0)
@@ -247,10 +232,10 @@ def draw_server_scenario(
     rng, plan_rng = stream(seed, "server scenario"), stream(seed, "server plan")
     node_count = rng.choice(_CLUSTER_SIZES)
     node_count = node_count if nodes is None else nodes
-    workload, behaviour = (
-        draw_fields(rng, Workload, _WORKLOAD_CHOICES),
-        draw_fields(rng, ClientBehaviour, _BEHAVIOUR_CHOICES),
-    )
+    workload = draw_fields(rng, Workload, _WORKLOAD_CHOICES)
+    for option_count in (2, 2, 2, 1, 2):  # earlier releases drew these, and seeds keep their runs
+        rng.randrange(option_count)
+    behaviour = draw_fields(rng, ClientBehaviour, _BEHAVIOUR_CHOICES)
     config = draw_config(rng)
     bounds = PlanBounds(
         nodes=node_count,

@@ -60,12 +60,7 @@ class Workload:
     anything: int = 0  # clients that send random commands
     is_alone: bool = False  # these fuzzers are the only data clients, so they may delete anything
     operators: int = 0  # clients that change settings, leaders and roles
-    guests: int = 0  # clients whose access to a key is granted and revoked
     expiries: int = 0  # clients that check expiry, if most clocks are accurate
-    queues: int = 0  # clients that share a job queue
-    lists: int = 0  # clients that append to lists in transactions
-    ruled: int = 0  # 1 for a client that tries to bypass its ACL rules
-    recorded: int = 0  # clients that replay transcripts of redis-server
     tallies: int = 16  # counter keys; several, since a long history of one key is slow to check
 
     @property

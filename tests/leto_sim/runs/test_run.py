@@ -13,14 +13,13 @@ from leto_sim.workloads import LINEARIZABILITY
 from leto_sim.world.result import PropertyViolated
 
 EVENTS = 1_000
-APPLICATIONS = ("anything", "queues", "lists", "ruled", "recorded")
 
 
 def scenario_of(level, seed=7, **changes):
-    """Good weather for a busy cluster, without applications: those take most of the time."""
+    """Good weather for a busy cluster, without command fuzzers: those take most of the time."""
     drawn = level_named(level).draw(seed, nodes=3, events_max=EVENTS)
     if level == "server":
-        changes["workload"] = attrs.evolve(drawn.workload, **dict.fromkeys(APPLICATIONS, 0))
+        changes["workload"] = attrs.evolve(drawn.workload, anything=0, keys=1)
     return attrs.evolve(drawn, plan=(), **changes)
 
 
@@ -64,7 +63,7 @@ def test_a_violation_names_nodes_and_is_traced_when_it_happens_again(level, monk
     [
         ("node", "the nodes differ as of entry 2", " proposed #"),
         ("server", "b'<c1.1>' is lost", "<c1.1>"),
-        ("server", "as of entry 999 id1 holds b'1' in 'o0' of database 0", "o0"),
+        ("server", "as of entry 999 id1 holds b'1' in 'k0' of database 0", "k0"),
     ],
 )
 def test_a_violation_leads_to_the_write_that_it_is_about_however_long_ago(

@@ -71,15 +71,6 @@ def test_a_write_is_late_by_the_slowest_clock(seconds, is_late):
         promises.on_applied([entry(1, b"<a.1>")])
 
 
-def test_nothing_comes_from_clients_that_have_been_silent():
-    promises = ReplyChecker()
-    promises.writes_banned_after_index = 1
-    promises.on_applied([entry(1, b"INCR k\r\n"), entry(2, b"SET progress x\r\n")])
-
-    with pytest.raises(PropertyViolated, match="3@1, although no client has sent it"):
-        promises.on_applied([entry(3, b"INCR k\r\n")])
-
-
 @pytest.mark.parametrize("data", [b"<b.1>", b"<a.1> <a.1>"])
 def test_only_what_was_asked_for_is_applied_and_once(promises, data):
     with pytest.raises(

@@ -19,8 +19,6 @@ from leto.kv.sharding.slots import SLOT_COUNT, slot_of
 from leto.resp import OK, Reply, Request
 from leto.server import WriteMode
 from leto_sim.lincheck.strings import KeyCommand, Verb
-from leto_sim.server_level.applications.blocking_workers import jobs_in
-from leto_sim.server_level.applications.list_append import ListAppendClient
 from leto_sim.server_level.disk import DiskTiming
 from leto_sim.server_level.network import StreamConditions
 from leto_sim.server_level.observer import ServerIncarnation
@@ -28,12 +26,11 @@ from leto_sim.server_level.operator import is_acknowledged
 from leto_sim.server_level.redis_client import (
     ClientBehaviour,
     ClientRequest,
-    RequestSource,
     is_moved,
 )
 from leto_sim.server_level.reply_checker import ACKNOWLEDGED_SURVIVES
 from leto_sim.server_level.run import ServerLevelRun
-from leto_sim.server_level.sharding import clients
+from leto_sim.server_level.sharding.clients import SessionForKey
 from leto_sim.server_level.sharding.cluster import ShardedCluster
 from leto_sim.server_level.sharding.nemesis import SplitNemesis
 from leto_sim.server_level.sharding.ownership import ONE_OWNER, Shard
@@ -64,47 +61,29 @@ class SplitRun(ServerLevelRun):
     _nemesis_kind = SplitNemesis
 
     def _start_clients(self) -> None:
-        """Create only the clients' shared state; `_start_workload` starts them later."""
-        self._lists, self._jobs = clients.TaggedListHistory(), clients.Jobs()
+        """Start none yet: `_start_workload` does that once the cluster has formed."""
 
     def _start_workload(self) -> None:
-        """Start the random (c), session (s), list (l) and queue (q) clients.
+        """Start the random (c) and session (s) clients.
 
         A plain client is not cluster-aware, and relies on the nodes to proxy its requests. It sends
         no keyless commands (`echoes`), since CLUSTER SLOTS would turn proxying off.
         """
         scenario, history, session_ids = self._scenario, self.key_history, set[int]()
         scenario_workload = scenario.workload
-        for prefix, total in zip(
-            "cslq",
-            (
-                scenario_workload.clients,
-                scenario_workload.counters,
-                scenario_workload.lists,
-                scenario_workload.queues,
-            ),
-            strict=True,
-        ):
+        for prefix, total in (("c", scenario_workload.clients), ("s", scenario_workload.counters)):
             for name in [f"{prefix}{index + 1}" for index in range(total)]:
                 rng = stream(scenario.seed, "errands", name)
                 is_plain = scenario.writes is WriteMode.FORWARD and rng.random() < _HALF
                 workload = (
                     attrs.evolve(scenario_workload, echoes=0.0) if is_plain else scenario_workload
                 )
-                source: RequestSource
-                match prefix:
-                    case "c":
-                        source = RandomKeyClient(name, workload, history, rng)
-                    case "s":
-                        source = clients.SessionForKey(name, workload, history, rng, session_ids)
-                    case "l":
-                        source = ListAppendClient(self._lists, name, rng)
-                    case _:
-                        source = clients.Worker(self._jobs, rng)
-                outstanding_max = 1 if prefix in "lq" else scenario.client_behaviour.outstanding_max
-                behaviour = attrs.evolve(
-                    scenario.client_behaviour, is_plain=is_plain, outstanding_max=outstanding_max
+                source = (
+                    RandomKeyClient(name, workload, history, rng)
+                    if prefix == "c"
+                    else SessionForKey(name, workload, history, rng, session_ids)
                 )
+                behaviour = attrs.evolve(scenario.client_behaviour, is_plain=is_plain)
                 self._run_client(name, self.cluster.addresses, source, behaviour)
 
     # --- Fault and recovery phases ---
@@ -196,17 +175,12 @@ class SplitRun(ServerLevelRun):
     def _run_final_checks(self) -> None:
         """Check slot ownership, each shard's data and the clients' histories."""
         self._kill_clients()
-        keys, owners = self._keys, self._find_owners()
-        remaining_jobs: list[bytes] = []
+        keys, owners = persistent_keys(self._scenario.workload), self._find_owners()
         for shard in self.cluster.shards:
-            self._run_final_reads(
-                shard, [key for key in keys if owners[slot_of(key)] is shard], remaining_jobs
-            )
+            self._run_final_reads(shard, [key for key in keys if owners[slot_of(key)] is shard])
         self.run_until(lambda: self.is_converged, "the nodes do not converge")
         for shard in self.cluster.shards:
             self._check_contents(shard, owners)
-        self._jobs.check(remaining_jobs)
-        self._lists.check()
         self._check_when_idle()
 
     @property
@@ -215,13 +189,9 @@ class SplitRun(ServerLevelRun):
         boundary_slots = [
             split.first_slot - side for split in self._scenario.planned_splits for side in (0, 1)
         ]
-        slots = {0, SLOT_COUNT - 1, *boundary_slots, *map(slot_of, self._keys)}
+        key_slots = map(slot_of, persistent_keys(self._scenario.workload))
+        slots = {0, SLOT_COUNT - 1, *boundary_slots, *key_slots}
         return [_keys_by_slot()[slot] for slot in sorted(slots)]
-
-    @property
-    def _keys(self) -> Sequence[bytes]:
-        """The keys that the clients use: the persistent string keys and the job queues."""
-        return [*persistent_keys(self._scenario.workload), *clients.QUEUES]
 
     def _find_owners(self) -> dict[int, Shard]:
         """Return the owner of each probe key's slot, found by writing the key on every shard.
@@ -290,17 +260,12 @@ class SplitRun(ServerLevelRun):
         )
         cluster.clients.pop("last").kill()
 
-    def _run_final_reads(self, shard: Shard, keys: Sequence[bytes], jobs: list[bytes]) -> None:
-        """Read the shard's string keys into the history, and append its queued jobs to `jobs`."""
-        string_keys = [key for key in keys if key not in clients.QUEUES]
-        reads = [
-            recorded_key_request(self.key_history, key, KeyCommand(Verb.GET)) for key in string_keys
-        ]
-        queue_reads = [(b"LRANGE", key, b"0", b"-1") for key in keys if key in clients.QUEUES]
-        replies = self._execute_on_shard(shard, [*[read.arguments for read in reads], *queue_reads])
-        for read, reply in zip(reads, replies, strict=False):
+    def _run_final_reads(self, shard: Shard, keys: Sequence[bytes]) -> None:
+        """Read some of the shard's keys into the history."""
+        reads = [recorded_key_request(self.key_history, key, KeyCommand(Verb.GET)) for key in keys]
+        replies = self._execute_on_shard(shard, [read.arguments for read in reads])
+        for read, reply in zip(reads, replies, strict=True):
             read.on_reply(reply)
-        jobs += jobs_in(tuple(replies[len(reads) :]))
 
     def _check_contents(self, shard: Shard, owners: dict[int, Shard]) -> None:
         """Check that the shard's nodes have only its own keys, and match the reference model."""

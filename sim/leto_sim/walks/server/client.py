@@ -23,8 +23,8 @@ from typing import Final
 import attrs
 
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
-from leto_sim.server_level.applications.expiry import EXPIRES_IN_TIME
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
+from leto_sim.server_level.expiry_client import EXPIRES_IN_TIME
 from leto_sim.server_level.redis_client import request_outcome_of
 from leto_sim.server_level.reply_checker import (
     ACKNOWLEDGED_SURVIVES,

@@ -16,12 +16,13 @@ from typing import Final
 
 from leto.kv import KeyValueMachine
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, decode_reply, encode_reply
-from leto_sim.server_level.applications.blocking_workers import POPPED_ONCE
 from leto_sim.server_level.redis_client import flatten_reply
 from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.walks.server.client import REPLY_MATCHES_REFERENCE, outcome_of
 from leto_sim.walks.server.connection import Call, words
 from leto_sim.world.result import PropertyViolated
+
+POPPED_ONCE: Final = "no queued job is lost or delivered twice"
 
 KEY: Final = b"{a}queue"
 _POPS: Final = ("BLPOP {key} {s}", "BRPOP {{a}}empty {key} {s}", "BLMPOP {s} 1 {key} LEFT")

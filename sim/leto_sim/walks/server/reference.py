@@ -23,7 +23,7 @@ from leto.raft.entries import Command, Entry
 from leto.raft.types import Index
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, Request, decode_reply, encode_reply
 from leto.steps import run_to_end
-from leto_sim.server_level.applications.expiry import EXPIRES_IN_TIME
+from leto_sim.server_level.expiry_client import EXPIRES_IN_TIME
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.reply_checker import ONLY_REQUESTED_APPLIED, REFUSED_NEVER_APPLIED
 from leto_sim.server_level.server_log import timestamp_of

@@ -22,7 +22,7 @@ CALM = ServerScenario(
     nodes=1,
     events_max=1_000,
     writes=WriteMode.FORWARD,
-    workload=Workload(clients=2, counters=1, lists=1, queues=1),
+    workload=Workload(clients=2, counters=1),
 )
 
 

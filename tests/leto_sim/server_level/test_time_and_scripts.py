@@ -1,4 +1,4 @@
-"""What clients that rely on expiry, permissions or scripts complain of."""
+"""What clients that rely on expiry or scripts complain of."""
 
 from random import Random
 
@@ -10,8 +10,7 @@ from leto.kv.script_effects import ScriptEffects
 from leto.levels import COMMAND_LEVEL
 from leto.resp import OK, encode_requests
 from leto.steps import run_steps
-from leto_sim.server_level.applications.acl_revocation import GuestClient, Owner
-from leto_sim.server_level.applications.expiry import ExpiringKeys, ExpiryClient
+from leto_sim.server_level.expiry_client import ExpiringKeys, ExpiryClient
 from leto_sim.server_level.server_log import ReferenceKeyValueMachine
 from leto_sim.world.result import PropertyViolated
 
@@ -40,36 +39,6 @@ def test_a_key_lives_for_as_long_as_its_client_has_said(after_s, reply, complain
     else:
         with pytest.raises(PropertyViolated, match=complaint):
             asked.on_reply(reply)
-
-
-@pytest.fixture
-def loan():
-    """A user has been given a key, and a second password."""
-    owner = Owner(lambda _address: "a node")
-    for _ in range(9):
-        owner()[0].on_reply(OK)
-    return owner
-
-
-def test_a_guest_does_not_see_what_the_owner_has_taken_back(loan):
-    guest = GuestClient(loan, Random(1))
-    guest.connected("10.0.0.1:5379")
-    guest()[-1].on_reply(OK)
-
-    with pytest.raises(PropertyViolated, match="does not see"):
-        guest()[0].on_reply(b"secret-9")
-
-
-def test_a_node_that_has_taken_a_new_password_takes_no_older_one(loan):
-    taken = set()
-    with pytest.raises(PropertyViolated, match="pw1 although pw2 was accepted"):  # noqa: PT012 - chance
-        for seed in range(20):
-            guest = GuestClient(loan, Random(seed))
-            guest.connected("10.0.0.1:5379")
-            _hello, asked = guest()
-            taken.add(asked.arguments[2])
-            asked.on_reply(OK)
-    assert {b"pw1", b"pw2"} == taken
 
 
 @pytest.mark.parametrize("count_before,is_right", [(0, True), (1, False)])

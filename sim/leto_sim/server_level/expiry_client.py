@@ -19,7 +19,7 @@ from leto_sim.server_level.redis_client import ClientRequest, RequestSource
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, format_duration
 
-EXPIRES_IN_TIME: Final = "a key lives for as long as its client has said"
+EXPIRES_IN_TIME: Final = "keys expire neither early nor late"
 
 TTLS_MS: Final = (5, 20, 50, 300, 2_000)
 _EXISTS_SCRIPT: Final = b"return redis.call('EXISTS', KEYS[1])"

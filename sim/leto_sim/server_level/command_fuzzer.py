@@ -20,9 +20,9 @@ from leto_sim.walks.kv.grammar import (
     load_syntaxes,
 )
 
-ALONE: Final = ""
-IN_MULTI: Final = " in MULTI"
-IN_A_SCRIPT: Final = " in a script"
+_ALONE: Final = ""
+_IN_MULTI: Final = " in MULTI"
+_IN_A_SCRIPT: Final = " in a script"
 _SCRIPT_CALLS: Final[Sequence[Request]] = (
     (b"EVAL", b"return redis.call(unpack(ARGV))", b"0"),
     (b"FCALL", b"call", b"0"),  # a function of `grammar.LIBRARY`, once that is loaded
@@ -34,7 +34,7 @@ _NONDETERMINISTIC: Final = frozenset(
     ["spop", "srandmember", "hrandfield", "zrandmember", "randomkey", "eval", "fcall"]
 )
 _HALF: Final = 0.5
-_CONTEXT_CHOICES: Final = (ALONE, ALONE, ALONE, IN_MULTI, IN_MULTI, IN_A_SCRIPT, IN_A_SCRIPT)
+_CONTEXT_CHOICES: Final = (_ALONE, _ALONE, _ALONE, _IN_MULTI, _IN_MULTI, _IN_A_SCRIPT, _IN_A_SCRIPT)
 _TRANSACTION: Final = frozenset({"multi", "exec", "discard"})
 _QUEUED_MAX: Final = 3
 BURST_SIZE: Final = 10  # pipelines per burst, and bursts per client, in the final checks
@@ -47,21 +47,22 @@ _ENVELOPES: Final = (
     (b"AS", b"default"),
     (b"LEAN", b"x"),
 )
+_ENVELOPE_SHARE: Final = 0.1  # probability of adding such a prefix to a request
 _DISCARD_PROBABILITY: Final = 0.1
 _ALSO_ALLOWED_IN_SCRIPTS: Final = frozenset({"ping", "echo", "select", "time"})
 _SUBSCRIBING_COMMANDS: Final = frozenset({"subscribe", "psubscribe", "ssubscribe", "monitor"})
 _DISCONNECTING_SETTINGS: Final = frozenset(
     b"requirepass maxclients timeout maxmemory-clients".split()
 )
-COMMANDS_BY_NAME: Final[Mapping[str, Command]] = {command.name: command for command in COMMANDS}
+_COMMANDS_BY_NAME: Final[Mapping[str, Command]] = {command.name: command for command in COMMANDS}
 _AT_THE_LEADER: Final = " at the leader"
 _AT_A_FOLLOWER: Final = " at a follower"
 
 
-def is_allowed_in(syntax: CommandSyntax, context: str) -> bool:
+def _is_allowed_in(syntax: CommandSyntax, context: str) -> bool:
     """Return whether a client can run the command in `context`: alone, in MULTI or in a script."""
-    command = COMMANDS_BY_NAME[syntax.name]
-    if context == IN_MULTI:
+    command = _COMMANDS_BY_NAME[syntax.name]
+    if context == _IN_MULTI:
         changes_connection = command.group == "pubsub" and command.kind is Kind.CONNECTION
         not_queued = {*_TRANSACTION, "watch", "unwatch", "reset", "quit", "pubsub"}
         return (
@@ -70,7 +71,7 @@ def is_allowed_in(syntax: CommandSyntax, context: str) -> bool:
             and syntax.name not in not_queued
         )
     is_scriptable = command.runs_in_machine and "noscript" not in command.flags
-    return context == ALONE or is_scriptable or syntax.name in _ALSO_ALLOWED_IN_SCRIPTS
+    return context == _ALONE or is_scriptable or syntax.name in _ALSO_ALLOWED_IN_SCRIPTS
 
 
 def command_variants() -> Sequence[str]:
@@ -78,8 +79,8 @@ def command_variants() -> Sequence[str]:
     names = dict.fromkeys(
         f"{syntax.name}{context}{role}"
         for syntax in load_syntaxes()
-        for context in (ALONE, IN_MULTI, IN_A_SCRIPT)
-        if is_allowed_in(syntax, context)
+        for context in (_ALONE, _IN_MULTI, _IN_A_SCRIPT)
+        if _is_allowed_in(syntax, context)
         for role in (_AT_THE_LEADER, _AT_A_FOLLOWER)
     )
     return list(names)
@@ -90,10 +91,6 @@ class CommandFuzzer(RequestSource):
 
     With `burst_size`, it sends that many bursts of that many pipelines each, and then stops.
     """
-
-    _envelope_share = 0.1  # probability of adding an internal prefix to a request
-    _prefixes: Sequence[bytes] = (b"",)  # key prefixes
-    _verifies_scripts = True
 
     def __init__(
         self, cluster: ServerCluster, rng: Random, *, is_admin: bool = False, burst_size: int = 0
@@ -106,7 +103,7 @@ class CommandFuzzer(RequestSource):
         self._cluster = cluster
         self._burst_size = self._bursts_left = burst_size
         self._rng = rng
-        self._generator = RequestGenerator(rng, cluster.latest_time_ms, self._prefixes)
+        self._generator = RequestGenerator(rng, cluster.latest_time_ms, (b"",))
         self.is_admin = is_admin
         self._syntaxes = [syntax for syntax in load_syntaxes() if self._allows(syntax)]
         self._address = ""
@@ -134,7 +131,7 @@ class CommandFuzzer(RequestSource):
         requests: list[ClientRequest] = []
         for _ in range(max(1, self._burst_size)):
             requests += self._draw_pipeline(
-                ALONE if self.is_admin else self._rng.choice(_CONTEXT_CHOICES)
+                _ALONE if self.is_admin else self._rng.choice(_CONTEXT_CHOICES)
             )
             if requests[-1].is_last:
                 break
@@ -143,20 +140,20 @@ class CommandFuzzer(RequestSource):
     def _draw_pipeline(self, context: str) -> Iterator[ClientRequest]:
         """Yield the requests for one random command or script call, or for a random transaction."""
         rng = self._rng
-        if context == ALONE:
-            syntax = self._draw_syntax(ALONE)
-            yield self._with_reply_handler(syntax, self._draw_request(syntax), ALONE)
+        if context == _ALONE:
+            syntax = self._draw_syntax(_ALONE)
+            yield self._with_reply_handler(syntax, self._draw_request(syntax), _ALONE)
             if syntax.name in _SUBSCRIBING_COMMANDS:
-                yield ClientRequest((b"RESET",), self._counting_handler("reset", ALONE))
-        elif context == IN_A_SCRIPT:
+                yield ClientRequest((b"RESET",), self._counting_handler("reset", _ALONE))
+        elif context == _IN_A_SCRIPT:
             syntax = self._draw_syntax(context)
             yield self._wrap_in_script(syntax, self._draw_request(syntax))
         else:
             queued = [self._draw_syntax(context) for _ in range(rng.randint(1, _QUEUED_MAX))]
-            yield ClientRequest((b"MULTI",), self._counting_handler("multi", ALONE))
+            yield ClientRequest((b"MULTI",), self._counting_handler("multi", _ALONE))
             yield from [ClientRequest(self._draw_request(syntax)) for syntax in queued]
             if rng.random() < _DISCARD_PROBABILITY:
-                yield ClientRequest((b"DISCARD",), self._counting_handler("discard", ALONE))
+                yield ClientRequest((b"DISCARD",), self._counting_handler("discard", _ALONE))
             else:
                 yield ClientRequest((b"EXEC",), lambda reply: self._on_exec_reply(queued, reply))
 
@@ -167,12 +164,12 @@ class CommandFuzzer(RequestSource):
         in the log. The reference model then reruns it and compares the effects.
         """
         reply_checker, rng = self._cluster.reply_checker, self._rng
-        if not self._verifies_scripts or syntax.name in _NONDETERMINISTIC or rng.random() < _HALF:
+        if syntax.name in _NONDETERMINISTIC or rng.random() < _HALF:
             return self._with_reply_handler(
-                syntax, (*rng.choice(_SCRIPT_CALLS), *request), IN_A_SCRIPT
+                syntax, (*rng.choice(_SCRIPT_CALLS), *request), _IN_A_SCRIPT
             )
         token, script = reply_checker.register_script(_CALL_WITH_TOKEN_SCRIPT, request)
-        request_with_coverage = self._with_reply_handler(syntax, script, IN_A_SCRIPT)
+        request_with_coverage = self._with_reply_handler(syntax, script, _IN_A_SCRIPT)
 
         def on_reply(reply: Reply) -> None:
             """Report the script's outcome to the reply checker, and record its coverage."""
@@ -192,7 +189,7 @@ class CommandFuzzer(RequestSource):
         with the client's session ID and next sequence number.
         """
         request, rng = self._generator.draw_request(syntax), self._rng
-        while COMMANDS_BY_NAME[syntax.name].runs_in_machine and rng.random() < self._envelope_share:
+        while _COMMANDS_BY_NAME[syntax.name].runs_in_machine and rng.random() < _ENVELOPE_SHARE:
             self._session_sequence += 1
             session_args = (
                 self._generator.values_from_replies["session"],
@@ -207,7 +204,7 @@ class CommandFuzzer(RequestSource):
         """Choose a random command allowed in `context`, other than MULTI, EXEC and DISCARD."""
         while True:
             syntax = self._rng.choice(self._syntaxes)
-            if is_allowed_in(syntax, context) and syntax.name not in _TRANSACTION:
+            if _is_allowed_in(syntax, context) and syntax.name not in _TRANSACTION:
                 return syntax
 
     def _with_reply_handler(
@@ -246,10 +243,10 @@ class CommandFuzzer(RequestSource):
     def _on_exec_reply(self, queued: Sequence[CommandSyntax], reply: Reply) -> None:
         """Record coverage for each queued command that had the expected kind of reply."""
         if isinstance(reply, tuple):
-            self._record_coverage("exec", ALONE)
+            self._record_coverage("exec", _ALONE)
             for syntax, command_reply in zip(queued, reply, strict=True):
                 if syntax.is_always_rejected == isinstance(command_reply, ErrorReply):
-                    self._record_coverage(syntax.name, IN_MULTI)
+                    self._record_coverage(syntax.name, _IN_MULTI)
 
     def _counting_handler(self, command_name: str, context: str) -> Callable[[Reply], None]:
         """Return a reply handler that records coverage of the command if it succeeds."""
