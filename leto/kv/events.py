@@ -278,6 +278,10 @@ class KeyspaceEvents:
                 self._queue_event(write.db_index, "h", names.pop(0), keys[0])
         names += names[-1:] * (len(keys) - len(names))
         key_events = list(zip(keys, names, strict=False))
+        if not command.name.startswith("mset"):  # the others change a repeated key only once
+            key_events = list(dict.fromkeys(key_events))
+        if command.name.startswith("rename") and keys[0] == keys[1]:
+            return
         if command.name in _DESTINATION_FIRST_COMMANDS:
             key_events.reverse()
         for key, event_name in key_events:
@@ -289,6 +293,7 @@ class KeyspaceEvents:
         command_name, keyspace, key = write.command.name, write.keyspace, write.keys[0]
         if (
             command_name == "increx"
+            and keyspace.get(key) is not None
             and (expiry_ms := keyspace.expires_at_ms(key)) != write.old_expiry_ms
         ):
             self._queue_event(
@@ -325,7 +330,7 @@ class KeyspaceEvents:
             expires = event_name == "set" and keyspace.expires_at_ms(key) is not None
             if expires and b"KEEPTTL" not in [arg.upper() for arg in request[3:]]:
                 self._queue_event(db_index, "g", "expire", key)
-        else:
+        elif not write.is_new[key]:
             if event_class in _COLLECTION_EVENT_CLASSES and not event_name.endswith("store"):
                 self._queue_event(db_index, event_class, event_name, key)
             self._queue_event(db_index, "g", "del", key)

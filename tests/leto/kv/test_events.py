@@ -16,6 +16,8 @@ from leto.kv.events import parse_event_classes
         ("SADD a 1; SINTERSTORE b a a; SINTERSTORE b a x", "sadd a, sinterstore b, del b"),
         ("MSET a 1; RENAME a b; EXPIRE b -1", "set a, rename_from a, rename_to b, del b"),
         ("EVAL redis.call('SET','a',1) 0; EVAL error() 0", "set a"),
+        ("SADD a 1; SUNIONSTORE a a; RENAME a a; DEL a a", "sadd a, sunionstore a, del a"),
+        ("MSET a 1 a 2; SET b 1 PXAT 1", "set a, set a"),
         ("DATABASE 2 ZADD a 1 b", "zadd a"),
         ("XADD a 1-1 f v; XADD a MAXLEN 1 2-1 f v; XADD a MAXLEN 5 3-1 f v",
          "xadd a, xadd a, xtrim a, xadd a"),
