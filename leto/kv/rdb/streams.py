@@ -310,13 +310,20 @@ def _split_into_listpack_nodes(records: Iterable[bytes]) -> Iterator[list[bytes]
     node: list[bytes] = []
     size_bytes = 0
     for record in records:
-        if node and (len(node) >= _NODE_ENTRIES or size_bytes + len(record) > _NODE_BYTES):
+        is_full = len(node) >= _NODE_ENTRIES or size_bytes + len(record) > _NODE_BYTES
+        if node and (is_full or _are_ids_far_apart(node[0], record)):
             yield node
             node, size_bytes = [], 0
         node.append(record)
         size_bytes += len(record)
     if node:
         yield node
+
+
+def _are_ids_far_apart(master: bytes, record: bytes) -> bool:
+    """Return whether a difference between two records' ids is too large for a listpack integer."""
+    parts = zip(_ID.unpack_from(master), _ID.unpack_from(record), strict=True)
+    return any(abs(part - master_part) >= _UINT64_LIMIT // 2 for master_part, part in parts)
 
 
 def _listpack_elements_of(records: list[bytes]) -> list[bytes | int]:

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from leto.control_commands import level_command
 from leto.kv import KeyValueMachine
 from leto.kv.rdb import (
     ChunkedCollection,
@@ -32,6 +33,7 @@ from leto.kv.rdb.packed import (
 )
 from leto.kv.storage.databases import LIBRARIES_DB, Databases
 from leto.kv.types.streams.value import Delivery
+from leto.levels import COMMAND_LEVEL
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('one', function() return 1 end)"
 IN_2100_MS = 4_102_444_800_000
@@ -255,3 +257,16 @@ def test_what_a_module_has_written_is_named():
     assert Unsupported(b"ReJSON-RL", "Leto does not support modules", None) == items[0]
     assert Unsupported(b"doc", "Leto does not support the module type ReJSON-RL", 0) == items[1]
     assert StringBatch(0, [b"k", b"v"]) == items[2]
+
+
+@pytest.mark.parametrize("last_id", [b"2-18446744073709551615", b"18446744073709551615-0"])
+def test_a_stream_whose_ids_are_far_apart_is_dumped(last_id):
+    machine = KeyValueMachine()
+    machine.apply(level_command(COMMAND_LEVEL), 0)
+    for entry_id in (b"1-1", last_id):
+        machine.apply((b"XADD", b"a", entry_id, b"f", b"v"), 0)
+
+    machine.apply((b"RESTORE", b"b", b"0", machine.read((b"DUMP", b"a"), 0)), 0)
+
+    entries = machine.read((b"XRANGE", b"b", b"-", b"+"), 0)
+    assert [entry_id for entry_id, _ in entries] == [b"1-1", last_id]
