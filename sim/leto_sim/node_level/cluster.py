@@ -118,8 +118,17 @@ class Cluster:
     @property
     def leader(self) -> Process | None:
         """The running leader with the highest term, if there is one."""
-        leaders = [process for process in self.running if process.status.role is _LEADER]
-        return max(leaders, key=lambda leader: leader.status.current_term, default=None)
+        leader = None
+        for host in self.hosts:  # a plain loop, because this is called after most events
+            process = host.process
+            if (
+                process is not None
+                and process.status.role is _LEADER
+                and not (process.has_ended or process.processor.is_paused)
+                and (leader is None or process.status.current_term > leader.status.current_term)
+            ):
+                leader = process
+        return leader
 
     def process_of(self, node_id: NodeId) -> Process | None:
         host = self._hosts_by_id.get(node_id)

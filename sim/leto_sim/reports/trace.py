@@ -294,6 +294,9 @@ _CANONICALIZERS: Final[dict[type, Callable[..., CanonicalValue]]] = dict.fromkey
         message.conflict and canonical(message.conflict),
         message.is_lagging,
     ),
+    MessageReceived: lambda event: ("MessageReceived", event.sender, canonical(event.message)),
+    events.TimerFired: lambda _: ("TimerFired",),
+    events.Written: lambda event: ("Written", event.seq),
     EntryId: lambda value: (value.index, value.term),
     Entry: lambda entry: (
         entry.id.index,

@@ -56,5 +56,7 @@ class Links(Generic[EndT]):
 
     def latency_with_faults_us(self, link: tuple[EndT, EndT], delay_us: Micros) -> Micros:
         """Return a message's latency on a link: `delay_us`, adjusted for slowdown and clog."""
+        if not (self._clogged or self._slow):
+            return delay_us
         clogged_us = self._clogged.get(link, 0) - self._scheduler.now
         return delay_us * self._slow.get(link, 1) + max(0, clogged_us)

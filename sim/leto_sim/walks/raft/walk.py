@@ -17,6 +17,18 @@ import attrs
 from leto.raft import Config
 from leto.raft import events as ev
 from leto.raft.actions import RoleName, Send, Trace
+from leto.raft.messages import (
+    AppendEntries,
+    AppendEntriesResponse,
+    InstallSnapshot,
+    InstallSnapshotResponse,
+    PreVote,
+    PreVoteResponse,
+    ReadIndex,
+    ReadIndexResponse,
+    RequestVote,
+    RequestVoteResponse,
+)
 from leto.raft.types import Micros, NodeId
 from leto_sim import faults
 from leto_sim.node_level.cluster import Host
@@ -42,6 +54,13 @@ _CONFIG: Final = Config(
     election_timeout_min_us=2 * HEARTBEAT_US,
     election_timeout_max_us=4 * HEARTBEAT_US,
 )
+_RESPONSE_TYPES: Final[Mapping[type, type]] = {
+    AppendEntries: AppendEntriesResponse,
+    InstallSnapshot: InstallSnapshotResponse,
+    PreVote: PreVoteResponse,
+    ReadIndex: ReadIndexResponse,
+    RequestVote: RequestVoteResponse,
+}
 _EVENTS_PER_STEP_MAX: Final = 40
 _LEAKED_AGE_MESSAGES: Final = 6  # a leaked message is among this many last ones of its type
 
@@ -59,6 +78,7 @@ class RaftWalk(Walk):
         "raft.bytes_in_flight_max": (None, None, 1, 300),
         "raft.uncommitted_bytes_max": (None, None, 300),
         "raft.apply_bytes_max": (None, 1),
+        "checks_snapshot_receivers": (None, 1),
         "raft.commit_delay_us": (None, None, 10 * MS),
         "raft.hand_back_after_us": (None, None, None, HEARTBEAT_US, 4 * HEARTBEAT_US),
         "raft.log_memory_bytes": (None, 1, 200),
@@ -398,6 +418,56 @@ class RaftWalk(Walk):
             self.journal.log_event(f"an earlier {type(message).__name__} reaches {process.name}")
             process.receive(source, message)
 
+    @action(share=0.4, weight=3)
+    def repeat_response(self, rng: Random) -> None:
+        """Answer the next message that asks for a response with a response to an earlier one."""
+        rng.choice((self.write, self.read, self.read, self.transfer))(rng)
+        for _ in range(_EVENTS_PER_STEP_MAX // 4):
+            if self._cluster.last_turn is None:
+                return
+            process, _, actions = self._cluster.last_turn
+            sends = [send for send in actions if type(send) is Send]
+            earlier_responses = [
+                (source, earlier.message)
+                for send in sends
+                for source, earlier in self._sent_by_message_type.get(
+                    _RESPONSE_TYPES.get(type(send.message), type(None)), ()
+                )
+                if (source, earlier.to) == (send.to, process.node_id)
+            ]
+            if earlier_responses:
+                source, message = rng.choice(earlier_responses)
+                self.journal.log_event(f"an old {type(message).__name__} reaches {process.name}")
+                process.receive(source, message)
+                return
+            self._run_next_event()
+
+    @action(share=0.25, weight=2)
+    def outrun_follower(self, rng: Random) -> None:
+        """Cut off a node until the leader has a newer snapshot, and wait for that to be sent.
+
+        Sometimes the node's state machine stalls, so that it restores the snapshot slowly.
+        """
+        leader, host = self._cluster.leader, self._choose_host(rng)
+        if leader is None or host.node_id == leader.node_id:
+            return
+        self.journal.log_fault("follower cut off", f"{host.name} is cut off")
+        self._nemesis.isolate(host.name)
+        last_applied, old_snapshot = (
+            leader.machine_runner.last_applied,
+            leader.durable_state.snapshot,
+        )
+        self.write(rng)
+        self._wait_until(lambda: leader.machine_runner.last_applied > last_applied)
+        self._request(None if leader.has_ended else leader, ev.SnapshotRequested)
+        self._wait_until(lambda: leader.durable_state.snapshot is not old_snapshot)
+        self._nemesis.heal_links()
+        if rng.randrange(2):
+            self._inject(host, faults.StallMachine, _draw_duration_us(rng))
+        for _ in range(_EVENTS_PER_STEP_MAX // 2):
+            if self._run_next_event()[:1] == (InstallSnapshot,):
+                return
+
     @action(share=0.6, weight=3)
     def depose_leader(self, rng: Random) -> None:
         """Cut off the leader, let it take some requests, and wait for an election.
@@ -443,8 +513,9 @@ class RaftWalk(Walk):
     def _wait_until(self, is_reached: Callable[[], bool]) -> None:
         """Run the cluster until the condition holds, but only for a bounded number of events."""
         for _ in range(_EVENTS_PER_STEP_MAX):
-            if not is_reached():
-                self._run_next_event()
+            if is_reached():
+                return
+            self._run_next_event()
 
     # --- Inspection ---
 
@@ -481,7 +552,9 @@ def _node_scenario(walk: WalkScenario) -> Scenario:
         priorities=tuple(priorities) if config.hand_back_after_us else (),
         nodes=walk.nodes,
         learners=min(walk.option("learners"), walk.nodes - 1),
-        config=config,
+        config=attrs.evolve(
+            config, checks_snapshot_receivers=bool(walk.option("checks_snapshot_receivers"))
+        ),
         weather=walk.settings("network", NetworkConditions()),
         disk=walk.settings("disk", DiskSpeed()),
         machine_us=walk.option("machine_us", 100),
