@@ -64,6 +64,7 @@ class ObjectWalk(SessionClients):
         self._reference_object = sample.new_plain_object()
         self._node, self._spare = (ReplicatedMachine(sample.Sample()) for _ in range(2))
         self._operations: dict[bytes, tuple[sample.Operation, ...]] = {}  # by encoded call
+        self._calls_with_side_effect: set[bytes] = set()
         self._log: list[tuple[Request, int]] = []  # each request, with its timestamp
         # The log's length when the snapshot began, and its chunks.
         self._snapshot: tuple[int, Iterator[bytes]] | None = None
@@ -181,15 +182,18 @@ class ObjectWalk(SessionClients):
         """Draw and encode a call of a few operations, and remember them for the plain object.
 
         An operation is (name, integer argument, value). One call in five ends with an operation
-        that raises, so that it must be rolled back.
+        that raises, so that it must be rolled back. So must the few that change other variables.
         """
         operations = tuple(
             (rng.choice(self._operation_names), rng.randint(-2, 4), rng.choice(sample.VALUES))
             for _ in range(rng.randint(1, 4))
         )
         operations += (("raise", 0, None),) * (not rng.randrange(5))
-        body = self._node.commands.build_call("run", (operations,), {}).body
+        method_name = "run" if rng.randrange(15) else "run_with_side_effect"
+        body = self._node.commands.build_call(method_name, (operations,), {}).body
         self._operations[body] = operations
+        if method_name != "run":
+            self._calls_with_side_effect.add(body)
         return body
 
     def _execute_on_reference(self, command: bytes) -> bytes:
@@ -202,6 +206,8 @@ class ObjectWalk(SessionClients):
             result = sample.run_operations(changed, self._operations[command])
         except (LookupError, ValueError, ZeroDivisionError) as error:
             return type(error).__name__.encode()
+        if command in self._calls_with_side_effect:
+            return b"ReadOnly"
         self._reference_object = changed
         return result.encode()
 

@@ -84,11 +84,19 @@ class Sample(Machine):
     items: list[Value]
     members: set[int]
     inner: Inner
+    not_a_field = []  # type: ignore[var-annotated]  # noqa: RUF012 - a program's mistake
 
     @command
     def run(self, operations: tuple[Operation, ...]) -> str:
         """Run the operations on this object as one replicated command; return their results."""
         return run_operations(self, operations)
+
+    @command
+    def run_with_side_effect(self, operations: tuple[Operation, ...]) -> str:
+        """Like `run`, but also change a variable that is not replicated, so that it must fail."""
+        results = run_operations(self, operations)
+        self.not_a_field.append(results)
+        return results
 
 
 def new_plain_object() -> SimpleNamespace:
