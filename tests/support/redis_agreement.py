@@ -63,6 +63,9 @@ class Redis:
 
     def call(self, *request):
         self._socket.sendall(encode_request(request))
+        return self.receive()
+
+    def receive(self):
         while not (replies := self._parser.take(1)):
             assert self._parser.error is None
             self._parser.feed(self._socket.recv(65536))

@@ -14,6 +14,7 @@ import attrs
 from leto.control_commands import control_command
 from leto.kv import TRANSACTION, encode_transaction, in_database
 from leto.kv.requests.envelope import AS_USER
+from leto.kv.requests.transactions import WatchTokens
 from leto.resp import ErrorReply, Reply, Request
 from leto_sim.walks.kv.commands import ClientCommand
 from leto_sim.walks.kv.reference import MATCHES_REFERENCE, ReferenceModel
@@ -112,7 +113,7 @@ def script_call(
     return Call(commands[0].db_index, (*start, b"0", *arguments), check, user)
 
 
-def transaction_call(calls: Sequence[Call]) -> Call:
+def transaction_call(calls: Sequence[Call], watched: WatchTokens | None = None) -> Call:
     """Combine calls into one transaction, whose check passes each reply to its call's check."""
 
     def check(reply: Reply) -> None:
@@ -120,7 +121,7 @@ def transaction_call(calls: Sequence[Call]) -> Call:
         for call, item in zip(calls, _require_array(reply, len(calls)), strict=True):
             call.check(item)
 
-    arguments = encode_transaction({}, [call.logged_request for call in calls])
+    arguments = encode_transaction(watched or {}, [call.logged_request for call in calls])
     return Call(0, control_command(TRANSACTION, *arguments), check)
 
 

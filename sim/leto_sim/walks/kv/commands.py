@@ -8,8 +8,10 @@ from typing import Final
 
 import attrs
 
+from leto import steps
 from leto.kv import Command, Kind, command_for, find_command
 from leto.resp import Request
+from leto_sim.walks.kv.cases import load_cases, parse_case
 from leto_sim.walks.kv.grammar import (
     KEY_TYPES,
     CommandSyntax,
@@ -66,8 +68,9 @@ class CommandSource:
             now_ms: Returns the current Unix time, for generating expiry times.
         """
         texts = load_transcripts()
-        steps = () if transcript is None else parse_transcript(texts[transcript % len(texts)])
-        self.recorded = deque(steps)
+        self.recorded = deque(
+            () if transcript is None else parse_transcript(texts[transcript % len(texts)])
+        )
         self._rng = Random(0)  # reseeded for each command
         self.generator = RequestGenerator(self._rng, now_ms, (b"",))
         # With uniform choices, a command with many options would hardly ever come without any.
@@ -75,12 +78,18 @@ class CommandSource:
         self._large_integer_share = rng.choice((0, 0, 0.1))
         self._db_indexes = rng.choice(((0,), (0,), (1,), (0, 0, 0, 1)))
         self._syntaxes = _draw_syntaxes(rng)
+        self._case_share = rng.choice((0, 0, 0.1, 0.5))
+        self._case_requests = deque[Request]()  # the rest of the current case
 
     def draw(self, rng: Random) -> ClientCommand:
-        """Consume and return the transcript's next command, or else generate a valid random one."""
+        """Return the next command of the transcript or of a case, or else a random one."""
         if self.recorded:
             step = self.recorded.popleft()
             return ClientCommand(self._db_indexes[0], step.request, step)
+        if not self._case_requests and rng.random() < self._case_share:
+            self._case_requests += _draw_case_requests(rng)
+        if self._case_requests:
+            return ClientCommand(self._db_indexes[0], self._case_requests.popleft())
         self._rng.seed(rng.getrandbits(32))
         while True:
             request = tuple(
@@ -89,16 +98,26 @@ class CommandSource:
                 else argument
                 for argument in self.generator.draw_request(rng.choice(self._syntaxes))
             )
-            if isinstance(command_for(request), Command) and not _has_unspecified_order(request):
+            if isinstance(command_for(request), Command) and not _depends_on_thresholds(request):
                 return ClientCommand(rng.choice(self._db_indexes), request)
 
 
-def _has_unspecified_order(request: Request) -> bool:
-    """Return whether a request is SORT with BY and ALPHA, for which Redis defines no order of ties.
+def _draw_case_requests(rng: Random) -> Sequence[Request]:
+    """Return the requests of a recorded case, which reach a rare branch of some command."""
+    case, _ = parse_case(rng.choice(load_cases()))
+    if _depends_on_thresholds(case.request):
+        return ()
+    return ((b"DEL", *case.keys), *case.setup_requests(), case.request)
 
-    The ties of a set keep the order of its buckets. That is the same on all nodes, but not in the
-    reference model, whose buckets are larger.
+
+def _depends_on_thresholds(request: Request) -> bool:
+    """Return whether tiny thresholds may rightly change a request's reply.
+
+    For SORT with BY and ALPHA, Redis defines no order of ties, and those of a set keep the order of
+    its buckets. ZADD with INCR takes one member, so it is never executed in chunks otherwise.
     """
+    if request[0] == b"ZADD":
+        return b"INCR" in request and len(request) > steps.ELEMENTS_AT_ONCE
     is_sort = request[0] in (b"SORT", b"SORT_RO")
     return is_sort and b"BY" in request and b"ALPHA" in request and b"nosort" not in request
 

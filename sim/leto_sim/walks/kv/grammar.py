@@ -21,7 +21,6 @@ KEY_TYPES: Final = (
 )
 _VALUES: Final = (*b"a b c 1 2 30 2.5".split(), b"", b"w\xff\x00\r\n", b"long" * 15)
 _JUNK: Final = (b"", b"-1", b"x", b"1e400", b"9223372036854775808", b"\xff", b"nan")
-_KEYS_OF_A_TYPE: Final = 2
 _WRONG_TYPE_SHARE: Final = 0.1  # probability of reusing a recent key, which may have another type
 _RECENT_KEYS_MAX: Final = 8
 _RECENT_KEY_SHARE: Final = 0.9  # probability of reusing a recent key where any type is valid
@@ -126,6 +125,7 @@ class RequestGenerator:
         self.values_from_replies = {"session": b"999999", "dump": b"\x00\x01x\x0b\x00"}
         self.parameters: Sequence[bytes] = [b"maxmemory"]
         self.omitted_share = 0.0
+        self.keys_per_type = 2
         self._rng = rng
         self._prefixes = prefixes
         self.recent_keys = deque[bytes](maxlen=_RECENT_KEYS_MAX)
@@ -159,6 +159,7 @@ class RequestGenerator:
             "float": one_of("0.1 -2 3e3 inf"),
             "count": between(0, 5),
             "index": between(-4, 4),
+            "offset": between(0, 20),
             "bit": between(0, 1),
             "cursor": one_of("0 0 0 7"),
             "database": one_of("0 0 0 1 2 16"),
@@ -168,18 +169,19 @@ class RequestGenerator:
             "instant": timestamp(1),
             "second-*": lambda: timestamp(1)() + b"-*",
             "timeout": one_of("0.01 0.1 0.2 -1"),
-            "width": one_of("u1 u8 i5 i64"),
+            "width": one_of("u1 u8 i5 i8 u63 i64"),
             "digest": lambda: digest_of(any_of(_VALUES)),
             "field": one_of("f g h n"),
             "lookup": lambda: any_of(prefixes) + any_of((b"string*", b"hash*->f")),
             "pattern": one_of("* s* *1 [a-m]* ?"),
-            "score": one_of("1 2 2 -1.5 3e2 inf"),
-            "bound": one_of("-inf +inf 1 (1 2 (3e2"),
-            "lex": one_of("- + [a (b [c"),
+            "score": one_of("1 2 2 -1.5 3e2 inf 0 -inf"),
+            "bound": one_of("-inf +inf 1 (1 2 (2 (3e2"),
+            "lex": one_of("- + [a (a [b (b [c"),
             "longitude": degrees(180, "2.35 13.4 0 -180 181"),
             "latitude": degrees(85, "48.8 52.5 0 85 -90"),
             "distance": between(500, 9_000),
             "id": one_of("1-1 1-1 2-1 2-1 3-1 1-2 0-3 0-0"),
+            "limit": one_of("1 2 (1-1 (2-1 (3"),
             "group": one_of("g1 g1 g1 g2"),
             "member": one_of("ann ann eve eve zoe"),
             "user": one_of("ann eve"),
@@ -240,7 +242,7 @@ class RequestGenerator:
             ):
                 return rng.choice(self.recent_keys)
             prefix, key_type = rng.choice(self._prefixes), data_type or rng.choice(KEY_TYPES)
-            key = b"%b%b%d" % (prefix, key_type.encode(), rng.randint(1, _KEYS_OF_A_TYPE))
+            key = b"%b%b%d" % (prefix, key_type.encode(), rng.randint(1, self.keys_per_type))
             self.recent_keys.append(key)
             return key
 

@@ -3,7 +3,7 @@
 It checks nothing but the replies, so it is ten times as fast as a walk with a reference model. It
 finds the mistakes in a command's own code, which the reference model shares.
 
-Besides the transcripts of the server level, it uses `queries.txt`, which has many variants of each
+Besides `conversations.txt`, it uses `queries.txt`, which has many variants of each
 read command. `python -m tests.support.queries` recorded that file.
 """
 
@@ -21,12 +21,12 @@ from leto.kv.lua import Sandbox
 from leto.levels import COMMAND_LEVEL
 from leto_sim.reports.trace import Journal
 from leto_sim.walks.kv.calls import is_scriptable
+from leto_sim.walks.kv.case_replay import ONE_COMMAND_SCRIPT
 from leto_sim.walks.kv.commands import ClientCommand
 from leto_sim.walks.kv.reference import execute_alone
 from leto_sim.walks.kv.transcripts import Step, load_transcripts, parse_transcript
 
 QUERIES_FILE: Final = files(__package__).joinpath("queries.txt")
-_ONE_COMMAND_SCRIPT: Final = b"return redis.pcall(unpack(ARGV))"
 _parse_once = cache(parse_transcript)
 
 
@@ -44,7 +44,7 @@ def replay_any_transcript(rng: Random, sandbox: Sandbox, now_ms: int, journal: J
         command = ClientCommand(0, step.request, step)
         if uses_scripts and _may_run_in_script(command, step):
             command = attrs.evolve(
-                command, request=(b"EVAL", _ONE_COMMAND_SCRIPT, b"0", *step.request)
+                command, request=(b"EVAL", ONE_COMMAND_SCRIPT, b"0", *step.request)
             )
         journal.log_event("a new machine replays", partial(str, command))
         execute_alone(machine, command, now_ms)

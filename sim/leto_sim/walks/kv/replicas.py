@@ -6,6 +6,7 @@ make a difference: their replies and their states must stay identical.
 
 from collections.abc import Iterator, Sequence
 from random import Random
+from typing import Final
 
 import attrs
 
@@ -21,6 +22,7 @@ from leto_sim.checkers.state_machine import DETERMINISM, SAME_CONTENT
 from leto_sim.server_level.key_comparison import format_snapshot_diff
 from leto_sim.world.result import PropertyViolated
 
+MEMORY_ADDS_UP: Final = "the memory estimate depends only on the data, not on its history"
 ENTRY_BYTES_MAX = 1 << 24
 _PLENTY_OF_MEMORY = Headroom()
 
@@ -150,6 +152,7 @@ class Replicas:
         machine.finish_restore()
         self._replay_from(index + 1)
         self.compare()
+        check_memory_estimate(self.leader.state_machine, machine)
 
     def compare(self) -> None:
         """Check that both replicas have the same state, including its order and its sessions."""
@@ -169,6 +172,25 @@ class Replicas:
             if replies != entry.replies:
                 explanation = f"{entry.requests!r:.300} returns {entry.replies} and {replies}"
                 raise PropertyViolated(DETERMINISM, explanation)
+
+
+def restored_copy_of(machine: KeyValueMachine) -> KeyValueMachine:
+    """Return a new machine that has restored this one's snapshot."""
+    restored = KeyValueMachine(sandbox=machine.sandbox)
+    restored.begin_restore()
+    restored.restore_chunk(b"".join(machine.snapshot()))
+    restored.finish_restore()
+    return restored
+
+
+def check_memory_estimate(machine: KeyValueMachine, restored: KeyValueMachine) -> None:
+    """Fail unless a machine estimates the same memory use as one that has restored its state.
+
+    An estimate that drifts would in the end reject all writes, or let the node run out of memory.
+    """
+    if machine.memory_bytes != restored.memory_bytes:
+        explanation = f"{machine.memory_bytes} bytes are {restored.memory_bytes} after a restore"
+        raise PropertyViolated(MEMORY_ADDS_UP, explanation)
 
 
 def _encoded(replies: Sequence[Reply]) -> list[bytes]:

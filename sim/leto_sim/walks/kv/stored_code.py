@@ -3,7 +3,8 @@
 Each script and each function returns a constant (its *result*), which shows which code has run.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from hashlib import sha1
 from random import Random
 from typing import Final
@@ -35,8 +36,7 @@ class StoredCode:
     def draw_call(self, rng: Random) -> Call:
         """Return a call that stores, runs or removes a script or a library."""
         result = rng.choice(_SCRIPT_RESULTS)
-        source = b"return %d" % result
-        digest = sha1(source, usedforsecurity=False).hexdigest().encode()
+        source, digest = _source_and_digest(result)
         library, function = rng.choice(_LIBRARY_NAMES), rng.choice(_FUNCTION_NAMES)
         code = _LIBRARY % (library, function, result)
         # For each request: its weight, and a function that says whether its reply is right.
@@ -53,11 +53,31 @@ class StoredCode:
             (b"FCALL", function, b"0"): (6, lambda reply: self._on_fcall(function, reply)),
         }
         [request] = rng.choices([*choices], [weight for weight, _ in choices.values()])
+        return self._checked_call(request, choices[request][1])
+
+    def calls_that_run_all(self) -> Sequence[Call]:
+        """Return a call of each script and function that has been stored."""
+        return [
+            *(
+                self._checked_call(
+                    (b"EVALSHA", _source_and_digest(result)[1], b"0"),
+                    partial(self._on_evalsha, result),
+                )
+                for result in self._cached_until_ms
+            ),
+            *(
+                self._checked_call((b"FCALL", function, b"0"), partial(self._on_fcall, function))
+                for function, _ in self._libraries.values()
+            ),
+        ]
+
+    def _checked_call(self, request: Request, is_right: Callable[[Reply], bool]) -> Call:
+        """Return a call whose reply must satisfy `is_right`, which also updates the model."""
 
         def check(reply: Reply) -> None:
             """Update the model, and fail the test if the reply contradicts it."""
             state = f"scripts {self._cached_until_ms} and libraries {self._libraries}"
-            if not choices[request][1](reply):
+            if not is_right(reply):
                 explanation = f"{request} returns {reply!r} at {self._now_ms()}, with {state}"
                 raise PropertyViolated(STORED_CODE_STAYS, explanation)
 
@@ -107,3 +127,9 @@ class StoredCode:
         """Return whether FCALL has returned the function's result, or an error if it is missing."""
         result = dict(self._libraries.values()).get(function)
         return isinstance(reply, ErrorReply) if result is None else reply == result
+
+
+def _source_and_digest(result: int) -> tuple[bytes, bytes]:
+    """Return the script that returns `result`, and its SHA-1 in hexadecimal."""
+    source = b"return %d" % result
+    return source, sha1(source, usedforsecurity=False).hexdigest().encode()

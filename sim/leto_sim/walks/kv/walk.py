@@ -13,7 +13,7 @@ from leto.control_commands import control_command
 from leto.kv import WATCH, Kind, in_database
 from leto.kv.requests.envelope import CHANGE_SETTINGS, EVICT
 from leto.kv.requests.transactions import watch_token_of
-from leto.resp import ErrorReply, Reply, Request
+from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request
 from leto.sessions import SESSION_TTL_MS
 from leto.steps import Incremental, run_steps, run_to_end
 from leto_sim.runs.system_under_test import SystemUnderTest
@@ -21,8 +21,12 @@ from leto_sim.server_level.redis_client import strings_in
 from leto_sim.walks.eviction import draw_eviction_settings
 from leto_sim.walks.kv import calls
 from leto_sim.walks.kv.calls import Call, ClientSession
+from leto_sim.walks.kv.case_replay import replay_case
+from leto_sim.walks.kv.cases import FIXTURES_CREATED_MS, load_cases, parse_case
 from leto_sim.walks.kv.commands import ClientCommand, CommandSource
+from leto_sim.walks.kv.protocol import check_reply_stream, check_request_stream
 from leto_sim.walks.kv.reference import (
+    INVALIDATED_IN_TIME,
     MATCHES_REFERENCE,
     Contents,
     Key,
@@ -34,6 +38,7 @@ from leto_sim.walks.kv.reference import (
 from leto_sim.walks.kv.replay import replay_any_transcript
 from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX, Replicas
 from leto_sim.walks.kv.restrictions import GUEST, FreeSpace, Guest, ScriptAdmission
+from leto_sim.walks.kv.splitting import check_split
 from leto_sim.walks.kv.stored_code import StoredCode
 from leto_sim.walks.limits import usual_constants
 from leto_sim.walks.scenario import WalkScenario
@@ -41,11 +46,11 @@ from leto_sim.walks.walk import Walk, action
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 
-INVALIDATED_IN_TIME: Final = "a client with a cache is told before it shows an old value"
 WATCH_DETECTS_CHANGES: Final = "a transaction is done only if what its client watches is as it was"
 WAKES_WAITERS: Final = "a client that waits for a key is woken when data arrives"
 SCAN_IS_COMPLETE: Final = "a scan returns every element that was there throughout"
-_START_MS: Final = 1_800_000_000_000
+_START_MS: Final = FIXTURES_CREATED_MS
+_SEEDS_FOR_ALL_CASES: Final = 64  # so many consecutive seeds replay each case once
 _AWAITED_TYPES: Final = ("list", "zset", "stream")
 _EVICTION_PATTERNS: Final = ("*", "*", "*1", "s*")  # of the keys that may be evicted
 _SPARE_KEY: Final = b"spare"
@@ -81,6 +86,9 @@ class KeyValueWalk(Walk):
         "_WRITES_AT_ONCE_BYTES": (None, 20),
         "DIRECT_VALUES_MAX": (None, 3),
         "CHUNK_BYTES": (None, 20),
+        "LONG_BYTES": (None, None, 40),
+        "WINDOW_BYTES": (None, 50),
+        "_WINDOWED_ARGUMENTS_MIN": (None, 1),
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
@@ -102,20 +110,35 @@ class KeyValueWalk(Walk):
         self._stored_code = StoredCode(lambda: self._model.now_ms)
         self._guest: Guest | None = None  # scripts use it once its rules have been changed
         self._free_space = _PLENTY_OF_SPACE
+        self._watched: dict[Key, bytes] = {}  # with their WATCH tokens
+        self._may_evict = False  # whether eviction has been configured
         self._victim_tokens: dict[Key, bytes] = {}  # chosen for eviction, with their WATCH tokens
         self._pending_read_checks: list[
             Callable[[], None]
         ] = []  # each finishes a read, and checks it
         self._scans: dict[Key, tuple[bytes, list[bytes]]] = {}  # the cursor, and what is missing
 
+    def start(self) -> None:
+        """Replay this seed's share of the cases that were recorded from redis-server."""
+        seed, rng = self.scenario.seed, stream(self.scenario.seed, "cases")
+        with usual_constants():
+            for line in load_cases()[seed % _SEEDS_FOR_ALL_CASES :: _SEEDS_FOR_ALL_CASES]:
+                self.journal.log_event(f"a new machine replays {line}")
+                replay_case(*parse_case(line), self._replicas.sandbox, rng)
+
     def finish(self) -> None:
-        """Send the rest of the transcript, finish the pending reads, and restore a snapshot."""
+        """Send the rest of the transcript, finish the pending reads, and restore a snapshot.
+
+        The restored replica then leads, and must have all keys and all stored code.
+        """
         rng = Random(self.scenario.seed)
         while self._commands.recorded:
             self.send(rng)
         self.finish_reads(rng)
         self._replicas.compare()
         self._replicas.finish_snapshot(rng)
+        self.fail_over(rng)
+        self._commit_and_check(self._stored_code.calls_that_run_all())
 
     # --- Commands ---
 
@@ -166,13 +189,36 @@ class KeyValueWalk(Walk):
     @action(share=0.4, weight=3)
     def transaction(self, rng: Random) -> None:
         """Commit a transaction of a few random commands, which sometimes includes a script."""
-        queued = [
-            calls.single_call(self._model, self._draw_command(rng))
-            for _ in range(rng.randint(1, 3))
-        ]
+        queued = [self._draw_call(rng) for _ in range(rng.randint(1, 3))]
         if not rng.randrange(4):
             queued += self._draw_calls(rng, rng.choice((None, self._guest)))
         self._send_entry([calls.transaction_call(queued)])
+
+    @action(share=0.4, weight=3)
+    def watch(self, rng: Random) -> None:
+        """Watch one more key, and run a transaction as a write and as a read.
+
+        Both must be aborted exactly if the token of a watched key has changed.
+        """
+        if self._commands.recorded:
+            return
+        is_changed = any(self._watch_token_of(key) != old for key, old in self._watched.items())
+        self.journal.log_event(f"a transaction watches {[*self._watched]}")
+        count_keys = Call(0, (b"DBSIZE",), _expect_success)
+        request = calls.transaction_call([count_keys], self._watched).request
+
+        def check(reply: Reply) -> None:
+            """Fail unless the transaction is aborted exactly if it must be."""
+            if (reply == NULL_ARRAY) != is_changed:
+                raise PropertyViolated(WATCH_DETECTS_CHANGES, f"{self._watched} give {reply!r}")
+
+        check(self._replicas.leader.state_machine.read(request, self._model.now_ms))
+        self._commit_and_check([Call(0, request, check)])
+        if is_changed:
+            self._watched = {}
+        recent_keys = [(0, name) for name in self._commands.generator.recent_keys]
+        key = rng.choice([(0, _SPARE_KEY), *recent_keys[-1:], *self._model.contents])
+        self._watched.setdefault(key, self._watch_token_of(key))
 
     @action(share=0.4, weight=4)
     def use_session(self, rng: Random) -> None:
@@ -251,11 +297,18 @@ class KeyValueWalk(Walk):
             self.journal.log_event(str(command := ClientCommand(db_index, request)))
             self._commit_and_check([calls.single_call(self._model, command)])
 
-    @action(share=0.7, weight=5)
+    @action(share=0.5, weight=4)
     def replay_transcript(self, rng: Random) -> None:
         """Replay a session that was recorded from redis-server on a new machine."""
         with usual_constants():  # tiny buckets would change the order of replies
             replay_any_transcript(rng, self._replicas.sandbox, _START_MS, self.journal)
+
+    @action(share=0.3, weight=3)
+    def parse_protocol(self, rng: Random) -> None:
+        """Encode random requests and replies, and parse their bytes in random chunks."""
+        self.journal.log_event("requests and replies are parsed")
+        check_request_stream(rng)
+        check_reply_stream(rng)
 
     def _draw_command(self, rng: Random) -> ClientCommand:
         """Draw the next command, and log it."""
@@ -316,7 +369,8 @@ class KeyValueWalk(Walk):
         """Change the settings of eviction, choose a victim, or evict those that were chosen."""
         if self._commands.recorded or not self._model.contents:
             return
-        if not rng.randrange(3):
+        if not self._may_evict or not rng.randrange(4):
+            self._may_evict = True
             request = control_command(
                 CHANGE_SETTINGS, *draw_eviction_settings(rng, _EVICTION_PATTERNS)
             )
@@ -332,6 +386,7 @@ class KeyValueWalk(Walk):
             key = rng.choice(list(self._model.contents))
             self.journal.log_event(f"{key} is chosen for eviction")
             self._victim_tokens[key] = self._watch_token_of(key)
+            rng.choice((self.send, self.set_expiry, self.shrink_key))(rng)
 
     def _eviction_call(self, key: Key, token: bytes) -> Call:
         """Build an EVICT, which must delete the key exactly if that is unchanged and evictable."""
@@ -388,6 +443,13 @@ class KeyValueWalk(Walk):
         """Start or continue a snapshot; the follower restores it once it is complete."""
         self.journal.log_event("a snapshot starts or continues")
         self._replicas.continue_snapshot(rng)
+
+    @action(share=0.15, weight=0.4)
+    def split(self, rng: Random) -> None:
+        """Split copies of the leader's machine into two shards."""
+        if self._model.contents:
+            self.journal.log_event("copies of the machine are split")
+            check_split(self._replicas.leader.state_machine, self._model.contents, rng)
 
     @action(share=0.5)
     def fail_over(self, _rng: Random) -> None:
