@@ -203,9 +203,6 @@ _RELEASED_NAME_BY_TITLE: Final = {
     "elections prefer nodes that have applied their log": (
         "a node that can take writes is elected before one that cannot"
     ),
-    "a loaded script stays cached until SCRIPT FLUSH": (
-        "a script that was loaded stays until it is flushed"
-    ),
     "acknowledged calls take effect once, and failed calls never": (
         "an object holds each acknowledged call once, and no call that failed"
     ),
@@ -274,12 +271,6 @@ _RELEASED_NAME_BY_TITLE: Final = {
     "no queued job is lost or delivered twice": (
         "what is pushed to a queue is popped once, or is still there"
     ),
-    "a blocked client is served when its list has elements": (
-        "a client that waits is given what is there"
-    ),
-    "subscribers receive the published messages": (
-        "who listens to a channel hears what is published there"
-    ),
     "keys expire neither early nor late": "a key lives for as long as its client has said",
     "replies match those recorded from redis-server": (
         "clients are answered as redis-server answers them"
@@ -289,17 +280,6 @@ _RELEASED_NAME_BY_TITLE: Final = {
     ),
     "EXEC fails if a watched key has changed": (
         "a transaction is done only if what its client watches is as it was"
-    ),
-    "revoked permissions stop working": "what a user may not read any more, it does not see",
-    "an old password stops working once the new one does": (
-        "a node that has taken a new password takes no older one"
-    ),
-    "ACL users are replicated to every node": "every node knows the users",
-    "a user accesses only the keys that its ACL rules allow": (
-        "a client with rules neither reads nor changes another's keys"
-    ),
-    "a stream entry can be claimed only after its idle time": (
-        "what a group has given to a worker goes to others only once it was idle"
     ),
 }
 _TITLE_BY_RELEASED_NAME: Final = {name: title for title, name in _RELEASED_NAME_BY_TITLE.items()}

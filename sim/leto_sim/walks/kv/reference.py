@@ -34,8 +34,8 @@ from leto_sim.walks.kv.transcripts import Step
 from leto_sim.walks.limits import usual_constants
 from leto_sim.world.result import PropertyViolated
 
-REPLIES_MATCH_REDIS: Final = "clients are answered as redis-server answers them"
-INVALIDATED_IN_TIME: Final = "a client with a cache is told before it shows an old value"
+REPLIES_MATCH_REDIS: Final = "replies match those recorded from redis-server"
+INVALIDATED_IN_TIME: Final = "a client's cache is invalidated when a key changes"
 MATCHES_REFERENCE: Final = "replies and data equal those of a reference model"
 ERRORS_CHANGE_NOTHING: Final = "a command that fails changes nothing"
 WRITES_DECLARED_KEYS: Final = "a command changes only the keys that it declares as written"

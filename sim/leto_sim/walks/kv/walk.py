@@ -46,7 +46,7 @@ from leto_sim.walks.walk import Walk, action
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 
-WATCH_DETECTS_CHANGES: Final = "a transaction is done only if what its client watches is as it was"
+WATCH_DETECTS_CHANGES: Final = "EXEC fails if a watched key has changed"
 WAKES_WAITERS: Final = "a client that waits for a key is woken when data arrives"
 SCAN_IS_COMPLETE: Final = "a scan returns every element that was there throughout"
 _START_MS: Final = FIXTURES_CREATED_MS
