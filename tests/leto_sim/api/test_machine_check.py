@@ -96,6 +96,17 @@ def test_a_broken_promise_is_shown_with_as_few_commands_as_can_be(machine, comma
     assert commands == broken.value.finding.size[0]
 
 
+def test_a_bug_that_needs_a_long_list_is_found_and_shrunk():
+    class ForgetsAfterForty(Adder):
+        def restore(self, content):
+            self.total = min(40, int(content))
+
+    with pytest.raises(MachineBroken) as broken:
+        check_machine(ForgetsAfterForty, [b"0", b"1"], seeds=(), examples=125)
+
+    assert (b"1",) * 41 == broken.value.finding.commands
+
+
 def test_a_clock_may_be_allowed():
     check_machine(in_one_process(ReadsTheClock), SMALL, seeds=(), examples=5, watches_calls=False)
 

@@ -1,5 +1,6 @@
 """Tests of whether a user's state machine is safe to replicate.
 
 `check` is the entry point. `trial` tests one list of commands, `other_processes` repeats it under
-other hash seeds, and `classes` adapts classes with `@command` methods.
+other hash seeds, `long_lists` draws and shrinks long lists, and `classes` adapts classes with
+`@command` methods.
 """

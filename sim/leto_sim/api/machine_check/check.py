@@ -1,8 +1,8 @@
 """`check_machine`, which tests whether a state machine is safe to replicate.
 
-The fast stage applies short lists of commands, generated and shrunk by Hypothesis, without a
-cluster. The slow stage simulates clusters with faults, and compares the nodes' contents after each
-command.
+The fast stage applies lists of commands without a cluster: many short ones, generated and shrunk by
+Hypothesis, and then a few long ones. The slow stage simulates clusters with faults, and compares
+the nodes' contents after each command.
 """
 
 import warnings
@@ -27,6 +27,12 @@ from leto_sim.api.machine_check.classes import (
     as_class_factory,
     call_strategy,
 )
+from leto_sim.api.machine_check.long_lists import (
+    COMMANDS_AFTER_RESTORE,
+    EXAMPLES_PER_LONG_LIST,
+    draw_long_lists,
+    shrink_long_list,
+)
 from leto_sim.api.machine_check.other_processes import HashSeedProcesses, locate_factory
 from leto_sim.api.machine_check.trial import Factory, Finding, RuleBroken, Trial
 from leto_sim.api.simulation import simulate, simulated
@@ -37,7 +43,7 @@ from leto_sim.workloads.classes import AnyFactory
 from leto_sim.world.result import RunResult
 
 SEEDS = range(10)
-COMMANDS_MAX = 20  # per list; a trial takes quadratic time
+COMMANDS_MAX = 20  # per short list; a full trial takes quadratic time
 _NODES = (3, 5)
 
 Commands: TypeAlias = SearchStrategy[bytes] | Sequence[bytes] | Callable[[Random], bytes]
@@ -105,7 +111,8 @@ def check_machine(
             commands.
         seeds: The seeds to simulate, with one cluster each.
         events: The number of events in each run's fault phase.
-        examples: The number of command lists to try without a cluster.
+        examples: The number of command lists to try without a cluster. One in 25 has 30 to 240
+            commands, and the others at most 20.
         invariants: Your own properties to check in the clusters.
         watches_calls: Whether it is an error if `apply` reads a clock or a random source.
         level: The simulation level: `"node"`, or `"server"` for whole servers.
@@ -242,13 +249,21 @@ def _check_without_cluster(
     location = locate_factory(new_factory())
     with HashSeedProcesses(location) as subprocesses:
 
-        def reveals_failure(commands: Sequence[bytes]) -> bool:
-            """Record a list, test it here and in subprocesses, and return whether it failed."""
+        def reveals_failure(commands: Sequence[bytes], after_restore: int = COMMANDS_MAX) -> bool:
+            """Record a list, test it here and in subprocesses, and return whether it failed.
+
+            `after_restore` is the largest number of commands that are applied after each restore.
+            """
             tried_lists.append(commands)
             subprocesses.send(tuple(commands))  # they run in parallel with this process
             try:
                 try:
-                    steps = Trial(new_factory(), commands, watches_calls=watches).run()
+                    steps = Trial(
+                        new_factory(),
+                        commands,
+                        watches_calls=watches,
+                        commands_after_restore=after_restore,
+                    ).run()
                 finally:
                     responses = subprocesses.receive()
                 if subprocesses.is_ready:
@@ -258,8 +273,9 @@ def _check_without_cluster(
                 return True
             return False
 
+        long_count = examples // EXAMPLES_PER_LONG_LIST
         search_settings = settings(
-            max_examples=examples,
+            max_examples=examples - long_count,
             database=None,
             derandomize=True,
             deadline=None,
@@ -268,6 +284,11 @@ def _check_without_cluster(
         command_lists = st.lists(strategy, max_size=COMMANDS_MAX)
         with suppress(NoSuchExample, Flaky):
             find(command_lists, reveals_failure, settings=search_settings)
+        if not findings:
+            long_list_fails = partial(reveals_failure, after_restore=COMMANDS_AFTER_RESTORE)
+            long_lists = draw_long_lists(_unique_commands(tried_lists), long_count)
+            if failing_list := next(filter(long_list_fails, long_lists), None):
+                shrink_long_list(failing_list, long_list_fails)
     if findings:
         shortest = min(findings, key=lambda finding: finding.size)
         raise MachineBroken(shortest.render(name), finding=shortest)

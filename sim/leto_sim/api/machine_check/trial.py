@@ -3,7 +3,7 @@
 A `Step` is one command's result with the state after it, and a `Finding` describes a failure.
 
 A trial needs no cluster, so it is fast enough for shrinking. Its time is quadratic in the length of
-the list.
+the list, unless the number of commands after each restore is limited.
 """
 
 import gc
@@ -12,6 +12,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from types import FrameType
 from typing import Final, TypeVar
@@ -165,6 +166,7 @@ class Trial:
     _new_state_machine: Factory
     _commands: tuple[bytes, ...] = attrs.field(converter=tuple[bytes, ...])
     _watches_calls: bool = attrs.field(default=True, kw_only=True)
+    _commands_after_restore: int | None = attrs.field(default=None, kw_only=True)  # None: all
 
     def run(self) -> Sequence[Step]:
         """Run all checks, and return each command's result and state on a never-restored machine.
@@ -180,7 +182,7 @@ class Trial:
                 description = "two snapshots of the same state differ"
                 raise self._make_error(DETERMINISTIC, description, position, sides)
         # Detecting impure calls is the slowest part, and once is enough.
-        Trial(self._new_state_machine, self._commands, watches_calls=False).compare_with(expected)
+        attrs.evolve(self, watches_calls=False).compare_with(expected)
         return expected
 
     def compare_with(self, expected: Sequence[Step]) -> None:
@@ -224,10 +226,12 @@ class Trial:
     def _check_after_restore(
         self, expected: Sequence[Step], machine: StateMachine, after: int, label: str
     ) -> None:
-        """Restore the snapshot taken after `after` commands, and compare the remaining steps."""
+        """Restore the snapshot taken after `after` commands, and compare the following steps."""
         snapshot = expected[after].snapshot
         self._call_checked(f"restore({snapshot!r})", after, partial(machine.restore, snapshot))
-        steps = self.steps(machine, after)
+        if self._commands_after_restore is not None:
+            expected = expected[: after + 1 + self._commands_after_restore]
+        steps = islice(self.steps(machine, after), len(expected) - after)
         compare_steps(self._commands, expected, steps, f"{label}, restored", restored_after=after)
 
     def _capture_result_and_state(
