@@ -7,6 +7,7 @@ The simulator calls the hooks of `Checkers` as things happen, and the first viol
 - `observed_node`, `machine_state`: the checkers' view of a node, and of its machine.
 - `quorum`, `forced_recovery`: definitions that several checkers share.
 - `election`, `log`, `state_machine`, `configuration`: Raft's safety properties.
+- `divergence`: the evidence for state machines that differ.
 - `leases`, `requests`: lease reads, and the answers that clients get.
 - `recovery`: forced recovery after a lost quorum.
 - `liveness`, `memory`: progress of a healed cluster, and bounded memory.
@@ -110,7 +111,7 @@ class Checkers:
         self.committed_log = CommittedLog()
         self.configurations = ConfigurationChecker(self.committed_log)
         self.safety = StateMachineSafety(self.committed_log)
-        self.determinism = DeterminismChecker()
+        self.determinism = DeterminismChecker(self.safety.was_restored)
         # If clocks drift more than leases tolerate, lease reads may be stale.
         stale_policies = (
             (ReadPolicy.STALE,) if trusts_clocks else (ReadPolicy.STALE, ReadPolicy.LEASE)

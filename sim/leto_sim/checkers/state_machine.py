@@ -8,6 +8,7 @@ as a database file, defines `state_digest()` instead, and then only its digests 
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias, cast
 
 import attrs
@@ -15,6 +16,7 @@ import attrs
 from leto.machine import StateMachine
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId, Index, NodeId
+from leto_sim.checkers.divergence import Replica, describe_divergence, first_difference
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.world.result import PropertyViolated
 
@@ -62,7 +64,8 @@ class StateMachineSafety:
         ] = {}  # before each recovery
         self._last_applied: dict[NodeId, Index] = {}
         self._restored_index: dict[NodeId, Index] = {}  # of the last snapshot restored since start
-        self._contents: dict[Index, tuple[bytes, str]] = {}  # with the node that reported it first
+        self._restored_nodes: set[NodeId] = set()  # those that have restored one since their start
+        self._contents: dict[Index, Replica] = {}  # of the node that reported it first
         self._format_diff: DiffFormatter = format_bytes_diff
         self._new_reference: Callable[[], ReferenceMachine] | None = None
         self._command_offset = 0
@@ -95,6 +98,7 @@ class StateMachineSafety:
     def on_node_started(self, node: ObservedNode, at: Index = 0) -> None:
         """Record that a starting node's state machine is at log index `at`."""
         self._last_applied[node.node_id] = self._restored_index[node.node_id] = at
+        self._restored_nodes.discard(node.node_id)
 
     def inherit(self, parent: Self, until: Index) -> None:
         """Copy the parent shard's applied entries up to `until`, and its reference factory."""
@@ -154,8 +158,13 @@ class StateMachineSafety:
     def on_restored(self, node: ObservedNode, index: Index, content: bytes | None) -> None:
         """Record a restore from a snapshot, and check its `content` if that is still available."""
         self._last_applied[node.node_id] = self._restored_index[node.node_id] = index
+        self._restored_nodes.add(node.node_id)
         if content is not None:
             self.check_content(node, index, content)
+
+    def was_restored(self, node: ObservedNode) -> bool:
+        """Return whether the node has restored a snapshot since it started."""
+        return node.node_id in self._restored_nodes
 
     def is_from_snapshot(self, node: ObservedNode, index: Index) -> bool:
         """Return whether the node got entry `index` through a snapshot, and so has no result."""
@@ -171,11 +180,13 @@ class StateMachineSafety:
             return
         if self._new_reference is not None and has_digest(self._reference):
             content = _digest_of_snapshot(node.name, self._new_reference(), content)
-        first_content, first_node_name = self._contents.setdefault(index, (content, node.name))
-        if first_content != content:
-            actual_text, expected_text = self._format_diff(content, first_content, None)
-            explanation = f"after entry {index}, {node.name} holds {actual_text}, but {first_node_name} holds {expected_text}"
-            raise PropertyViolated(SAME_CONTENT, explanation, node=node.name)
+        replica = Replica(node.name, content, self.was_restored(node))
+        first = self._contents.setdefault(index, replica)
+        if first.content is not None and first.content != content:
+            actual_text, expected_text = self._format_diff(content, first.content, None)
+            explanation = f"after entry {index}, {node.name} holds {actual_text}, but {first.name} holds {expected_text}"
+            evidence = partial(describe_divergence, replica, first)
+            raise PropertyViolated(SAME_CONTENT, explanation, node=node.name, evidence=evidence)
         if self._new_reference is None or index <= self._reference_index:
             return
         for entry_index in range(self._reference_index + 1, index + 1):
@@ -194,7 +205,10 @@ class StateMachineSafety:
         if (expected := content_of(self._reference)) != content:
             actual_text, expected_text = self._format_diff(content, expected, self._reference)
             explanation = f"after entry {index}, {node.name} holds {actual_text}, but replaying the log gives {expected_text}"
-            raise PropertyViolated(SNAPSHOT_MATCHES_LOG, explanation, node=node.name)
+            evidence = partial(describe_divergence, replica, Replica("the log", expected))
+            raise PropertyViolated(
+                SNAPSHOT_MATCHES_LOG, explanation, node=node.name, evidence=evidence
+            )
 
 
 @attrs.define
@@ -202,14 +216,15 @@ class _FirstResult:
     """The outcome of a command on the first node that applied it."""
 
     result: bytes
-    content: bytes | None  # after the command; None if it is not compared
-    node: str
+    replica: Replica  # after the command
 
 
 class DeterminismChecker:
     """A checker that a command gives the same result and content each time it is applied."""
 
-    def __init__(self) -> None:
+    def __init__(self, was_restored: Callable[[ObservedNode], bool] = lambda _: False) -> None:
+        """Start with no results. `was_restored` says whether a node has restored a snapshot."""
+        self._was_restored = was_restored
         self._first_results: dict[tuple[Index, int], _FirstResult] = {}
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
@@ -240,24 +255,23 @@ class DeterminismChecker:
             content: The state machine's snapshot or digest afterwards; None if it is not compared.
             nth: The position of the command within its entry.
         """
+        replica = Replica(node.name, content, self._was_restored(node))
         first_outcome = self._first_results.get((index, nth))
         if first_outcome is None:
-            self._first_results[index, nth] = _FirstResult(result, content, node.name)
+            self._first_results[index, nth] = _FirstResult(result, replica)
             return
+        first = first_outcome.replica
         if first_outcome.result != result:
             verb, first_value, current_value = "returned", first_outcome.result, result
-        elif (
-            content is not None
-            and first_outcome.content is not None
-            and first_outcome.content != content
-        ):
-            verb, first_value, current_value = "led to", first_outcome.content, content
+        elif content is not None and first.content is not None and first.content != content:
+            verb, first_value, current_value = "led to", first.content, content
         else:
             return
-        first_origin = "earlier" if first_outcome.node == node.name else f"on {first_outcome.node}"
+        first_origin = "earlier" if first.name == node.name else f"on {first.name}"
         contrast = f"{format_bytes(current_value, first_value)} on {node.name}, and {format_bytes(first_value, current_value)} {first_origin}"
         explanation = f"entry {index}, {format_bytes(command)}, {verb} {contrast}"
-        raise PropertyViolated(DETERMINISM, explanation, node=node.name)
+        evidence = partial(describe_divergence, replica, first)
+        raise PropertyViolated(DETERMINISM, explanation, node=node.name, evidence=evidence)
 
 
 def call_checked(
@@ -324,7 +338,9 @@ def restore_checked(
         return
     if (restored := content_checked(node_name, machine)) != content:
         explanation = f"holds {format_bytes(restored, content)} after restore({format_bytes(content, restored)})"
-        raise PropertyViolated(RESTORE_ROUND_TRIPS, explanation, node=node_name)
+        sides = Replica(node_name, restored), Replica("the snapshot", content)
+        evidence = partial(describe_divergence, *sides)
+        raise PropertyViolated(RESTORE_ROUND_TRIPS, explanation, node=node_name, evidence=evidence)
 
 
 def _format_call(method_name: str, arguments: Sequence[bytes]) -> str:
@@ -335,11 +351,7 @@ def format_bytes(content: bytes, compared_with: bytes = b"") -> str:
     """Format bytes for display. If long, show where they first differ from `compared_with`."""
     if len(content) <= _DISPLAY_BYTES_MAX:
         return repr(content)
-    pairs = enumerate(zip(content, compared_with, strict=False))
-    differs_at = next(
-        (offset for offset, (ours, theirs) in pairs if ours != theirs), len(compared_with)
-    )
-    start = max(0, min(differs_at, len(content)) - _DISPLAY_BYTES_MAX // 4)
+    start = max(0, first_difference(content, compared_with) - _DISPLAY_BYTES_MAX // 4)
     excerpt = content[start : start + _DISPLAY_BYTES_MAX]
     return f"{len(content)} bytes (from offset {start}: {excerpt!r})"
 
