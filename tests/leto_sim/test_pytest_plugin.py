@@ -122,7 +122,7 @@ def test_a_failed_run_is_shown_kept_and_replayed_with_its_own_machine(
             "  id* has applied *, restored from a snapshot at event *, holds b'0'",
             "replay      leto-sim replay leto-runs/test_it.py-test_it-seed*.toml",
             "view        leto-runs/test_it.py-test_it-seed*.html",
-            "shrunk      20 attempts: * events, more attempts may shrink it further",
+            "shrunk      20 attempts: * to *, more attempts may shrink it further",
             'machine = "test_it:Forgetful"',
             "rerun       pytest 'test_it.py::test_it[[]*' --leto-seeds *..*",
         ]
@@ -154,7 +154,7 @@ ENDED = """
 @pytest.mark.parametrize(
     "end,seconds,exit_code,told",
     [
-        ("raise KeyboardInterrupt", 9, pytest.ExitCode.INTERRUPTED, "ended by KeyboardInterrupt"),
+        ("raise KeyboardInterrupt", 9, pytest.ExitCode.INTERRUPTED, "stopped with Ctrl-C"),
         ("pytest.fail('Timeout')", 9, pytest.ExitCode.TESTS_FAILED, "ended by Failed: Timeout"),
         ("pytest.fail('Timeout')", 0, pytest.ExitCode.TESTS_FAILED, "scenario    leto-runs/"),
     ],
@@ -262,6 +262,22 @@ def test_a_cluster_that_is_driven_by_hand_is_recorded_if_asked(project, pytester
     assert not (pytester.path / "leto-runs").exists()
     project(BY_HAND, "--leto-view").stdout.fnmatch_lines(["view        leto-runs/*.html"])
     assert 2 == len(list((pytester.path / "leto-runs").glob("*.html")))
+
+
+def test_a_scenario_file_is_replaced_only_if_the_user_has_not_changed_it(tmp_path):
+    failure = SimulationFailed(simulate(scenario=QUIET, invariants=NEVER))
+    report, file = FailureReport(path=tmp_path / "it", shrink_s=0), tmp_path / "it.toml"
+    for _ in range(2):
+        report.describe(failure, None)
+    assert [file] == list(tmp_path.glob("*.toml"))
+    edited = file.read_text() + "# mine\n"
+    file.write_text(edited)
+
+    text = report.describe(failure, None)
+
+    assert edited == file.read_text()
+    assert "it+2.toml\n" in text
+    assert QUIET == read_scenario((tmp_path / "it+2.toml").read_text()).scenario
 
 
 def test_files_that_cannot_be_written_spoil_nothing(tmp_path):

@@ -16,7 +16,7 @@ import attrs
 from leto_sim.api.simulated_cluster import SimulatedCluster
 from leto_sim.api.simulation import SimulatedResult
 from leto_sim.levels import level_of
-from leto_sim.reports.artifacts import write_artifact
+from leto_sim.reports.artifacts import choose_scenario_file, mark_replaceable, write_artifact
 from leto_sim.reports.text import render
 from leto_sim.reports.view.document import build_document, render_page
 from leto_sim.scenario_files import SystemNotFound, make_saved_scenario, write_scenario
@@ -47,7 +47,7 @@ class FailureReport:
         # A manually controlled cluster cannot be shrunk: only the test can repeat its calls.
         result = result or cluster.result
         page = cluster.page(result)
-        view_line = "" if page is None else f"\n{_format_line('view', self._write(page, '.html'))}"
+        view_line = "" if page is None else f"\n{_format_line('view', self._write_page(page))}"
         return render(result) + view_line
 
     def _describe_scenario(self, error: SimulationFailed, result: SimulatedResult) -> str:
@@ -60,7 +60,8 @@ class FailureReport:
         to_saved = partial(make_saved_scenario, rerun_command=self.rerun_command)
         property_name = error.violation.property_name
         saved = to_saved(result.scenario, result.parts, violates=property_name)
-        file = self._write(write_scenario(saved), ".toml")
+        scenario_path = choose_scenario_file(self.path)
+        file = write_artifact(scenario_path, mark_replaceable(write_scenario(saved)))
         self.notice = f"VIOLATED: {error.violation.title}\n{_format_line('scenario', file)}"
         limit_text = f"with at most {self.attempts_max} attempts (Ctrl-C stops early)"
         self.print_now(f"{self.notice}\nShrinking the scenario {limit_text}.")
@@ -79,7 +80,7 @@ class FailureReport:
         property_name = result.violation.property_name
         saved = to_saved(shrunk.scenario, result.parts, violates=property_name)
         scenario_text = write_scenario(saved)
-        self._write(scenario_text, ".toml")
+        write_artifact(scenario_path, mark_replaceable(scenario_text))
         replay_command = f"leto-sim replay {file}"
         shrink_command = "" if shrunk.is_done else f"leto-sim shrink {file} --output {file}"
         try:
@@ -92,8 +93,8 @@ class FailureReport:
         error.set_message(
             smallest_result.violation, f"event {smallest_result.violation.event} of the run below"
         )
-        page = self._write(
-            render_page(build_document(recording, smallest_result, run, replay_command)), ".html"
+        page = self._write_page(
+            render_page(build_document(recording, smallest_result, run, replay_command))
         )
         file_lines = f"{_format_line('view', page)}\n{_format_line('scenario', file)}"
         report = f"{render(smallest_result, replay_command, shrink=shrink_command)}\n{file_lines}\n{_format_line('shrunk', shrunk.summary)}"
@@ -101,9 +102,9 @@ class FailureReport:
         is_file_available = Path(file).is_file() and "CI" not in os.environ
         return report if is_file_available else f"{report}\n\n{scenario_text}"
 
-    def _write(self, text: str, suffix: str) -> str:
-        """Write the report's file with this suffix, and return its path for display."""
-        return write_artifact(self.path.with_name(self.path.name + suffix), text)
+    def _write_page(self, html: str) -> str:
+        """Write the page that shows the run, and return its path for display."""
+        return write_artifact(self.path.with_name(f"{self.path.name}.html"), html)
 
 
 def _format_line(title: str, text: str) -> str:

@@ -224,19 +224,21 @@ def format_debug_commands(arguments: Namespace) -> Mapping[str, str]:
     }
 
 
-def describe_success(saved: SavedScenario) -> str:
+def describe_success(saved: SavedScenario, result: RunResult) -> str:
     """Return the message for a passing run; mention the violation that the file was saved for.
 
     `saved.violates` is that violation's property. `saved.made_with` describes the user's state
     machine, and is None if the file names none.
     """
-    if saved.violates is None:
-        return "every property holds"
-    caveat = ", or the run needs a state machine that the file does not name"
-    return (
-        f"every property holds, including {property_title(saved.violates)!r}, which this scenario"
-        f" used to violate: the bug is fixed{caveat if saved.made_with is None else ''}"
-    )
+    lines = [f"every property holds; the run ends with event {result.events}"]
+    if saved.violates is not None:
+        lines += (
+            f"This scenario no longer violates {property_title(saved.violates)!r}.",
+            "Any change to the code can alter a run, so try more seeds to confirm a fix.",
+        )
+        if saved.made_with is None:
+            lines.append("The file names no state machine, so the built-in one was used.")
+    return "\n".join(lines)
 
 
 def check_writable(flag: str, file: Path | None) -> None:

@@ -38,11 +38,9 @@ def run(arguments: Namespace) -> int:
     elif last_event is not None and result.events >= last_event:
         print(f"stopped after event {result.events}; no violation so far")
     else:
-        tested = describe_tested(
-            level.name, saved.scenario, simulation.journal.fault_counts, columns
-        )
+        tested = describe_tested(level, saved.scenario, simulation.journal.fault_counts, columns)
         print(*tested, sep="\n")
-        print(f"{shared.describe_success(saved)}; the run ends with event {result.events}")
+        print(shared.describe_success(saved, result))
     for line in node_lines:
         print(line)
     return 0 if result.violation is None else 1

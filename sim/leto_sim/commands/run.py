@@ -51,9 +51,7 @@ def run(arguments: Namespace) -> int:
                 commands["replay"],
                 commands["view"],
                 shrink=commands["shrink"],
-                tested=describe_tested(
-                    level.name, scenario, simulation.journal.fault_counts, columns
-                ),
+                tested=describe_tested(level, scenario, simulation.journal.fault_counts, columns),
                 columns=columns,
             )
         )

@@ -6,6 +6,7 @@ Ctrl-C stops the search, and prints the smallest scenario found so far.
 import time
 from argparse import ArgumentParser, Namespace
 from math import inf
+from typing import Final
 
 import attrs
 
@@ -16,12 +17,16 @@ from leto_sim.scenario_files import write_scenario
 from leto_sim.search.shrinking import shrink
 from leto_sim.world.scenario import AnyScenario
 
+_DEFAULT_ATTEMPTS: Final = 2_000
+_DEFAULT_TIME_S: Final = 120  # applies only if neither limit is given
+
 
 def add_flags(parser: ArgumentParser) -> None:
     """Add the flags of `leto-sim shrink` to its parser."""
     shared.add_scenario_flags(parser)
     shared.add_time_flag(parser)
-    shared.add_count_flag(parser, "--attempts", "stop after this many runs", 2_000)
+    defaults = f"default {_DEFAULT_ATTEMPTS}; without this or --time, also after {_DEFAULT_TIME_S}s"
+    shared.add_count_flag(parser, "--attempts", f"stop after this many runs ({defaults})")
     shared.add_path_flag(parser, "--output", "write the scenario to this file")
     shared.add_path_flag(parser, "--pytest", "write a failing test to this file")
 
@@ -33,12 +38,15 @@ def run(arguments: Namespace) -> int:
     saved, level = shared.selected_scenario(arguments)
     result = shared.run_with_progress(level.create_run(saved.scenario), saved.scenario.events_max)
     if result.violation is None:
-        raise CommandLineError(f"nothing to shrink: {shared.describe_success(saved)}")
-    deadline = time.monotonic() + (arguments.time or inf)
-    with shared.progress_bar(arguments.attempts, "attempt") as bar:
+        raise CommandLineError(f"nothing to shrink: {shared.describe_success(saved, result)}")
+    attempts_max = arguments.attempts or _DEFAULT_ATTEMPTS
+    deadline = time.monotonic() + (
+        arguments.time or (inf if arguments.attempts else _DEFAULT_TIME_S)
+    )
+    with shared.progress_bar(attempts_max, "attempt") as bar:
 
         def show_progress(best: AnyScenario) -> None:
-            size = f"{best.nodes} nodes, {len(best.plan)} faults, {best.events_max} events"
+            size = f"{best.nodes} nodes, {len(best.plan)} faults"
             bar.set_postfix_str(size, refresh=False)
             bar.update()
 
@@ -47,14 +55,14 @@ def run(arguments: Namespace) -> int:
             saved.scenario,
             result.violation.property_name,
             result=result,
-            is_over=lambda attempts: attempts >= arguments.attempts or time.monotonic() >= deadline,
+            is_over=lambda attempts: attempts >= attempts_max or time.monotonic() >= deadline,
             on_attempt=show_progress,
         )
     smallest = attrs.evolve(
         saved, scenario=shrunk.scenario, violates=result.violation.property_name
     )
     print(write_scenario(smallest), end="")
-    print(f"# {shrunk.result.events} events; {shrunk.summary}")
+    print(f"# fails after {shrunk.result.events} events; {shrunk.summary}")
     if arguments.output is not None:
         shared.write_file("--output", arguments.output, write_scenario(smallest))
         print(f"# leto-sim replay {arguments.output}")

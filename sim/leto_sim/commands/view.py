@@ -32,7 +32,7 @@ def run(arguments: Namespace) -> int:
     )
     print(f"{file}: {len(recording.moments)} moments, {file.stat().st_size / 1e6:.1f} MB")
     if result.violation is None:
-        print(shared.describe_success(saved))
+        print(shared.describe_success(saved, result))
         return 0
     print(f"VIOLATED: {result.violation.title}; the page opens at the violation")
     return 1

@@ -2,6 +2,7 @@
 
 import re
 import zlib
+from itertools import count
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +16,31 @@ def file_name(test_id: str) -> str:
     if len(name) <= _NAME_MAX:
         return name
     return f"{name[:_NAME_MAX]}-{zlib.crc32(name.encode()):08x}"
+
+
+def mark_replaceable(scenario_text: str) -> str:
+    """Prefix a scenario with a comment whose checksum shows whether the file has been changed."""
+    checksum = zlib.crc32(scenario_text.encode())
+    comment = (
+        f"# The test's next failure replaces this file, unless you change it ({checksum:08x})."
+    )
+    return f"{comment}\n{scenario_text}"
+
+
+def choose_scenario_file(path: Path) -> Path:
+    """Return `path`.toml, or `path`+2.toml and so on if the user has shrunk or edited that file."""
+    endings = (".toml" if number == 1 else f"+{number}.toml" for number in count(1))
+    files = (path.with_name(path.name + ending) for ending in endings)
+    return next(file for file in files if not _is_changed(file))
+
+
+def _is_changed(file: Path) -> bool:
+    """Return whether a file exists, and is no longer as `mark_replaceable` left it."""
+    try:
+        text = file.read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return False
+    return text != mark_replaceable(text.partition("\n")[2])
 
 
 def write_artifact(file: Path, text: str) -> str:

@@ -4,13 +4,16 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from leto_sim.levels import AnyLevel
 from leto_sim.reports.text import format_labelled_list
+from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.walks.scenario import WalkScenario
+from leto_sim.workloads import LINEARIZABILITY, CommandWorkload
 from leto_sim.world.scenario import AnyScenario
 
 _RAFT_SAFETY: Final = ("one leader per term", "matching logs", "no committed entry lost")
 _PROGRESS: Final = "progress once the faults end"
-_CLUSTER_CHECKS: Final = (*_RAFT_SAFETY, "equal state machines", "linearizability", _PROGRESS)
+_CLUSTER_CHECKS: Final = (*_RAFT_SAFETY, "equal state machines", LINEARIZABILITY, _PROGRESS)
 _SERVER_WALK_CHECKS: Final = (*_RAFT_SAFETY, "replies match a reference model", _PROGRESS)
 
 MAIN_CHECKS: Final[Mapping[str, Sequence[str]]] = {
@@ -30,7 +33,7 @@ MAIN_CHECKS: Final[Mapping[str, Sequence[str]]] = {
 
 
 def describe_tested(
-    level_name: str, scenario: AnyScenario, fault_counts: Counter[str], columns: int
+    level: AnyLevel, scenario: AnyScenario, fault_counts: Counter[str], columns: int
 ) -> Sequence[str]:
     """Return lines with a run's nodes, its faults, and the main properties that were checked.
 
@@ -44,5 +47,15 @@ def describe_tested(
     return [
         *format_labelled_list("nodes", [f"{scenario.nodes} at the start"], columns),
         *format_labelled_list(label, counted_kinds or ["none"], columns),
-        *format_labelled_list("checked", MAIN_CHECKS.get(level_name, ()), columns),
+        *format_labelled_list("checked", _list_checks(level.name, level.system), columns),
     ]
+
+
+def _list_checks(level_name: str, system: SystemUnderTest | None) -> Sequence[str]:
+    """Return the main properties that a level checks for `system`, or for its default system."""
+    checks = MAIN_CHECKS.get(level_name, ())
+    if system is None:
+        return checks
+    if isinstance(system.workload, CommandWorkload) and system.workload.model is None:
+        checks = [check for check in checks if check != LINEARIZABILITY]
+    return [*checks, *(f"your invariant {invariant.name!r}" for invariant in system.invariants)]

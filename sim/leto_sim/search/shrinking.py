@@ -2,6 +2,9 @@
 
 The search is greedy and deterministic. It does not use Hypothesis, because the effective steps are
 known, and a smaller scenario often fails only with another seed.
+
+A simpler scenario can take longer to fail. It is accepted only if it fails no later than the
+original one, so the result is never a longer run, wherever the search is stopped.
 """
 
 from collections.abc import Callable, Iterator
@@ -24,6 +27,7 @@ class ShrinkResult:
     """The smallest failing scenario that was found, its result, and how the search ended."""
 
     original: AnyScenario
+    original_result: RunResult
     scenario: AnyScenario
     result: RunResult
     attempts: int
@@ -36,7 +40,7 @@ class ShrinkResult:
         sizes = (
             ("nodes", self.original.nodes, self.scenario.nodes),
             ("faults", len(self.original.plan), len(self.scenario.plan)),
-            ("events", self.original.events_max, self.scenario.events_max),
+            ("events", self.original_result.events, self.result.events),
         )
         reductions = [
             f"{before:,} to {after:,} {unit}" for unit, before, after in sizes if before != after
@@ -44,7 +48,9 @@ class ShrinkResult:
         stop_reason = (
             "it cannot be shrunk further" if self.is_done else "more attempts may shrink it further"
         )
-        if self.ended_by is not None:
+        if isinstance(self.ended_by, KeyboardInterrupt):
+            stop_reason = "stopped with Ctrl-C"
+        elif self.ended_by is not None:
             stop_reason = f"ended by {type(self.ended_by).__name__}: {self.ended_by}"
         attempts = f"{self.attempts} attempt{'' if self.attempts == 1 else 's'}"
         return f"{attempts}: {', '.join([*reductions, stop_reason])}"
@@ -80,8 +86,8 @@ def shrink(
         )
         return outcome if violates_same_property else None
 
-    def find_smaller() -> tuple[AnyScenario, RunResult] | None:
-        """Find a smaller failing scenario: try the same seed first, then `OTHER_SEEDS`."""
+    def find_smaller(run_events_max: int) -> tuple[AnyScenario, RunResult] | None:
+        """Find a smaller scenario that fails in time: with the same seed, or `OTHER_SEEDS`."""
         for seeds in ((best.seed,), OTHER_SEEDS):
             for candidate in _smaller_candidates(best, best_result):
                 for seed in seeds:
@@ -93,7 +99,7 @@ def shrink(
                     except Exception:  # noqa: BLE001 - a custom fault may need a removed node
                         outcome = None
                     on_attempt(best)
-                    if outcome is not None:
+                    if outcome is not None and outcome.events <= run_events_max:
                         return scenario, outcome
         return None
 
@@ -102,7 +108,7 @@ def shrink(
         raise ValueError(f"this scenario does not violate {property_name!r}")
     best, best_result, is_done, ended_by = scenario, original_result, False, None
     try:
-        while smaller := find_smaller():
+        while smaller := find_smaller(original_result.events):
             best, best_result = smaller
         is_done = True
     except _BudgetExhausted:
@@ -113,6 +119,7 @@ def shrink(
         ended_by = interrupt
     return ShrinkResult(
         original=scenario,
+        original_result=original_result,
         scenario=best,
         result=best_result,
         attempts=attempts,

@@ -7,6 +7,7 @@ import time
 import pytest
 
 from leto.version import NUMBER
+from leto_sim import CommandWorkload, Invariant
 from leto_sim.command_line import main
 from leto_sim.commands import arguments, drift
 from leto_sim.commands.drift import DriftResult
@@ -15,7 +16,9 @@ from leto_sim.levels import LEVELS, WALKS
 from leto_sim.node_level.run import NodeLevelRun
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.reports.tested import MAIN_CHECKS
-from leto_sim.scenario_files import SavedScenario, write_scenario
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.scenario_files import SavedScenario, make_saved_scenario, write_scenario
+from tests.support.machines import Adder
 
 SHORT = ("--nodes", "3", "--events", "600")
 
@@ -140,8 +143,26 @@ def test_a_file_that_violates_nothing_any_more_says_what_that_may_mean(file, cap
     file.write_text(write_scenario(saved))
 
     assert 0 == main(["replay", str(file)])
-    told = "every property holds, including 'seats exist', which this scenario used to violate: "
-    assert told in capsys.readouterr().out
+    assert "\nThis scenario no longer violates 'seats exist'.\n" in capsys.readouterr().out
+
+
+def always_holds(_cluster):
+    return None
+
+
+def test_a_passing_replay_lists_only_the_checks_that_were_made(file, capsys):
+    system = SystemUnderTest(
+        machine=Adder,
+        workload=CommandWorkload(commands=[b"1"]),
+        invariants=(Invariant("solvent", always_holds),),
+    )
+    scenario = Scenario(seed=3, nodes=1, events_max=20)
+    file.write_text(write_scenario(make_saved_scenario(scenario, system)))
+
+    assert 0 == main(["replay", str(file)])
+    output = capsys.readouterr().out
+    assert "your invariant 'solvent'" in output
+    assert "linearizability" not in output
 
 
 @pytest.mark.parametrize(
@@ -174,7 +195,7 @@ def test_a_page_is_written(level, file, capsys):
     assert 0 == main([*wanted, str(file)])
     output = capsys.readouterr().out
     assert output.startswith(f"{file}: ")
-    assert output.endswith("every property holds\n")
+    assert "\nevery property holds; the run ends with event " in output
     assert f"leto-sim replay 37 --level {level} --events 500" in file.read_text()
     assert 2 == main([*wanted, str(file / "nowhere")])
 

@@ -1,5 +1,8 @@
 """`leto-sim shrink` and what it leaves."""
 
+from itertools import count
+from types import SimpleNamespace
+
 import pytest
 
 from leto_sim.command_line import main
@@ -46,7 +49,17 @@ def test_an_interrupt_ends_the_search_with_what_it_has_found(monkeypatch, capsys
     output = capsys.readouterr().out
     assert 'violates = "the sun shines"' in output
     assert "4 attempts: " in output
-    assert ", ended by KeyboardInterrupt" in output
+    assert "stopped with Ctrl-C\n" in output
+
+
+@pytest.mark.usefixtures("gloomy")
+@pytest.mark.parametrize("flags,summary", [((), "1 attempt:"), (("--attempts", "2"), "2 attempts")])
+def test_the_time_is_limited_unless_a_limit_is_given(flags, summary, monkeypatch, capsys):
+    clock = SimpleNamespace(monotonic=count(step=100).__next__)
+    monkeypatch.setattr("leto_sim.commands.shrink.time", clock)
+
+    assert 1 == main([*SMALL, *flags])
+    assert f"; {summary}" in capsys.readouterr().out
 
 
 def test_what_violates_nothing_cannot_be_shrunk(capsys):

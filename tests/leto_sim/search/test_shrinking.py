@@ -91,6 +91,19 @@ def test_the_same_failure_becomes_the_same_small_one():
     assert shrunk(violates, scenario) == shrunk(violates, scenario)
 
 
+def test_a_simpler_scenario_that_fails_later_is_rejected():
+    scenario = attrs.evolve(busy(), events_max=200)
+
+    def new_run(candidate, parts, *, traced=False):
+        failing_event = 150 if candidate.plan else 900
+        return CloudyRun(attrs.evolve(candidate, events_max=failing_event), is_cloudy=True)
+
+    small = shrink(attrs.evolve(level_named("node"), new_run=new_run), scenario, SUNSHINE)
+
+    assert (1, 150) == (len(small.scenario.plan), small.result.events)
+    assert "events" not in small.summary  # only the fault phase is shorter, not the run
+
+
 def test_another_property_does_not_count():
     with pytest.raises(ValueError, match="does not violate 'log matching'"):
         shrunk(lambda _: True, busy(), property_name="log matching")
