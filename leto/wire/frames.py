@@ -30,7 +30,6 @@ _MAGIC: Final = int.from_bytes(FRAME_MAGIC)
 # Magic, type, body size: the checksum also covers these.
 _CHECKSUMMED_HEADER: Final = Struct(">HHI")
 _HEADER: Final = Struct(">HHII")  # the same fields, followed by the checksum
-_NO_LONG_STRING_OFFSETS: Final[Mapping[int, int]] = {}
 _CHECKSUMMED_HEADER_BYTES: Final = _CHECKSUMMED_HEADER.size
 _HEADER_BYTES: Final = _HEADER.size
 
@@ -131,15 +130,12 @@ class FrameReader:
     def __init__(
         self,
         body_bytes_max: int = FRAME_BYTES_MAX,
-        long_at: Mapping[int, int] = _NO_LONG_STRING_OFFSETS,
+        long_at: Mapping[int, int] | None = None,
     ) -> None:
-        """Start with an empty buffer.
-
-        `long_at` maps a frame type to the offset in its body at which a very large client value may
-        start. Such a value is collected separately, in `_long_frame`, to avoid copying it.
-        """
+        """Start with an empty buffer."""
         self._body_bytes_max = body_bytes_max
-        self._long_at = long_at
+        self._long_at: Mapping[int, int] = {} if long_at is None else long_at
+        # An incomplete frame with a very large value, which has a buffer of its own.
         self._long_frame: _LongFrame | None = None
         self._buffer = bytearray()
         self._wanted_bytes = _HEADER_BYTES  # the input needed before more can be parsed
@@ -147,8 +143,6 @@ class FrameReader:
 
     def feed(self, data: bytes) -> list[Frame]:
         """Consume bytes from the connection. O(bytes).
-
-        `_long_frame` is an incomplete frame with a very large value, which has a buffer of its own.
 
         Args:
             data: The next bytes of the stream, which may be split anywhere.

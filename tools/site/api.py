@@ -3,8 +3,12 @@
 The names are those that `tests.released.programs` checks for compatibility, so the reference cannot
 miss a promised name. An alias from an earlier release is listed with its replacement. Every other
 name needs a docstring, or an entry under `Attributes:` in the docstring of its class.
+
+The other definitions that these names' signatures and docstrings mention are listed as related
+names, and a private name in any entry fails the build.
 """
 
+import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,10 +18,13 @@ import griffe
 
 from tests.released.programs import offered
 from tools.site.pages import ROOT, Navigation
+from tools.site.references import Definition, mentioned_definitions, private_names, resolve
 
 SOURCE_ROOTS: Final = (ROOT, ROOT / "sim", ROOT / "adapters")
-
-Definition = griffe.Object | griffe.Alias
+_RELATED_NAMES_NOTE: Final = (
+    "The signatures and descriptions of the API mention these names. They are described for"
+    " reference: see [what Leto promises to keep](../reference/packages.md) before you import one."
+)
 
 
 def write_api_pages(target: Path) -> Navigation:
@@ -28,9 +35,13 @@ def write_api_pages(target: Path) -> Navigation:
         raise SystemExit(
             "These public names have no documentation:\n  " + "\n  ".join(undocumented)
         )
+    related = _related_definitions(modules, promised)
+    if private := sorted(set(_private_mentions(modules, promised, related))):
+        raise SystemExit("The reference would show private names:\n  " + "\n  ".join(private))
     (target / "api").mkdir()
     for module, names in promised.items():
-        (target / "api" / f"{module}.md").write_text(_render_module(modules[module], names))
+        page = _render_module(modules[module], names, related[module])
+        (target / "api" / f"{module}.md").write_text(page)
     return [{module: f"api/{module}.md"} for module in promised]
 
 
@@ -68,6 +79,68 @@ def _undocumented_names(
                     yield f"{module}.{name}.{member}"
 
 
+def _promised_definitions(
+    module: griffe.Module, names: dict[str, list[str]]
+) -> Iterator[griffe.Object]:
+    """Yield a module's promised definitions, with their constructors and promised members."""
+    for name, members in names.items():
+        yield from _with_members(resolve(module[name]), members)
+
+
+def _with_members(definition: griffe.Object, members: list[str]) -> Iterator[griffe.Object]:
+    """Yield `definition`, and if it is a class, its constructor and these `members`."""
+    yield definition
+    for name, member in definition.all_members.items() if definition.is_class else ():
+        if name == "__init__" or name in members:
+            yield resolve(member)
+
+
+def _related_definitions(
+    modules: griffe.ModulesCollection, promised: dict[str, dict[str, list[str]]]
+) -> dict[str, list[griffe.Object]]:
+    """Return, for each page, the definitions that promised names mention but that have no entry.
+
+    Each goes on the page of the closest package that contains it, or else on the first page that
+    mentions it.
+    """
+    listed = {resolve(modules[page][name]).path for page in promised for name in promised[page]}
+    related: dict[str, list[griffe.Object]] = {page: [] for page in promised}
+    for page, names in promised.items():
+        for definition in _promised_definitions(modules[page], names):
+            for mentioned in mentioned_definitions(definition):
+                if mentioned.path not in listed:
+                    listed.add(mentioned.path)
+                    owners = [other for other in promised if mentioned.path.startswith(f"{other}.")]
+                    related[max(owners, key=len, default=page)].append(mentioned)
+    return related
+
+
+def _related_members(definition: griffe.Object) -> list[str]:
+    """Return the members to show for a related name: enum values, and documented properties."""
+    members = definition.members.values() if definition.is_class else ()
+    return [
+        member.name
+        for member in members
+        if member.is_attribute
+        and not member.name.startswith("_")
+        and (member.docstring or (_is_enum(definition) and not _replacement_of(member)))
+    ]
+
+
+def _private_mentions(
+    modules: griffe.ModulesCollection,
+    promised: dict[str, dict[str, list[str]]],
+    related: dict[str, list[griffe.Object]],
+) -> Iterator[str]:
+    """Yield each private name that an entry would show, with the path of that entry."""
+    for page, names in promised.items():
+        shown = list(_promised_definitions(modules[page], names))
+        for definition in related[page]:
+            shown += _with_members(definition, _related_members(definition))
+        for definition in shown:
+            yield from (f"{definition.path}: {name}" for name in private_names(definition))
+
+
 def _is_member_documented(owner: Definition, name: str) -> bool:
     """Return whether the class `owner` or one of its bases documents the member `name`."""
     if _is_enum(owner) and name.isupper():
@@ -83,7 +156,7 @@ def _is_member_documented(owner: Definition, name: str) -> bool:
 
 
 def _is_enum(definition: Definition) -> bool:
-    return definition.is_class and "Enum" in map(str, definition.bases)
+    return definition.is_class and any(str(base).endswith("Enum") for base in definition.bases)
 
 
 def _replacement_of(definition: Definition) -> str | None:
@@ -99,7 +172,9 @@ def _replacement_of(definition: Definition) -> str | None:
     return definition.value.name if is_alias else None
 
 
-def _render_module(module: griffe.Module, names: dict[str, list[str]]) -> str:
+def _render_module(
+    module: griffe.Module, names: dict[str, list[str]], related: list[griffe.Object]
+) -> str:
     """Return the Markdown page of `module`, with a mkdocstrings directive for each name."""
     blocks = [
         "---\nsearch: {boost: 0.1}\n---",  # a search lists the manual's pages first
@@ -121,12 +196,29 @@ def _render_module(module: griffe.Module, names: dict[str, list[str]]) -> str:
             elif member.docstring or _is_enum(definition):
                 shown.append(member.name)
         blocks.append(_directive(f"{module.path}.{name}", show_root_heading=True, members=shown))
+    blocks += _render_related(related)
     if aliases:
         blocks += ["## Aliases", "These names from earlier releases continue to work."]
         blocks.append("\n".join(["| Alias | Current name |", "|---|---|", *aliases]))
     return "\n\n".join(blocks) + "\n"
 
 
-def _directive(path: str, *, show_root_heading: bool, members: list[str]) -> str:
-    options = f"{{show_root_heading: {show_root_heading}, members: {members or False}}}"
-    return f"::: {path}\n    options: {options}"
+def _render_related(definitions: list[griffe.Object]) -> list[str]:
+    """Return the blocks of a page's section on related names, or none if there are no names."""
+    directives = [
+        _directive(
+            definition.path,
+            show_root_heading=True,
+            show_root_full_path=True,
+            show_if_no_docstring=True,
+            heading_level=3,
+            members=_related_members(definition),
+        )
+        for definition in sorted(definitions, key=lambda definition: definition.name)
+    ]
+    return ["## Related names", _RELATED_NAMES_NOTE, *directives] if directives else []
+
+
+def _directive(path: str, *, members: list[str], **options: int) -> str:
+    """Return the mkdocstrings directive for `path`, with these of its members and options."""
+    return f"::: {path}\n    options: {json.dumps({**options, 'members': members or False})}"

@@ -48,17 +48,17 @@ def errors_at_line(line_number: int) -> Generator[None]:
         raise HistoryError(f"line {line_number}: {error}") from None
 
 
-_Command_contra = TypeVar("_Command_contra", contravariant=True)
-_Result_contra = TypeVar("_Result_contra", contravariant=True)
+CommandT_contra = TypeVar("CommandT_contra", contravariant=True)
+ResultT_contra = TypeVar("ResultT_contra", contravariant=True)
 
 
-class OperationEncoder(Protocol[_Command_contra, _Result_contra]):
+class OperationEncoder(Protocol[CommandT_contra, ResultT_contra]):
     """The protocol for converting commands and results to JSON, for files and display."""
 
-    def encode(self, command: _Command_contra) -> tuple[str, Sequence[Json]]:
+    def encode(self, command: CommandT_contra) -> tuple[str, Sequence[Json]]:
         """Return the command's name and arguments."""
 
-    def encode_result(self, result: _Result_contra | None) -> Json:
+    def encode_result(self, result: ResultT_contra | None) -> Json:
         """Return the result as JSON."""
 
 
