@@ -153,6 +153,10 @@ class Restored:
     the configuration. A node without a snapshot or entries is *blank*: it does not campaign, and
     waits for a leader to add it.
 
+    Start with an empty state machine, and do not load the snapshot yourself. If the snapshot is
+    beyond index 0 (and beyond `applied`), the node returns `RestoreSnapshot` for it from the first
+    call of `handle`, and applies the later entries after you report `SnapshotRestored`.
+
     Attributes:
         node_id: The id of this node.
         incarnation: A number of at most 32 bits that must differ for each start of this node.

@@ -1,8 +1,12 @@
 """The binary protocol between nodes.
 
 A connection feeds incoming bytes to its `FrameReader`, calls `decode` on each frame, and transmits
-the bytes that `encode` returns. Each side first sends `Hello`, and checks the peer's with
-`check_hello`.
+the bytes that `encode` returns. Between Leto's servers, each side first sends `Hello`, and checks
+the peer's with `check_hello`.
+
+Your own driver does not need `Hello`: the Raft core never sends or expects one. But an encoded
+message names neither its sender nor its cluster. So your transport must identify the sender, and
+keep out the nodes of other clusters. Exchanging `Hello` is one way to do both.
 
 The modules, in reading order:
     - `values`: the encoding of entries, configurations and other values, shared with the WAL.
