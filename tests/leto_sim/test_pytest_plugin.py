@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from leto_sim import CommandWorkload, Invariant, simulate
+from leto_sim.aliases import property_title
 from leto_sim.api.pytest_report import FailureReport
 from leto_sim.command_line import main
 from leto_sim.scenario_files import read_scenario
@@ -132,7 +133,8 @@ def test_a_failed_run_is_shown_kept_and_replayed_with_its_own_machine(
     assert "*\n" == (file.parent / ".gitignore").read_text()
     capsys.readouterr()
     assert 1 == main(["replay", str(file)])
-    assert f"VIOLATED: {read_scenario(file.read_text()).violates}" in capsys.readouterr().out
+    title = property_title(read_scenario(file.read_text()).violates)
+    assert f"VIOLATED: {title}" in capsys.readouterr().out
 
 
 ENDED = """
