@@ -32,6 +32,7 @@ WALKS: Final[Mapping[str, str]] = {
     "session-walk": "leto_sim.walks.sessions.walk:SessionWalk",
     "object-walk": "leto_sim.walks.sessions.objects:ObjectWalk",
     "server-walk": "leto_sim.walks.server.walk:ServerWalk",
+    "connection-walk": "leto_sim.walks.connections.walk:ConnectionWalk",
     "shard-walk": "leto_sim.walks.server.walk:ShardWalk",
     "disaster-walk": "leto_sim.walks.disaster.walk:DisasterWalk",
     "program-walk": "leto_sim.walks.server.walk:ProgramWalk",

@@ -25,6 +25,7 @@ MAIN_CHECKS: Final[Mapping[str, Sequence[str]]] = {
     "session-walk": ("sessions match a reference model", "each command is applied at most once"),
     "object-walk": ("the object matches plain dicts, lists and sets",),
     "server-walk": _SERVER_WALK_CHECKS,
+    "connection-walk": ("a connection receives what one plain Redis server would send",),
     "shard-walk": _SERVER_WALK_CHECKS,
     "disaster-walk": ("only the keys of a lost shard are rolled back",),
     "program-walk": (*_RAFT_SAFETY, _PROGRESS),

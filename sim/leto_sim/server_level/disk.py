@@ -266,6 +266,7 @@ class DiskQueue:
     )
     _queue: deque[world.DiskJob] = attrs.field(factory=deque[world.DiskJob])
     _finish_times: deque[Micros] = attrs.field(factory=deque[Micros])  # one per queued job
+    _stalled_until: Micros = 0
     _failing: bool = False
     _closed: bool = False
 
@@ -273,10 +274,10 @@ class DiskQueue:
         """Queue a job, and schedule its completion after all earlier jobs."""
         if self._closed:
             return
-        starts_at = (
-            max(self._finish_times[-1], self._scheduler.now)
-            if self._finish_times
-            else self._scheduler.now
+        starts_at = max(
+            self._scheduler.now,
+            self._stalled_until,
+            self._finish_times[-1] if self._finish_times else 0,
         )
         ends_at = starts_at + sum(
             self.timing.duration_us(operation, self._rng) for operation in job.steps
@@ -291,7 +292,8 @@ class DiskQueue:
         self._scheduler.at(ends_at, self._finish_job)
 
     def stall(self, duration_us: Micros) -> None:
-        """Delay all queued jobs by `duration_us`."""
+        """Delay all queued jobs by `duration_us`, and start no new job for that long."""
+        self._stalled_until = max(self._stalled_until, self._scheduler.now + duration_us)
         self._finish_times = deque([end + duration_us for end in self._finish_times])
 
     def fail(self) -> None:

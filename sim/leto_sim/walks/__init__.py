@@ -8,6 +8,7 @@ those meet often (swarm testing). A few general rules judge every step.
 - `limits`: how a walk shrinks the thresholds that are constants of Leto's modules.
 - `eviction`: the settings for eviction, and the rules for evicted keys.
 - `server`: the walk over whole servers.
+- `connections`: the walk over the state of client connections.
 - `disaster`: the walk in which whole shards are lost and restored.
 - `raft`, `wal`, `kv`, `sessions`: the walks over the Raft core, the write-ahead log, the key-value
   machine, and sessions with replicated objects.

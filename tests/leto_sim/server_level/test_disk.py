@@ -109,6 +109,16 @@ def test_jobs_end_in_order_also_on_a_disk_that_stalls():
     assert [5_010, 5_030, 5_030] == [time for time, _ in bench.facts]
 
 
+def test_a_stall_also_delays_a_job_that_comes_during_it():
+    bench = Bench()
+    bench.lane.stall(5_000)
+
+    bench.submit([WriteAt("f", 0, b"abc")])
+
+    assert [DiskJobDone(1)] == bench.run()
+    assert [5_010] == [time for time, _ in bench.facts]
+
+
 def test_a_crash_leaves_the_finished_steps_and_part_of_one():
     left = set()
     for seed in range(40):

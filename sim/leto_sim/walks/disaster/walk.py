@@ -32,7 +32,7 @@ _SETTLE_US: Final = 4 * SECOND  # an election, and gossip with each of three nod
 _RETRY_US: Final = SECOND
 _ATTEMPTS_MAX: Final = 30
 _MACHINES_MAX: Final = 12
-_SPLIT_SLOTS: Final = (4_000, 8_000, 12_000)  # between the slots of the keys
+_SPLIT_SLOTS: Final = (3_301, 11_298, 15_495)  # at and next to the slots of the keys
 _SUGGESTED_OPTION: Final = pattern(r"REPLACE \d+-\d+")
 
 
@@ -289,6 +289,7 @@ class DisasterWalk(Walk):
         """Replace a random shard by its newest backup, although it may be only stopped, or alive.
 
         As the manual says for a lost shard, restore its slots and send RAFT MEET to the new node.
+        Often a stopped shard then comes back.
         """
         production, datacenter = self._production, self._datacenter
         if production.running and len(datacenter.machines) < _MACHINES_MAX:
@@ -307,6 +308,8 @@ class DisasterWalk(Walk):
                 machine.address, f"RAFT MEET {rng.choice(production.running).address}"
             )
             self._settle()
+            if rng.randrange(2):
+                self.restart_shard(rng)
 
     @action(share=0.9, weight=3)
     def meet(self, rng: Random) -> None:

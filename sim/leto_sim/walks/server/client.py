@@ -34,7 +34,7 @@ from leto_sim.server_level.reply_checker import (
 )
 from leto_sim.walks.server.connection import Call, Connection, words
 from leto_sim.walks.server.operations import CHANNEL, Operation, Wrapping
-from leto_sim.walks.server.reference import TIME_SLACK_MS, ReferenceModel
+from leto_sim.walks.server.reference import ReferenceModel
 from leto_sim.world.result import PropertyViolated
 
 REPLY_MATCHES_REFERENCE: Final = "each reply matches a reference model at its log index"
@@ -92,7 +92,6 @@ class _Attempt:
     node_applied_position: int = 0  # what the client's node had applied
     # Cached reads whose results had changed at that node.
     outdated: Sequence[tuple[Request, Reply]] = ()
-    true_time_ms: int = 0  # a lower bound of the log's time; 0 if there is none
 
 
 class Client:
@@ -119,7 +118,7 @@ class Client:
         self.db_index = db_index
         self.features = features
         self.result_count = 0
-        self._cluster, self._model = cluster, model
+        self._model = model
         self._position = 0  # the reference model's position that the last operation read or wrote
         # A read of the watched key, and the replies that it may have had at the time of WATCH.
         self._watched: tuple[Request, Sequence[Reply]] | None = None
@@ -224,10 +223,8 @@ class Client:
             for read, cached_reply in self._cache.items()
             if all(state.replies[self.db_index, read] != cached_reply for state in later_states)
         ]
-        # Only under the first leader is the time in the log close to the true time: a new leader's
-        # timestamps may lag a little behind its predecessor's.
-        if self._cluster.checker_set.elections == 1 and self._model.true_time_ms is not None:
-            attempt.true_time_ms = self._model.true_time_ms() - TIME_SLACK_MS
+        if self._model.true_clock is not None:
+            attempt.operation.sent_at_ms = self._model.true_clock.unix_ms
 
     # --- Judging replies ---
 
@@ -255,6 +252,8 @@ class Client:
                     REFUSED_NEVER_APPLIED, operation, f"{reply!r}, although the write was applied"
                 )
             operation.rejection = NULL_ARRAY if reply is None else reply
+        if outcome is RequestOutcome.UNKNOWN and self._model.true_clock is not None:
+            operation.given_up_at_ms = self._model.true_clock.unix_ms
         if outcome is not RequestOutcome.ACKNOWLEDGED:
             return
         results = operation.results_in(reply)
@@ -339,11 +338,14 @@ class Client:
         `positions` are the indexes of the reference model's states that match the read's results.
         The check passes if, in at least one of these states, none of the keys had expired.
         """
-        operation = attempt.operation
+        operation, true_clock = attempt.operation, self._model.true_clock
+        if true_clock is None or (lag_max_ms := true_clock.lag_max_ms) is None:
+            return
+        log_time_min_ms = operation.sent_at_ms - lag_max_ms
         keys = [(operation.db_index, key) for key in operation.keys]
         for position in positions:
             expiries_ms = self._model.states[position].expiries_ms
-            if all(expiries_ms[key] > attempt.true_time_ms for key in keys if key in expiries_ms):
+            if all(expiries_ms[key] > log_time_min_ms for key in keys if key in expiries_ms):
                 return
         raise self._violation(EXPIRES_IN_TIME, operation, "a value that has expired")
 

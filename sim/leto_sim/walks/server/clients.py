@@ -10,24 +10,26 @@ import attrs
 
 from leto.kv import KeyValueMachine
 from leto.raft.entries import Entry
-from leto.raft.types import Index
+from leto.raft.types import Index, Micros
 from leto.resp import Reply
 from leto.server import WriteMode
 from leto_sim.checkers import Checkers
 from leto_sim.server_level.cluster import ServerMachine
-from leto_sim.server_level.process import HostClock
 from leto_sim.walks.server import queue
+from leto_sim.walks.server.backup import Backup
 from leto_sim.walks.server.client import PUSHES_ARRIVE, Client, Feature
 from leto_sim.walks.server.cluster import WalkedServers
 from leto_sim.walks.server.connection import Call
 from leto_sim.walks.server.one_store import create_key_listing
 from leto_sim.walks.server.operations import Operation, Workload, Wrapping
 from leto_sim.walks.server.reference import LogReplay, ReferenceModel
+from leto_sim.walks.server.true_clock import TrueClock
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 _RETRY_US: Final = 50 * MS
+_STEADY_OPERATION_COUNT: Final = 10
 _PUSH_DELAY_MAX_US: Final = 5_000 * MS  # a client may stop reading for 1.5 s
 
 
@@ -50,7 +52,7 @@ class Clients:
 
         The reference model is updated whenever the cluster commits entries.
         """
-        self._trusts_clocks = trusts_clocks
+        self._true_clock = TrueClock(run) if trusts_clocks else None
         self._run, self._cluster = run, run.cluster
         self._rng = rng = stream(run.scenario.seed, "clients")
         self._is_sharded = bool(run.cluster.scenario.planned_splits)
@@ -58,6 +60,7 @@ class Clients:
         self._operations: dict[bytes, Operation] = {}  # by token
         self._all_clients: list[Client] = []
         self._suspended_clients: list[Client] = []
+        self._sending_until: Micros = 0  # when the last client of `keep_sending` is done
         self._active_clients: list[Client | None] = [None] * rng.choice((1, 2, 2, 3, 4))
         features = [Feature.RESP3] if self._is_sharded else [*Feature]  # others are per shard
         self._features = [feature for feature in features if not rng.randrange(3)]
@@ -80,17 +83,12 @@ class Clients:
 
         Also forget the record of the job queue's pushes and pops, and the clients' shared session.
         """
-        true_time_ms = self._true_time_ms if self._trusts_clocks else None
-        self._model = ReferenceModel(self._workload, self._operations.get, true_time_ms)
+        self._model = ReferenceModel(self._workload, self._operations.get, self._true_clock)
         self._logs = [LogReplay()]  # one for each shard, in the order of their creation
         self._queue = queue.Queue()
         self._session: _Session | None = None
         for entry in entries:
             self._model.apply(entry, self._logs[0])
-
-    def _true_time_ms(self) -> int:
-        """Return the current Unix time according to a simulated clock without any error."""
-        return HostClock().unix_ms(self._cluster.scheduler.now)
 
     def _update_reference_model(self) -> None:
         """Pass the newly committed entries of all shards to the reference model.
@@ -194,6 +192,23 @@ class Clients:
         operation = self._draw_operation(rng, client, wrapping, writes=writes)
         client.queue(operation, operation.requests(rng))
 
+    def keep_sending(self, rng: Random, machine: ServerMachine) -> None:
+        """Start a client at `machine` that sends operations at short intervals for a while."""
+        client = self._connect(machine, self._workload.db_indexes[0])
+        interval_us, scheduler = rng.choice((MS, 3 * MS, 10 * MS)), self._cluster.scheduler
+
+        def send() -> None:
+            """Send the next operation, unless too many are unanswered."""
+            if client.can_send_more:
+                self.queue_operation(rng, client, Wrapping.PLAIN)
+                client.flush()
+
+        for number in range(_STEADY_OPERATION_COUNT):
+            scheduler.after(number * interval_us, send)
+        self._sending_until = max(
+            self._sending_until, scheduler.now + _STEADY_OPERATION_COUNT * interval_us
+        )
+
     def queue_watched_transaction(self, rng: Random, client: Client) -> None:
         """Queue WATCH, a read of the watched key, and a random MULTI/EXEC transaction.
 
@@ -256,6 +271,12 @@ class Clients:
     def queue_key_listing(self, rng: Random, client: Client) -> None:
         """Queue KEYS or SCAN, which must cover all shards."""
         client.connection.queue(create_key_listing(rng, self._model))
+
+    def back_up(self, machine: ServerMachine) -> None:
+        """Take a backup from `machine`, on a new connection, unless there may be several shards."""
+        if not self._is_sharded:
+            connection = self._connect(machine).connection
+            Backup(connection, self._logs[0], self._model.states[-1].index).begin()
 
     def push_job(self, machine: ServerMachine) -> None:
         """Push a job to the list, on a new connection to `machine`."""
@@ -344,6 +365,8 @@ class Clients:
                 pushers[-1].connection.queue(self._queue.create_push())
                 pushers[-1].connection.flush()
 
+        scheduler = self._cluster.scheduler
+        self._run.run_until(lambda: scheduler.now >= self._sending_until, "time stands still")
         for client in self._all_clients:
             client.flush()
         self._repeat_until(

@@ -3,11 +3,13 @@ These classes reuse the simulation of whole servers, but the walk injects the fa
 `run_until(condition, message)` runs the simulation, and fails with `message` on a timeout.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from leto.raft.types import Micros
 from leto.server import world
 from leto.server.log.repair import file_check
+from leto_sim import faults
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.reports.trace import Journal
 from leto_sim.runs.system_under_test import KEYS_AND_VALUES, SystemUnderTest
@@ -29,6 +31,8 @@ from leto_sim.world.time import SECOND
 
 NO_ERROR_LOGGED: Final = "a server logs an error only for a fault that was injected"
 _PROGRESS_TIMEOUT_US: Final = 30 * SECOND  # a hundred election timeouts
+_SHORT_WAIT_US: Final = SECOND
+_EVENTS_PER_POLL: Final = 6
 _EXPECTED_ERRORS: Final = ("disk full", "memory full", "RECOVERY", "repair:")
 
 
@@ -74,9 +78,14 @@ class TurnRecorder(EventRecorder):
 
 
 class WalkedCluster(ServerLevelRun):
-    """A simulated cluster that a walk can form at its start and heal at its end."""
+    """A simulated cluster that a walk can form at its start and heal at its end.
+
+    Attributes:
+        has_delayed_messages: Whether a fault may have held up messages between running servers.
+    """
 
     server_operator: RecklessOperator
+    has_delayed_messages = False
     _operator_kind = RecklessOperator
     _quorum_only_probability = 0.5
 
@@ -86,9 +95,25 @@ class WalkedCluster(ServerLevelRun):
         super().__init__(scenario, system, traced=traced)
         self._progress_timeout_us = _PROGRESS_TIMEOUT_US
 
+    def run_until(self, is_reached: Callable[[], bool], failure_text: str) -> None:
+        """Run until `is_reached()`. Most waits are short, and need no measuring of progress."""
+        step, short_wait_end = self.scheduler.step, self.scheduler.now + _SHORT_WAIT_US
+        while not is_reached():
+            if self.scheduler.now > short_wait_end:
+                super().run_until(is_reached, failure_text)
+                return
+            for _ in range(_EVENTS_PER_POLL):
+                step()
+
     def leaders(self) -> Sequence[ServerMachine]:
         """Return the machines that believe that they lead."""
         return [machine for machine in self.cluster.machines if machine.is_leader]
+
+    def isolation_of(self, machine: ServerMachine, for_us: Micros) -> faults.CutLinks:
+        """Return the fault that cuts a machine off from all others, but not from its clients."""
+        machines = self.cluster.machines
+        mask = 1 << machines.index(machine)
+        return faults.CutLinks(mask, (1 << len(machines)) - 1 - mask, one_way=False, for_us=for_us)
 
     def form_cluster(self) -> None:
         """Run the simulation until all nodes have joined the cluster."""
@@ -104,6 +129,7 @@ class WalkedCluster(ServerLevelRun):
         self.operator.lose_quorum(())  # no victims: cancel any pending loss of quorum
         self.cluster.upgrade()
         if names := self._choose_quorum(rng):
+            self.has_delayed_messages = True
             self.nemesis.heal_quorum(names, rng)
         return bool(names)
 

@@ -33,8 +33,84 @@ class Call:
     replies: list[Reply] = attrs.field(factory=list[Reply])
 
 
-class Connection:
-    """One connection. If it is lost, its unanswered calls get no replies."""
+class RawConnection:
+    """One connection, which sends any bytes and parses what the server sends."""
+
+    def __init__(
+        self, cluster: ServerCluster, machine: ServerMachine, on_output: Callable[[Reply], None]
+    ) -> None:
+        """Start connecting to `machine`. `on_output` receives each reply and each push message.
+
+        The connection has its own table of simulated sockets, and is the only dial (id 1) in it.
+        Bytes may be written before it is established.
+        """
+        self.machine = machine
+        self._network, self._scheduler = cluster.network, cluster.scheduler
+        self._on_output = on_output
+        self._sockets = Sockets(_HOST, self._on_fact)
+        self._socket: ConnectionEnd | None = None  # this side's socket; None while connecting
+        self._is_closed = False
+        self._parser = ReplyParser()
+        self._unwritten = b""  # what waits for the connection to be established
+        self._network.dial(self._sockets, world.DialId(1), machine.client_address)
+
+    @property
+    def is_open(self) -> bool:
+        """False once either side has ended the connection, even if the other has not noticed."""
+        return not (self._is_closed or (self._socket is not None and self._socket.peer.is_gone))
+
+    def write(self, encoded: bytes) -> None:
+        """Write to the socket, as soon as the connection is established."""
+        self._unwritten += encoded
+        if self._socket is not None:
+            self._network.transmit(self._sockets, self._socket.connection, self._unwritten)
+            self._unwritten = b""
+
+    def stop_reading(self, for_us: Micros) -> None:
+        """Stop reading from the socket for `for_us`, so that the server's output backs up."""
+        if self._socket is not None:
+            self._network.pause(self._sockets, self._socket.connection)
+            self._scheduler.after(
+                for_us, self._network.resume, self._sockets, self._socket.connection
+            )
+
+    def close(self, *, abort: bool = False) -> None:
+        """Close the connection without waiting for replies; with `abort`, reset it (TCP RST)."""
+        self._is_closed = True
+        if self._socket is not None:
+            self._network.close(self._sockets, self._socket.connection, abort=abort)
+
+    def _on_fact(self, event: world.Fact) -> None:
+        """Handle a network event: received bytes, or the connection's start or end.
+
+        Fail the run if the server sends a malformed reply.
+        """
+        match event:
+            case world.BytesReceived(data=data):
+                self._parser.feed(data)
+                for reply in self._parser.take(UNLIMITED):
+                    if not self._is_closed:
+                        self._on_output(reply)
+                if self._parser.error is not None:
+                    raise self._violation(f"sends a malformed reply: {self._parser.error}")
+            case world.ConnectionDialled(connection=connection):
+                self._socket = self._sockets.ends[connection]
+                self.write(b"")
+                if self._is_closed:
+                    self.close()
+            case world.DialFailed() | world.ConnectionClosed():
+                self._is_closed = True
+            case _:
+                pass
+
+    def _violation(self, explanation: str) -> PropertyViolated:
+        """Return the error for a breach of the rule that each request gets exactly one reply."""
+        name = self.machine.name
+        return PropertyViolated(ONE_REPLY, f"{name} {explanation}", node=name)
+
+
+class Connection(RawConnection):
+    """A connection that matches replies with calls. If it is lost, they get no replies."""
 
     def __init__(
         self,
@@ -42,28 +118,12 @@ class Connection:
         machine: ServerMachine,
         on_push: Callable[[Sequence[Reply]], None] = lambda _: None,
     ) -> None:
-        """Start connecting to `machine`. `on_push` receives the RESP3 push messages.
-
-        The connection has its own table of simulated sockets, and is the only dial (id 1) in it.
-        Requests may be queued and flushed before it is established.
-        """
-        self.machine = machine
-        self._network, self._scheduler = cluster.network, cluster.scheduler
+        """Start connecting to `machine`. `on_push` receives the RESP3 push messages."""
+        super().__init__(cluster, machine, self._on_reply)
         self._on_push = on_push
-        self._sockets = Sockets(_HOST, self._on_fact)
-        self._socket: ConnectionEnd | None = None  # this side's socket; None while connecting
-        self._is_closed = False
         self.is_leaving = False  # set after QUIT or a half-close
-        self._parser = ReplyParser()
         self._unsent: deque[Call] = deque()
         self._unanswered: deque[Call] = deque()  # includes the unsent calls
-        self._output = b""  # encoded requests that wait for the connection
-        self._network.dial(self._sockets, world.DialId(1), machine.client_address)
-
-    @property
-    def is_open(self) -> bool:
-        """False once either side has ended the connection, even if the other has not noticed."""
-        return not (self._is_closed or (self._socket is not None and self._socket.peer.is_gone))
 
     @property
     def pending_count(self) -> int:
@@ -78,21 +138,14 @@ class Connection:
     def flush(self, *, keep: int = 0) -> None:
         """Send the queued requests in one write, except for the last `keep`."""
         queued_count = sum(len(call.requests) - call.sent_count for call in self._unsent)
+        encoded = b""
         for _ in range(queued_count - keep):
             call = self._unsent[0]
-            self._output += encode_request(call.requests[call.sent_count])
+            encoded += encode_request(call.requests[call.sent_count])
             call.sent_count += 1
             if call.sent_count == len(call.requests):
                 self._unsent.popleft().on_sent()
-        self._transmit()
-
-    def stop_reading(self, for_us: Micros) -> None:
-        """Stop reading from the socket for `for_us`, so that the server's output backs up."""
-        if self._socket is not None:
-            self._network.pause(self._sockets, self._socket.connection)
-            self._scheduler.after(
-                for_us, self._network.resume, self._sockets, self._socket.connection
-            )
+        self.write(encoded)
 
     def leave(self, *, quits: bool) -> None:
         """Send the queued requests and then QUIT or a half-close, and wait for the replies."""
@@ -102,41 +155,6 @@ class Connection:
         self.flush()
         if not quits and self._socket is not None:
             self._network.half_close(self._sockets, self._socket.connection)
-
-    def close(self, *, abort: bool = False) -> None:
-        """Close the connection without waiting for replies; with `abort`, reset it (TCP RST)."""
-        self._is_closed = True
-        if self._socket is not None:
-            self._network.close(self._sockets, self._socket.connection, abort=abort)
-
-    def _transmit(self) -> None:
-        """Write the buffered output to the socket, if the connection is established."""
-        if self._socket is not None:
-            self._network.transmit(self._sockets, self._socket.connection, self._output)
-            self._output = b""
-
-    def _on_fact(self, event: world.Fact) -> None:
-        """Handle a network event: received bytes, or the connection's start or end.
-
-        Fail the run if the server sends a malformed reply.
-        """
-        match event:
-            case world.BytesReceived(data=data):
-                self._parser.feed(data)
-                for reply in self._parser.take(UNLIMITED):
-                    if not self._is_closed:
-                        self._on_reply(reply)
-                if self._parser.error is not None:
-                    raise self._violation(f"sends a malformed reply: {self._parser.error}")
-            case world.ConnectionDialled(connection=connection):
-                self._socket = self._sockets.ends[connection]
-                self._transmit()
-                if self._is_closed:
-                    self.close()
-            case world.DialFailed() | world.ConnectionClosed():
-                self._is_closed = True
-            case _:
-                pass
 
     def _on_reply(self, reply: Reply) -> None:
         """Pass on a push message, or add a reply to the oldest call and finish it if complete.
@@ -152,8 +170,3 @@ class Connection:
         call.replies.append(reply)
         if len(call.replies) == len(call.requests):
             self._unanswered.popleft().on_replies(call.replies)
-
-    def _violation(self, explanation: str) -> PropertyViolated:
-        """Return the error for a breach of the rule that each request gets exactly one reply."""
-        name = self.machine.name
-        return PropertyViolated(ONE_REPLY, f"{name} {explanation}", node=name)

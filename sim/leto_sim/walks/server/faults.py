@@ -28,6 +28,7 @@ from leto_sim.world.time import MS
 
 _EVENTS_PER_STEP_MAX: Final = 30
 _MACHINES_MAX: Final = 5
+_DELAYING_FAULTS: Final = (faults.CutLinks, faults.ClogLinks, faults.Pause, faults.SlowDown)
 
 
 class ClusterWalk(Walk):
@@ -202,7 +203,7 @@ class ClusterWalk(Walk):
         if self._may_destroy_disks:
             self._inject_at_victim(rng, faults.MoveServer, _draw_downtime_us(rng))
 
-    @action(share=0.3, weight=0.5)
+    @action(share=0.5, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
         """Destroy a quorum permanently, in walks that may lose data.
 
@@ -233,6 +234,7 @@ class ClusterWalk(Walk):
     def _inject_fault(self, fault: faults.ServerFault) -> None:
         """Log and inject a fault, unless the walk has no faults."""
         if not self._is_fault_free:
+            self._run.has_delayed_messages |= isinstance(fault, _DELAYING_FAULTS)
             self._nemesis.log_and_inject(fault)
 
     def _draw_partition_masks(self, rng: Random) -> tuple[int, int]:
@@ -259,6 +261,16 @@ class ClusterWalk(Walk):
             faults.CutLinks(*self._draw_partition_masks(rng), is_one_way, draw_duration_us(rng))
         )
 
+    @action(share=0.4)
+    def isolate(self, rng: Random) -> None:
+        """Cut one machine off and reset its links, as after a long outage.
+
+        What was under way is lost, so the node may need a snapshot while it still has its clients.
+        """
+        victim = self._choose_victim(rng)
+        self._inject_fault(self._run.isolation_of(victim, draw_duration_us(rng)))
+        self._inject_fault(faults.ResetConnections(self._cluster.machines.index(victim)))
+
     @action(share=0.3)
     def stall_links(self, rng: Random) -> None:
         """Delay all traffic between one machine and some others for a while."""
@@ -266,9 +278,9 @@ class ClusterWalk(Walk):
             faults.ClogLinks(*self._draw_partition_masks(rng), draw_duration_us(rng))
         )
 
-    @action(share=0.3)
+    @action(share=0.4, weight=2)
     def reset_connections(self, rng: Random) -> None:
-        """Reset all network connections of a random server."""
+        """Reset the connections between a random server and the others."""
         self._inject_at_victim(rng, faults.ResetConnections)
 
     @action(share=0.4, weight=0.7)

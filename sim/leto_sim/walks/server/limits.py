@@ -30,6 +30,7 @@ _CONFIG: Final = Config(
 )
 _WRITE_MODES: Final = (WriteMode.FORWARD, WriteMode.REFUSE, WriteMode.MOVED, WriteMode.READONLY)
 
+_LOWEST_KEY_SLOT: Final = 3_300
 _NODES_WITH_OLDER_MIN: Final = 3
 _Choices: TypeAlias = Mapping[str, Sequence[int | None]]
 
@@ -102,8 +103,12 @@ _COMMON_LIMITS: Final[_Choices] = {
     "_LEADER_FULL_BACKOFF_US": (None, 2 * HEARTBEAT_US),
     "_SKEW_GRACE_US": (8 * HEARTBEAT_US,),
     "SNAPSHOT_REQUEST_INTERVAL_US": (None, 4 * HEARTBEAT_US),
-    "APPEND_TIMEOUT_MS": (None, 500),
+    "APPEND_TIMEOUT_MS": (None, 200, 500),
 }
+_LIMITS_THAT_FAIL_REQUESTS: Final = (
+    *("is_calm", "has_bad_clocks", "server.reply_within_us", "raft.uncommitted_bytes_max"),
+    *("raft.snapshot_after_entries", "server.link_backlog_bytes_max", "APPEND_TIMEOUT_MS"),
+)
 _MEMBERSHIP_LIMITS: Final[_Choices] = {
     "loses_data": (None, None, 1),  # disks are destroyed, so the operator is careful
     "starts_unformed": (None, None, None, 1),
@@ -136,7 +141,8 @@ SHARD_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,
     **_KEY_VALUE_LIMITS,
     "splitting_nodes": (1, 1, 2, 3),
-    "first_slot": (4_000, 8_000, 12_000),  # between the slots of the clients' keys
+    # At and next to the slots of the clients' keys, which are 15495, 3300, 7365 and 11298.
+    "first_slot": (3_301, 7_365, 7_366, 15_495, 15_495),
     "splits_again": (None, None, None, 1),
     "is_standalone": (None, 1),
     "_DRAIN_US": (None, None, 1),
@@ -145,6 +151,18 @@ SHARD_LIMITS: Final[_Choices] = {
     "_GOSSIP_INTERVAL_US": (None, 4 * HEARTBEAT_US),
     "_POLL_INTERVAL_US": (None, 4 * HEARTBEAT_US),
     "_LEADER_CHECK_INTERVAL_US": (None, 4 * HEARTBEAT_US),
+}
+CONNECTION_LIMITS: Final[_Choices] = {
+    # Without the limits that make a healthy cluster refuse requests, or close connections.
+    **{
+        name: choices
+        for name, choices in _COMMON_LIMITS.items()
+        if name not in _LIMITS_THAT_FAIL_REQUESTS
+    },
+    "raft.trailing_entries": (0,),
+    "requires_password": (None, None, None, 1),
+    "tracked_keys_max": (None, None, 1, 2),
+    "waits_for_memory": (*[None] * 9, 1),
 }
 PROGRAM_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,
@@ -212,7 +230,7 @@ def sharded_scenario(walk: WalkScenario) -> ServerScenario:
     first_slot = walk.option("first_slot", SLOT_COUNT // 2)
     splits = (
         PlannedSplit(first_slot=first_slot, nodes=tuple(range(new_shard_size))),
-        PlannedSplit(first_slot=first_slot // 2, nodes=(new_shard_size,)),
+        PlannedSplit(first_slot=min(_LOWEST_KEY_SLOT, first_slot - 1), nodes=(new_shard_size,)),
     )
     return attrs.evolve(
         server_scenario(walk),

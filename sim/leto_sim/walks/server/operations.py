@@ -62,6 +62,8 @@ class Operation:
     writes: bool
     position: int | None = None  # of the state that its writes have led to
     results: Sequence[Reply] = ()  # the reference model's replies, once it has a position
+    sent_at_ms: int = 0  # by the true clock, if there is one
+    given_up_at_ms: int = 0  # likewise: when its reply said that its outcome is unknown
     rejection: Reply = None  # the reply that said that it would never be applied
 
     def __str__(self) -> str:

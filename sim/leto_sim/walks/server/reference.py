@@ -7,7 +7,9 @@ transaction, a session or a snapshot.
 
 Invariants:
     1. An operation takes effect at most once, and never after a reply has rejected it.
-    2. If all clocks are right, the log's time is not ahead of them, so no key expires early.
+    2. If all clocks are right, the log's time is not ahead of them, so no key expires early. Nor
+       is it behind by more than the delay of a message for each new leader.
+    3. A write does not enter the log long after its client was told that its outcome is unknown.
 """
 
 from bisect import bisect_right
@@ -22,16 +24,21 @@ from leto.kv.requests.envelope import CHANGE_USERS
 from leto.raft.entries import Command, Entry
 from leto.raft.types import Index
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, Request, decode_reply, encode_reply
+from leto.server.log import batches
 from leto.steps import run_to_end
 from leto_sim.server_level.expiry_client import EXPIRES_IN_TIME
 from leto_sim.server_level.key_comparison import client_requests_in
-from leto_sim.server_level.reply_checker import ONLY_REQUESTED_APPLIED, REFUSED_NEVER_APPLIED
+from leto_sim.server_level.reply_checker import (
+    NO_LATE_WRITES,
+    ONLY_REQUESTED_APPLIED,
+    REFUSED_NEVER_APPLIED,
+)
 from leto_sim.server_level.server_log import timestamp_of
 from leto_sim.walks.eviction import apply_and_check_eviction, is_eviction
 from leto_sim.walks.server.operations import TOKEN, Operation, Workload, Wrapping
+from leto_sim.walks.server.true_clock import TIME_SLACK_MS, TrueClock
 from leto_sim.world.result import PropertyViolated
 
-TIME_SLACK_MS: Final = 10  # for rounding, and for the slew of the log's time
 GRANT: Final = b"allkeys"
 """The ACL rule that gives the guest user access to the keys. Any other change revokes it."""
 
@@ -87,18 +94,18 @@ class ReferenceModel:
         self,
         workload: Workload,
         find_operation: Callable[[bytes], Operation | None],
-        true_time_ms: Callable[[], int] | None,
+        true_clock: TrueClock | None,
     ) -> None:
         """Start with one state, that of an empty database.
 
         Args:
             workload: The keys and the reads that each state records.
             find_operation: Returns the operation that has the given unique token.
-            true_time_ms: Returns the true Unix time; None if some simulated clocks are wrong.
+            true_clock: The true time; None if some simulated clocks are wrong.
         """
         self.states: list[State] = []
         self.messages: list[bytes] = []  # all that were published
-        self.true_time_ms = true_time_ms  # None if some clocks are wrong
+        self.true_clock = true_clock  # None if some clocks are wrong
         self._workload = workload
         self._find_operation = find_operation
         self._state_machine = KeyValueMachine()
@@ -163,8 +170,8 @@ class ReferenceModel:
         run_to_end(self._state_machine.advance_time(self._timestamp_ms))
         if self._state_machine.key_count != key_count_before:
             self._record_state(index)
-        if self.true_time_ms is not None:
-            ahead_ms = self._state_machine.unix_ms - self.true_time_ms()
+        if self.true_clock is not None:
+            ahead_ms = self._state_machine.unix_ms - self.true_clock.unix_ms
             if ahead_ms > TIME_SLACK_MS:
                 raise PropertyViolated(
                     EXPIRES_IN_TIME,
@@ -189,12 +196,29 @@ class ReferenceModel:
         if operation.rejection is not None:
             explanation = f"{operation} was rejected with {operation.rejection!r}, but is applied in entry {index}"
             raise PropertyViolated(REFUSED_NEVER_APPLIED, explanation)
+        self._check_time_of_write(operation, index)
         self.messages += [command[2] for command in operation.commands if command[0] == b"PUBLISH"]
         operation.results = [
             self._run_command(operation.db_index, command) for command in operation.commands
         ]
         self._record_state(index)
         operation.position = self.position
+
+    def _check_time_of_write(self, operation: Operation, index: Index) -> None:
+        """Check that a write's log time is neither before its sending, nor long after its timeout.
+
+        The attempts of a session's write cannot be told apart, so it is not checked.
+        """
+        if self.true_clock is None or operation.wrapping is Wrapping.SESSION:
+            return
+        log_time_ms, lag_max_ms = self._state_machine.unix_ms, self.true_clock.lag_max_ms
+        behind_ms = operation.sent_at_ms - log_time_ms
+        if lag_max_ms is not None and behind_ms > lag_max_ms:
+            raise PropertyViolated(EXPIRES_IN_TIME, f"entry {index} is {behind_ms} ms behind")
+        late_ms = log_time_ms - (operation.given_up_at_ms or log_time_ms)
+        if late_ms > batches.APPEND_TIMEOUT_MS + TIME_SLACK_MS:
+            explanation = f"{operation} is in entry {index}, {late_ms} ms after the reply UNKNOWN"
+            raise PropertyViolated(NO_LATE_WRITES, explanation)
 
     def _run_command(self, db_index: int, command: Request) -> Reply:
         """Execute a command, and return its reply as a client would parse it."""

@@ -42,6 +42,8 @@ _OTHER_COMMANDS: Final = (
     *("INFO", "CLIENT LIST", "DBSIZE", "SCAN 0", "KEYS *", "ROLE", "PING", "TIME", "WAIT 1 10"),
     *("SCRIPT FLUSH", "BGSAVE", "RAFT BACKUP BEGIN", "RAFT BACKUP NEXT", "SLOWLOG GET"),
     *("CONFIG SET notify-keyspace-events KEA", "SET other value PX 30", "GET other", "NOSUCH"),
+    *("INFO everything", "RAFT STATUS", "CLUSTER SHARDS", "CLUSTER NODES", "PUBSUB NUMPAT"),
+    *("WAITAOF 1 1 10", "MEMORY STATS", "CONFIG GET *max*", "CLIENT PAUSE 20 WRITE", "RANDOMKEY"),
 )
 _ALL_REQUESTS: Final = 100
 _SPLIT_WAIT_TURNS_MAX: Final = 60
@@ -117,9 +119,8 @@ class ServerWalk(ClusterWalk):
         held_back_count = rng.choice((0, 0, 0, 1, 1, _ALL_REQUESTS))
         client.flush(keep=held_back_count)
         if rng.randrange(100) < self._hang_up_percent:
-            self.scheduler.after(
-                rng.randrange(rng.choice((1, MS, 5 * MS))), client.connection.close
-            )
+            close = partial(client.connection.close, abort=bool(rng.randrange(3)))
+            self.scheduler.after(rng.randrange(rng.choice((1, MS, 5 * MS))), close)
         elif held_back_count == 1 and not rng.randrange(3):
             self._clients.suspend(client)
 
@@ -132,6 +133,11 @@ class ServerWalk(ClusterWalk):
     def send_commands(self, rng: Random) -> None:
         """Let a random client send plain commands."""
         self._send(rng, partial(self._clients.queue_operation, wrapping=Wrapping.PLAIN))
+
+    @action(share=0.3, weight=1.5)
+    def keep_sending(self, rng: Random) -> None:
+        """Start a client that sends steadily, so that requests are under way at each moment."""
+        self._clients.keep_sending(rng, self._choose_server(rng))
 
     @action(share=0.35, weight=6)
     def send_transactions(self, rng: Random) -> None:
@@ -189,7 +195,12 @@ class ServerWalk(ClusterWalk):
 
     # --- The operator ---
 
-    @action(share=0.05)
+    @action(share=0.3)
+    def back_up(self, rng: Random) -> None:
+        """Take a backup from a random server, and check its content."""
+        self._clients.back_up(self._choose_server(rng))
+
+    @action(share=0.15)
     def compare(self, rng: Random) -> None:
         """Send RAFT COMPARE, which makes the nodes compare their data."""
         self._operator.send(self._choose_server(rng), "RAFT COMPARE")
@@ -257,12 +268,15 @@ class ShardWalk(ServerWalk):
             self._run.execute(words("CONFIG SET maxmemory 0"), [machine.client_address])
 
     @action(share=1, weight=4)
-    def split(self, _rng: Random) -> None:
+    def split(self, rng: Random) -> None:
         """Start the planned shard splits, and run the cluster until some nodes are splitting off.
 
-        That phase is short, and would otherwise mostly come after the last step.
+        That phase is short, and would otherwise mostly come after the last step. A client of
+        one of those nodes keeps sending meanwhile.
         """
         self._run.begin_splitting()
+        if self._run.is_waiting_for_split:
+            self._clients.keep_sending(rng, rng.choice(self._run.cluster.extra_machines))
         for _ in range(_SPLIT_WAIT_TURNS_MAX):
             if not self._run.is_waiting_for_split:
                 return
@@ -280,7 +294,7 @@ class ShardWalk(ServerWalk):
         if self._cluster.scenario.standalone:
             self._send(rng, self._clients.queue_key_listing)
 
-    @action(share=0.2, weight=3)
+    @action(share=0.4, weight=3)
     def send_failing_scripts(self, rng: Random) -> None:
         """Send scripts that write and then return an error that looks like a rejection."""
         self._send(rng, self._clients.queue_failing_push)

@@ -1,0 +1,30 @@
+"""The true time of a walk whose wall clocks are all right, and how far the log may be from it."""
+
+from typing import Final
+
+import attrs
+
+from leto_sim.server_level.process import HostClock
+from leto_sim.walks.server.cluster import WalkedCluster
+
+TIME_SLACK_MS: Final = 10  # for rounding, and for the slew of the log's time
+_LAG_PER_LEADER_MS: Final = 20  # the delay of the message that told it its predecessor's time
+
+
+@attrs.frozen
+class TrueClock:
+    """The bounds of the log's time, by which keys expire."""
+
+    _run: WalkedCluster
+
+    @property
+    def unix_ms(self) -> int:
+        return HostClock().unix_ms(self._run.scheduler.now)
+
+    @property
+    def lag_max_ms(self) -> int | None:
+        """How far the log's time may be behind; None if a new leader's may have been far off."""
+        leader_changes = max(self._run.cluster.checker_set.elections - 1, 0)
+        if leader_changes and self._run.has_delayed_messages:
+            return None
+        return TIME_SLACK_MS + leader_changes * _LAG_PER_LEADER_MS
