@@ -10,15 +10,22 @@ from typing import Final
 
 from leto.control_commands import level_command
 from leto.kv import WATCH, DirtyKeys, KeyValueMachine, in_database
+from leto.kv.errors import CommandError
 from leto.kv.lua import Sandbox
+from leto.kv.requests.blocking import may_block, parse_blocking
 from leto.levels import COMMAND_LEVEL
-from leto.resp import OK, RESP3, Reply, Request, encode_reply
+from leto.resp import NULL_ARRAY, OK, RESP3, ErrorReply, Reply, Request, encode_reply
 from leto.steps import run_steps, run_to_end
 from leto_sim.checkers.state_machine import DETERMINISM, SAME_CONTENT
 from leto_sim.walks.kv.calls import is_scriptable
 from leto_sim.walks.kv.cases import ANY_REST, FIXTURES_CREATED_MS, NOW_MS, Case, Outcome, matches
 from leto_sim.walks.kv.commands import ClientCommand
-from leto_sim.walks.kv.reference import INVALIDATED_IN_TIME, MATCHES_REFERENCE, REPLIES_MATCH_REDIS
+from leto_sim.walks.kv.reference import (
+    INVALIDATED_IN_TIME,
+    MATCHES_REFERENCE,
+    REPLIES_MATCH_REDIS,
+    WAKES_WAITERS,
+)
 from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX, check_memory_estimate, restored_copy_of
 from leto_sim.world.result import PropertyViolated
 
@@ -44,7 +51,8 @@ class CaseMachine:
         """Execute the case's command, and return its outcome.
 
         Raises:
-            PropertyViolated: The command has changed a key, but invalidates no client's cache.
+            PropertyViolated: The command has changed a key, but invalidates no client's cache. Or
+                it has returned something for which a blocked client would not be woken.
         """
         case, machine = self.case, self.state_machine
         events: list[tuple[bytes, bytes]] = []
@@ -58,7 +66,10 @@ class CaseMachine:
         machine.publish = publish
         machine.track_dirty_keys(dirty_keys)
         old_tokens = self.watch_tokens()
+        would_wait = self._would_wait()
         reply = self.reply(in_script=in_script)
+        if would_wait and not in_script and _ends_waiting(reply):
+            raise PropertyViolated(WAKES_WAITERS, f"{self.command} would wait for {reply!r}")
         changed = [
             key
             for key, old, new in zip(case.keys, old_tokens, self.watch_tokens(), strict=True)
@@ -72,6 +83,19 @@ class CaseMachine:
             case.format_events(events),
             "" if self.command.is_read else case.checksum_of_keys(self.send),
         )
+
+    def _would_wait(self) -> bool:
+        """Return whether a server would leave a client that is blocked in this command waiting."""
+        request, keyspace = self.case.request, self.state_machine.keyspace(0)
+        if not (self.command.definition.is_blocking and may_block(request)):
+            return False
+        if request[0] == b"XREADGROUP" and (request[-1] != b">" or b"CLAIM" in request):
+            return False  # it also returns entries that were delivered before
+        try:
+            blocking, _ = parse_blocking(keyspace, request)
+        except CommandError:
+            return False
+        return not any(blocking.count_available(keyspace, key, None) for key in blocking.keys)
 
     def reply(self, *, in_script: bool = False) -> Reply:
         """Execute the case's command with keyspace notifications enabled, and return its reply."""
@@ -93,6 +117,13 @@ class CaseMachine:
     def watch_tokens(self) -> Sequence[bytes]:
         """Return the WATCH token of each key of the case."""
         return [self.send(0, (WATCH, key)) for key in self.case.keys]
+
+
+def _ends_waiting(reply: Reply) -> bool:
+    """Return whether a blocking command has returned data, or has found its group missing."""
+    if isinstance(reply, ErrorReply):
+        return reply.message.startswith("NOGROUP")
+    return reply not in (None, NULL_ARRAY)
 
 
 def replay_case(case: Case, recorded: Outcome, sandbox: Sandbox, rng: Random) -> None:

@@ -36,6 +36,7 @@ from leto_sim.world.result import PropertyViolated
 
 REPLIES_MATCH_REDIS: Final = "replies match those recorded from redis-server"
 INVALIDATED_IN_TIME: Final = "a client's cache is invalidated when a key changes"
+WAKES_WAITERS: Final = "a client that waits for a key is woken when data arrives"
 MATCHES_REFERENCE: Final = "replies and data equal those of a reference model"
 ERRORS_CHANGE_NOTHING: Final = "a command that fails changes nothing"
 WRITES_DECLARED_KEYS: Final = "a command changes only the keys that it declares as written"

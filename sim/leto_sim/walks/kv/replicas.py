@@ -100,7 +100,8 @@ class Replicas:
         With `growth_error`, memory or a disk is full. The leader also replaces the requests that
         need more memory than `headroom` with their rejections.
         """
-        if headroom != _PLENTY_OF_MEMORY or any(map(has_script, requests)):
+        needs_rewriting = headroom != _PLENTY_OF_MEMORY or any(map(has_script, requests))
+        if needs_rewriting and self.leader.state_machine.needs_preparation:
             self.leader.state_machine.memory_headroom = lambda: headroom
             effects = self.leader.state_machine.prepare(now_ms, bytes_max)
             requests = run_steps(effects.rewrite_requests(requests, growth_error))

@@ -5,7 +5,7 @@ failovers and long reads in between. After each log entry it must hold the same 
 model, and must have reported each change to clients that watch, cache or wait for the key.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Final
 
@@ -28,6 +28,7 @@ from leto_sim.walks.kv.protocol import check_reply_stream, check_request_stream
 from leto_sim.walks.kv.reference import (
     INVALIDATED_IN_TIME,
     MATCHES_REFERENCE,
+    WAKES_WAITERS,
     Contents,
     Key,
     ReferenceModel,
@@ -47,10 +48,12 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 
 WATCH_DETECTS_CHANGES: Final = "EXEC fails if a watched key has changed"
-WAKES_WAITERS: Final = "a client that waits for a key is woken when data arrives"
 SCAN_IS_COMPLETE: Final = "a scan returns every element that was there throughout"
 _START_MS: Final = FIXTURES_CREATED_MS
 _SEEDS_FOR_ALL_CASES: Final = 64  # so many consecutive seeds replay each case once
+_DAY_MS: Final = 86_400_000
+_ARBITRARY_SCRIPT: Final = b"return {math.random(1e9), redis.call('TIME'), tostring({})}"
+_DATABASE_COMMANDS: Final = ((b"FLUSHDB",), (b"FLUSHALL",), (b"SWAPDB", b"0", b"1"))
 _AWAITED_TYPES: Final = ("list", "zset", "stream")
 _EVICTION_PATTERNS: Final = ("*", "*", "*1", "s*")  # of the keys that may be evicted
 _SPARE_KEY: Final = b"spare"
@@ -138,6 +141,8 @@ class KeyValueWalk(Walk):
         self._replicas.compare()
         self._replicas.finish_snapshot(rng)
         self.fail_over(rng)
+        if rng.randrange(2):
+            self._advance_time(_DAY_MS)
         self._commit_and_check(self._stored_code.calls_that_run_all())
 
     # --- Commands ---
@@ -261,12 +266,14 @@ class KeyValueWalk(Walk):
     def use_stored_code(self, rng: Random) -> None:
         """Store, run or remove a few scripts and libraries, sometimes in a transaction."""
         entry = [self._stored_code.draw_call(rng) for _ in range(rng.randint(1, 3))]
+        if not rng.randrange(8):  # any reply is right, but both replicas must give the same
+            entry.append(Call(0, (b"EVAL", _ARBITRARY_SCRIPT, b"0"), _expect_success))
         self.journal.log_event(f"{[call.request for call in entry]!r:.300}")
         self._commit_and_check(entry if rng.randrange(3) else [calls.transaction_call(entry)])
 
     @action(share=0.4, weight=2)
     def shrink_key(self, rng: Random) -> None:
-        """Delete any key, or some of its elements, which random arguments would seldom hit.
+        """Delete a database, a key or some of its elements, which random arguments seldom hit.
 
         Do nothing while a recorded transcript is being sent.
         """
@@ -274,7 +281,7 @@ class KeyValueWalk(Walk):
             return
         db_index, name = key = rng.choice(list(self._model.contents))
         type_name = self._model.contents[key][3]
-        request: Request = (b"DEL", name)
+        request: Request = (b"DEL", name) if rng.randrange(4) else rng.choice(_DATABASE_COMMANDS)
         if type_name in _REMOVALS and rng.randrange(3) and (elements := self._elements_of(key)):
             removed = rng.sample(elements, rng.randint(1, len(elements)))
             request = (_REMOVALS[type_name], name, *removed)
@@ -348,21 +355,23 @@ class KeyValueWalk(Walk):
 
     # --- Users, memory and eviction. These wait for the end of a recorded transcript. ---
 
-    @action(share=0.35, weight=3)
+    @action(share=0.4, weight=2)
     def change_user(self, rng: Random) -> None:
-        """Change the ACL rules of the user `guest`, or delete that user."""
+        """Change the ACL rules of the user `guest`, or delete that user; then run scripts."""
         if not self._commands.recorded:
             self._guest = self._guest or Guest()
             request = self._guest.draw_change(rng)
             self.journal.log_event(f"{request}")
             self._commit_and_check([Call(0, request, _expect_success)])
+            self.script(rng)
 
-    @action(share=0.3, weight=2)
+    @action(share=0.4, weight=2)
     def change_free_space(self, rng: Random) -> None:
-        """Fill the leader's memory or disk, leave it only a little memory, or free both."""
+        """Fill the leader's memory or disk, leave it a little memory, or free both; run scripts."""
         if not self._commands.recorded:
             self._free_space = FreeSpace.draw(rng)
             self.journal.log_event(f"the leader has {self._free_space}")
+            self.script(rng)
 
     @action(share=0.25, weight=4)
     def evict(self, rng: Random) -> None:
@@ -512,7 +521,10 @@ class KeyValueWalk(Walk):
         A stale read must hide them at once, even before a log entry with the new timestamp deletes
         them. Item 3 of a key's content is the name of its type.
         """
-        delay_ms = rng.choice((1, 1, 10, 30, 500, 3_000, SESSION_TTL_MS * 2 // 5))
+        self._advance_time(rng.choice((1, 1, 10, 30, 500, 3_000, SESSION_TTL_MS * 2 // 5)))
+
+    def _advance_time(self, delay_ms: int) -> None:
+        """Advance the clock, check reads before the log has the new time, and then commit it."""
         self.journal.log_event(f"{delay_ms} ms pass")
         before = self._model.contents
         self._model.advance_time(self._model.now_ms + delay_ms)
@@ -525,7 +537,18 @@ class KeyValueWalk(Walk):
             )
             command = ClientCommand(db_index, (b"EXISTS", key))
             check_reply(command, run_to_end(stale_read), self._model.execute(command))
+        self._check_reads_ahead_of_log(before)
         self._commit_and_check([], before=before)
+
+    def _check_reads_ahead_of_log(self, keys: Iterable[Key]) -> None:
+        """Fail if a read shows expired data, unless it would wait for the log's time."""
+        machine, now_ms = self._replicas.leader.state_machine, self._model.now_ms
+        for db_index, name in keys:
+            for request in ((b"KEYS", name), (b"DBSIZE",), (b"HLEN", name)):
+                prefixed, command = in_database(db_index, request), ClientCommand(db_index, request)
+                if not machine.read_must_wait(prefixed, now_ms):
+                    reply = machine.read(prefixed, now_ms)
+                    check_reply(command, reply, self._model.execute(command))
 
     # --- Applying and checking a log entry ---
 
