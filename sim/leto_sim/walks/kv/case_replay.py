@@ -68,7 +68,7 @@ class CaseMachine:
         old_tokens = self.watch_tokens()
         would_wait = self._would_wait()
         reply = self.reply(in_script=in_script)
-        if would_wait and not in_script and _ends_waiting(reply):
+        if would_wait and not in_script and _ends_waiting(case.request, reply):
             raise PropertyViolated(WAKES_WAITERS, f"{self.command} would wait for {reply!r}")
         changed = [
             key
@@ -87,10 +87,10 @@ class CaseMachine:
     def _would_wait(self) -> bool:
         """Return whether a server would leave a client that is blocked in this command waiting."""
         request, keyspace = self.case.request, self.state_machine.keyspace(0)
-        if not (self.command.definition.is_blocking and may_block(request)):
+        if not self.command.definition.is_blocking:
             return False
-        if request[0] == b"XREADGROUP" and (request[-1] != b">" or b"CLAIM" in request):
-            return False  # it also returns entries that were delivered before
+        if not may_block(request):
+            request = (request[0], b"BLOCK", b"0", *request[1:])
         try:
             blocking, _ = parse_blocking(keyspace, request)
         except CommandError:
@@ -119,11 +119,12 @@ class CaseMachine:
         return [self.send(0, (WATCH, key)) for key in self.case.keys]
 
 
-def _ends_waiting(reply: Reply) -> bool:
-    """Return whether a blocking command has returned data, or has found its group missing."""
+def _ends_waiting(request: Request, reply: Reply) -> bool:
+    """Return whether a blocking command has returned new data, or found its group missing."""
     if isinstance(reply, ErrorReply):
         return reply.message.startswith("NOGROUP")
-    return reply not in (None, NULL_ARRAY)
+    rereads = request[0] == b"XREADGROUP" and (request[-1] != b">" or b"CLAIM" in request)
+    return not rereads and reply not in (None, NULL_ARRAY)
 
 
 def replay_case(case: Case, recorded: Outcome, sandbox: Sandbox, rng: Random) -> None:
