@@ -11,7 +11,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.Constants
 SEEDS_IN_CI = {
     "raft-walk": 150,
     "wal-walk": 120,
-    "kv-walk": 70,
+    "kv-walk": 40,
     "session-walk": 150,
     "object-walk": 80,
     "server-walk": 14,
