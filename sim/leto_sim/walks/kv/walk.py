@@ -201,12 +201,17 @@ class KeyValueWalk(Walk):
 
     @action(share=0.4, weight=3)
     def watch(self, rng: Random) -> None:
-        """Watch one more key, and run a transaction as a write and as a read.
+        """Watch one more key, let something happen, and run a transaction as a write and a read.
 
         Both must be aborted exactly if the token of a watched key has changed.
         """
         if self._commands.recorded:
             return
+        rng.choice((self.send, self.set_expiry))(rng)
+        recent_keys = [(0, name) for name in self._commands.generator.recent_keys]
+        key = rng.choice([(0, _SPARE_KEY), *recent_keys[-1:], *self._model.contents])
+        self._watched.setdefault(key, self._watch_token_of(key))
+        rng.choice((self.send, self.shrink_key, self.pass_time))(rng)
         is_changed = any(self._watch_token_of(key) != old for key, old in self._watched.items())
         self.journal.log_event(f"a transaction watches {[*self._watched]}")
         count_keys = Call(0, (b"DBSIZE",), _expect_success)
@@ -221,9 +226,6 @@ class KeyValueWalk(Walk):
         self._commit_and_check([Call(0, request, check)])
         if is_changed:
             self._watched = {}
-        recent_keys = [(0, name) for name in self._commands.generator.recent_keys]
-        key = rng.choice([(0, _SPARE_KEY), *recent_keys[-1:], *self._model.contents])
-        self._watched.setdefault(key, self._watch_token_of(key))
 
     @action(share=0.4, weight=4)
     def use_session(self, rng: Random) -> None:
