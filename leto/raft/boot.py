@@ -93,8 +93,9 @@ def _restore_log(restored: Restored) -> Log:
         )
     if restored.hard_state.current_term < log.last.term:
         raise InvalidRestored(
-            f"the log ends in term {log.last.term}, beyond the term"
-            f" {restored.hard_state.current_term} (§3.8: the term is durable first)"
+            f"the log ends in term {log.last.term}, but the stored current term is only"
+            f" {restored.hard_state.current_term} (§3.8: a term must be durable before its"
+            " entries)"
         )
     return log
 
@@ -112,7 +113,7 @@ def _restore_configurations(restored: Restored) -> ConfigurationHistory:
     if history.longest_lease_us > LEASE_MAX_US:
         # Voters cap their promises at LEASE_MAX_US, so a longer lease would be unsafe (§6.4.1).
         raise InvalidRestored(
-            f"a configuration has leases of {history.longest_lease_us} us,"
-            f" more than the {LEASE_MAX_US} us that a voter promises"
+            f"a configuration has leases of {history.longest_lease_us} us, but voters grant leases"
+            f" of at most {LEASE_MAX_US} us"
         )
     return history

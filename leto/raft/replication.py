@@ -244,7 +244,10 @@ def on_entries_read(state: State, event: EntriesRead) -> None:
     """
     request = state.entry_reads.get(event.read)
     if request is None or not _entries_match_request(request, event.entries):
-        raise EventOutOfOrder(f"these are not the entries of read {event.read}: {request}")
+        raise EventOutOfOrder(
+            f"the entries in EntriesRead do not match read {event.read}, whose pending request is"
+            f" {request}"
+        )
     del state.entry_reads[event.read]
     leader, index = state.role, request.first.index
     if not isinstance(leader, Leader):

@@ -42,10 +42,15 @@ def on_split_applied(state: State, event: SplitApplied) -> None:
     """
     index = event.index
     if not state.last_applied < index <= state.applying_index:
-        raise EventOutOfOrder(f"split at {index}, which is not in the pending Apply")
+        raise EventOutOfOrder(
+            f"SplitApplied names entry {index}, which is not in the pending Apply"
+        )
     old_configuration = state.configurations.as_of(index)
     if state.node_id not in old_configuration.splitting:
-        raise EventOutOfOrder(f"split at {index}, where this node is not a splitting member")
+        raise EventOutOfOrder(
+            f"SplitApplied names entry {index}, but the configuration at that entry does not list"
+            " this node as a splitting member"
+        )
     state.applying_index = 0
     state.commit_index = state.last_applied = index
     if state.log.last.index > index:

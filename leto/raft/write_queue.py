@@ -121,7 +121,8 @@ class WriteQueue:
         """
         if not self.written_seq < seq <= self.issued_seq:
             raise EventOutOfOrder(
-                f"written {seq}, but {self.written_seq} was the last and {self.issued_seq} the latest"
+                f"Written({seq}) matches no pending write: the writes up to {self.issued_seq} were"
+                f" issued, and those up to {self.written_seq} are already complete"
             )
         while self._outstanding and self._outstanding[0].seq <= seq:
             self.durable_index = self._outstanding.popleft().last_index

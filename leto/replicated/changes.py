@@ -31,7 +31,10 @@ class UndoLog:
             ReadOnly: No command is running.
         """
         if not self.is_open:
-            raise ReadOnly("only a @command may change a machine: here one node alone would change")
+            raise ReadOnly(
+                "only a @command may change a machine: a change outside a command would not reach"
+                " the other nodes"
+            )
         self._undo.append((undo, arguments))
 
     def begin(self) -> None:

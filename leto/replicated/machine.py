@@ -73,7 +73,10 @@ class Machine:
             raise AttributeError(f"{class_name} has no field {name!r}: annotate it in the class")
         undo_log = context_of(self).undo_log
         if not undo_log.is_open:
-            raise ReadOnly(f"only a @command may change {name}: here one node alone would change")
+            raise ReadOnly(
+                f"only a @command may change {name}: a change outside a command would not reach"
+                " the other nodes"
+            )
         stored = field.to_stored(value, undo_log)
         undo_log.record(_raw_setattr, self, name, self.__dict__[name])
         _raw_setattr(self, name, stored)

@@ -94,9 +94,12 @@ def test_inspect_finds_the_moment_and_restore_reports_expired_keys(
 @pytest.mark.parametrize(
     "flag, reason",
     [
-        ("--before-index=5", "has a gap after entry 2, of 2026-01-31T14:02:00.000Z"),
-        ("--before=2026-01-31T14:00Z", "the oldest is at entry 1, of 2026-01-31T14:01:00.000Z"),
-        ("--before=2026-01-31T15:00Z", "ends after entry 6, of 2026-01-31T14:06:00.000Z"),
+        ("--before-index=5", "has a gap after entry 2, written at 2026-01-31T14:02:00.000Z"),
+        (
+            "--before=2026-01-31T14:00Z",
+            "the oldest is at entry 1, written at 2026-01-31T14:01:00.000Z",
+        ),
+        ("--before=2026-01-31T15:00Z", "ends after entry 6, written at 2026-01-31T14:06:00.000Z"),
     ],
 )
 def test_a_moment_that_the_archive_does_not_cover_is_refused(

@@ -54,7 +54,7 @@ def test_a_command_that_cannot_go_on_ends_without_a_traceback(
         (("run", "1", "--seed", "2"), "argument --seed: not allowed with argument SEED"),
         (("replay", "1", "--level", "raft-wlk"), "wal-walk"),
         (("run", "--seed", "x"), "argument --seed: must be a whole number, not 'x'"),
-        (("run", "--seed", "1", "--nodes", "10"), "must be a number from 1 to 9, not '10'"),
+        (("run", "--seed", "1", "--nodes", "10"), "must be a whole number from 1 to 9, not '10'"),
         (("run", "--seed", "1", "--level", "moon"), "invalid choice: 'moon'"),
         (("run", "--seed", "1", "--fast"), "leto-sim run: unrecognized arguments: --fast"),
     ],

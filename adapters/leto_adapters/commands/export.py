@@ -52,8 +52,8 @@ _AMBIGUOUS_SIZE_WARNING: Final = (
 _AMBIGUOUS_BYTES_MIN: Final = min(AMBIGUOUS_STRING_SIZES)
 _STREAM_ENTRY_PREFIX: Final = encode_entry_part(b"")
 _STREAM_STATE_NOTE: Final = (
-    "in this format, streams lose the ids of XADD IDMP, and entries released by XNACK belong to a"
-    " consumer with an empty name"
+    "this format omits the idempotent ids that XADD IDMP has recorded. Entries that XNACK has"
+    " released are assigned to a consumer with an empty name"
 )
 
 

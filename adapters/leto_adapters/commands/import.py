@@ -126,7 +126,8 @@ def _copy_from_server(
             ).run()
         except PsyncRejected as error:
             report.print_message(
-                f"{error}, so its keys are copied one by one. Writes during the copy may be lost"
+                f"{error}, so its keys are copied one by one. Writes that it receives during the"
+                " copy may be missing from the import"
             )
         else:
             return

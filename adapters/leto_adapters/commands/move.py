@@ -59,7 +59,8 @@ def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
             raise
         names = ", ".join(sorted(new_node_leaders[0].members))
         print(
-            f"{old_name} is not a member any more. Slots {new_node_leaders[0].slots} are at {names}"
+            f"{old_name} is not a member any more. Slots {new_node_leaders[0].slots} are served by"
+            f" {names}"
         )
         return
     if new_name not in leader.members:

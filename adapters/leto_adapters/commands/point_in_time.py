@@ -145,7 +145,10 @@ def open_backups(options: Namespace) -> Iterator[Sequence[Backup]]:
         replayed_backups = write_backup(
             Path(temporary_directory) / "replayed.backup", [description], chunks
         )
-        print(f"{history.path}: replayed up to entry {index}, of {format_time(machine.unix_ms)}")
+        print(
+            f"{history.path}: replayed up to entry {index}, written at"
+            f" {format_time(machine.unix_ms)}"
+        )
         _report_expired_keys(machine)
         yield replayed_backups
 
@@ -289,8 +292,9 @@ def _select_cluster(histories: Sequence[_History], cutoff: Cutoff, slot: int | N
     if len(matches) > 1:
         choices = [f"{match.path} (from {_describe_oldest_base([match])})" for match in matches]
         raise Failed(
-            "the folders belong to several clusters or shards; each restore starts a new cluster."
-            f" Select a shard with --slot, or name one of these folders: {', '.join(choices)}"
+            "the folders belong to several clusters or shards (a cluster that was restored counts"
+            " as a new one). Select a shard with --slot, or name one of these folders:"
+            f" {', '.join(choices)}"
         )
     return matches[0].cluster_id
 
@@ -299,7 +303,7 @@ def _describe_oldest_base(histories: Sequence[_History]) -> str:
     """Return the index of the histories' oldest base, and its time if that is known."""
     bases = [base for history in histories for base in history.bases]
     oldest = min(bases, key=lambda base: (base.unix_ms, base.index))
-    time_text = f", of {format_time(oldest.unix_ms)}" if oldest.unix_ms else ""
+    time_text = f", written at {format_time(oldest.unix_ms)}" if oldest.unix_ms else ""
     return f"entry {oldest.index}{time_text}"
 
 
@@ -342,7 +346,8 @@ def _replay_history(history: _History, cutoff: Cutoff) -> tuple[KeyValueMachine,
         return machine, last_replayed_index
     raise Failed(
         f"the log {'ends' if is_log_complete else 'has a gap'} after entry {last_replayed_index},"
-        f" of {format_time(machine.unix_ms)}: --before-index {last_replayed_index + 1} restores that state"
+        f" written at {format_time(machine.unix_ms)}. To restore the state as of that entry, use"
+        f" --before-index {last_replayed_index + 1}"
     )
 
 

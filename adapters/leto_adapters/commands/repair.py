@@ -88,11 +88,15 @@ def _repair_and_report(options: Namespace) -> int:
             merged_log, snapshot_directory, options.raftdir, options.id, is_shard=is_shard
         )
     print(
-        f"{options.raftdir}: the log up to entry {merged_log.last_id.index}, in a new single-node"
-        f" cluster. Start it with: leto -id {options.id.name} -raftdir {options.raftdir}"
+        f"{options.raftdir}: created a new single-node cluster with the log up to entry"
+        f" {merged_log.last_id.index}. Start it with: leto -id {options.id.name} -raftdir"
+        f" {options.raftdir}"
     )
     if is_shard:
-        print("This is one shard. Send it RAFT MEET with the address of a node of another shard.")
+        print(
+            "The new node holds one shard of a larger cluster. Send it RAFT MEET with the"
+            " address of a node of another shard."
+        )
     return 0
 
 

@@ -54,7 +54,8 @@ def main(arguments: Sequence[str]) -> int:
         type=_parse_slots_flag,
         metavar="FIRST-LAST",
         help="restore only these slots, to replace a lost shard; the backup may be older than the"
-        " split. The node serves them after RAFT MEET or RAFT SERVE",
+        " split that created the shard. The new node serves the slots once you send it RAFT MEET"
+        " or RAFT SERVE",
     )
     parser.add_switch(
         "--empty", "create the shard for --slots without any data, instead of restoring a file"

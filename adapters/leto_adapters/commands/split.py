@@ -162,8 +162,8 @@ class _Split:
         print(_CROSSSLOT_CAVEAT, file=sys.stderr)
         if any(info.get("writes") in {"refuse", "readonly"} for info in infos):
             print(
-                "note: only clients of Redis Cluster follow MOVED, and they need -writes moved."
-                " All other clients need -writes forward",
+                "note: only Redis Cluster clients follow MOVED redirects. For such clients, start"
+                " the nodes with -writes moved; for all other clients, with -writes forward",
                 file=sys.stderr,
             )
         if any(info.get("cluster_enabled") == "1" for info in infos):
@@ -179,8 +179,9 @@ class _Split:
             return
         print(
             f"warning: the old shard keeps {remaining_voter_count} of the voters, and the new shard"
-            f" gets {len(self.names)}. A shard with fewer than three stops when one node fails, and"
-            " shards cannot be merged. To avoid this, start more nodes with -join first",
+            f" gets {len(self.names)}. A shard with fewer than three voters stops when one of them"
+            " fails, and a split cannot be undone later. To give each shard three voters, first"
+            " start more nodes with -join",
             file=sys.stderr,
         )
         is_terminal = sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
@@ -234,7 +235,8 @@ class _Split:
             )
         if pending_nodes := old_leaders[0].info["division_waits_for"]:
             raise RetryLater(
-                f"both shards are serving; waiting until these nodes have moved: {pending_nodes}"
+                "both shards are serving; waiting until these nodes have moved to the new shard:"
+                f" {pending_nodes}"
             )
         for leader in both_leaders:
             names = ", ".join(sorted(leader.members))

@@ -203,7 +203,9 @@ def _collect_shard_report(shard: Shard, credentials: Credentials) -> Report:
             report = collect_report(list(shard.nodes.values()), credentials)
             if report.cluster == shard.shard_id:
                 return attrs.evolve(report, slots=shard.slots)
-            problem = f"the nodes at its addresses belong to another cluster, {report.cluster}"
+            problem = (
+                f"the nodes at this shard's addresses belong to another cluster, {report.cluster}"
+            )
     except Failed as error:
         problem = str(error)
     return Report(problems=(problem,), slots=shard.slots)

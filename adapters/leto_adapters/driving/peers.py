@@ -46,7 +46,10 @@ def listen_address(raft: Node) -> tuple[str, int]:
     """Return this node's own host and port from the configuration, or raise `LookupError`."""
     own_member = raft.status.configuration.member(raft.status.node_id)
     if own_member is None:
-        raise LookupError("this node is not a member yet: listen on the address that you gave it")
+        raise LookupError(
+            "this node is not a member yet, so the configuration has no address for it: listen on"
+            " the address that you chose for this node"
+        )
     return host_and_port(own_member)
 
 

@@ -335,7 +335,11 @@ class LiveImport:
     def _report_switched(self, masters: Sequence[Master], duration_s: float) -> None:
         """Print that the switchover is complete, and what happens to writes on the old servers."""
         all_reject_writes = all(master.rejects_writes for master in masters)
-        afterwards = "and then rejects them" if all_reject_writes else "so stop it within that time"
+        afterwards = (
+            "and then rejects them"
+            if all_reject_writes
+            else "and then accepts them again, so stop it within that time"
+        )
         self._report.print_message(
             f"switched in {duration_s:.2f} s: point your applications at the cluster now. The old"
             f" server pauses writes for {self._pause_s} s, {afterwards}"

@@ -45,7 +45,9 @@ class Report:
             self.print_message(f"missing or incomplete: {label}: {reason}")
             return
         if not self._unlisted_count:
-            self.print_message("more keys are missing or incomplete; they are only counted")
+            self.print_message(
+                "more keys are missing or incomplete; from here on, they are counted but not listed"
+            )
         self._unlisted_count += 1
 
     def reset(self) -> None:

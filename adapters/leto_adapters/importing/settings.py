@@ -108,6 +108,7 @@ def _recommend_standalone(sentence_start: str, target: Target, report: Report) -
     """
     if not target.looks_standalone:
         report.print_message(
-            f"{sentence_start} start every node with -standalone yes: otherwise programs that detect"
-            " clusters may look for their data under other key names"
+            f"{sentence_start} start every node with -standalone yes. Without that flag,"
+            " applications may detect a cluster, switch to different key names, and miss their"
+            " data"
         )

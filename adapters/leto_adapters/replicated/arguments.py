@@ -95,8 +95,8 @@ def _parse_own_addresses(address: object, advertise: object) -> tuple[Address, A
     )
     if not advertised_address.has_specific_host:
         raise InvalidSettings(
-            f"address={address!r} is only a listen address: also pass advertise='host:port', at"
-            " which the other nodes can reach this node"
+            f"address={address!r} names no specific host, so other nodes cannot connect to it:"
+            " also pass advertise='host:port' with the address that they should use"
         )
     return listen_address, advertised_address
 
@@ -158,8 +158,9 @@ def _check_initial(initial: object, join_addresses: str | None, *, is_on_disk: b
         )
     if join_addresses is not None and "," not in join_addresses:
         raise InvalidSettings(
-            "initial= starts a new cluster, but a node that joins another one gets the data of that"
-            " node: leave out join=, or list the addresses of all nodes in it"
+            "initial= is only for a new cluster, but a join= with one address joins an existing"
+            " cluster and copies its data. Leave out join=, or set it to the addresses of all"
+            " nodes of the new cluster"
         )
 
 

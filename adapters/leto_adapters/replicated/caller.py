@@ -95,7 +95,8 @@ class Caller:
         """Raise `Refused` if this process does not learn the log indexes of the calls."""
         if not self.node._knows_indexes:  # noqa: SLF001 - not for programs
             raise Refused(
-                "log indexes are unknown: the shared node runs an earlier release of Leto"
+                "log indexes are unknown: the worker process that hosts the shared node runs an"
+                " earlier release of Leto"
             )
 
     def _check_callable(self, command_name: str) -> None:

@@ -300,8 +300,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
             self._notes.load(rows)
             if self.applied != snapshot.last_included:
                 raise SnapshotUnreadable(
-                    f"{file} has the notes of entry {self.applied}: the machine's `freeze` must"
-                    " capture the state at the time of the call"
+                    f"{file} holds the state as of entry {self.applied}, which is not the entry of"
+                    " its snapshot: the machine's `freeze` must capture the state at the moment"
+                    " when it is called"
                 )
             self.stamp_ms = self._sessions.stamp_ms
             self.change_log.restart_after((self.applied.index, END_OF_ENTRY))
@@ -364,7 +365,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
 
     def begin_restore(self) -> NoReturn:
         """Fail, because a snapshot is installed as a file."""
-        raise AssertionError("a state machine on disk restores no chunks")
+        raise AssertionError("a state machine on disk is restored from a file, not from chunks")
 
     finish_restore = begin_restore
 

@@ -273,7 +273,9 @@ class SnapshotReader:
             _MAGIC_WITH_COLLECTIONS,
             _MAGIC_WITH_OWNERS,
         }:
-            raise SnapshotUnreadable(f"not a snapshot that this version reads: {magic!r}")
+            raise SnapshotUnreadable(
+                f"this version of Leto cannot read a snapshot that begins with {magic!r}"
+            )
         self._keyspace.restore_state(self._stamp_ms, KeyspaceState())
         if magic != _MAGIC_WITHOUT_SESSIONS:
             self._sessions_reader = SessionsReader(
@@ -381,7 +383,10 @@ class SnapshotReader:
             return offset
         collection_type = COLLECTION_TYPES.get(data[offset])
         if collection_type is None:
-            raise SnapshotUnreadable(f"not a type that this version knows: {data[offset]}")
+            raise SnapshotUnreadable(
+                f"the snapshot has a value of type {data[offset]}, which this version of Leto does"
+                " not know"
+            )
         self._collection = _PartialCollection(
             collection_type(),
             data[key_start : key_start + key_bytes],

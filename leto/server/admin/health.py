@@ -108,7 +108,8 @@ def _check_disk_space(server: ServerStatus) -> Iterator[Condition]:
         yield Condition(
             "disk_full",
             Severity.NOT_SERVING,
-            f"the disk of {node_name} is full, even for deletions: delete other files, or enlarge the disk",
+            f"the disk of {node_name} is so full that the node cannot even delete keys: delete"
+            " other files, or enlarge the disk",
         )
     elif not disk_space.has_space:
         yield Condition(
@@ -347,7 +348,7 @@ def _check_divergence(server: ServerStatus, _cluster_view: ClusterView) -> Itera
         remedy = (
             "it is replacing its data with a copy from the majority"
             if check_result.has_majority
-            else "find out which one is wrong, remove it with LEAVE, and start it with an empty data directory"
+            else "find out which node has the wrong data, remove it with LEAVE, and start it with an empty data directory"
         )
         yield Condition("nodes_differ", Severity.WARNING, f"{check_result}; {remedy}")
 
@@ -362,7 +363,7 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
             Severity.WARNING,
             f"{node_name} cannot reach a majority, so writes fail: start"
             f" {' and '.join(unreachable_names)}. Only if the disks of a majority are permanently"
-            f" lost: RAFT RECOVER LOST {' '.join(unreachable_names)}",
+            f" lost, send RAFT RECOVER LOST {' '.join(unreachable_names)}",
         )
     elif spare_voters == 0 and cluster_view.raft.configuration.voters == (server.node_id,):
         yield Condition(
@@ -395,8 +396,9 @@ def _check_priorities(_server: ServerStatus, cluster_view: ClusterView) -> Itera
                 "priority_zero",
                 Severity.WARNING,
                 f"{member.name} has priority 0, so the cluster may be unable to elect a leader"
-                f" even when a majority is up: send RAFT PRIORITY {member.name} 1, give the other"
-                " members a higher priority, and use -hand-back 10s",
+                f" even when a majority is up: send RAFT PRIORITY {member.name} 1. To keep"
+                " the leadership on the other members, give them a higher priority and use"
+                " -hand-back 10s",
                 member.name,
             )
 

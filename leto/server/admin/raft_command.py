@@ -74,8 +74,8 @@ command("RAFT WEIGH", "0.3.0", "Find the slot that splits the data of this shard
 command(
     "RAFT MEET address [REPLACE slots] [INTO store-id]",
     "0.3.0",
-    "Replace a lost shard of the cluster at the given address with this restored shard. If REPLACE"
-    " or INTO is needed, the error says so",
+    "Add this restored shard to the cluster at the given address, in place of a lost shard. Add"
+    " REPLACE or INTO only if an error asks for it",
 )
 command(
     "RAFT SERVE",

@@ -67,7 +67,7 @@ def _divergence_error(compared_to: str, reference_nodes: str) -> OutcomesDiffer:
         f"commands returned different results on this node than {compared_to}. Either the nodes"
         " run different versions of the program: start this node with the program that"
         f" {reference_nodes}. Or a command uses a clock (instead of self.now_ms), random numbers,"
-        " or something else that differs"
+        " or something else that differs between nodes"
     )
 
 

@@ -194,8 +194,8 @@ class SessionMachine(ProgramMachine, ABC):
                 return self._idempotency_keys.settle(args[0].decode(*TEXT_CODEC), self.stamp_ms)
             case _:
                 raise ProgramTooOld(
-                    f"the log has {command_name[:100]!r}: it was written by a different kind of"
-                    " state machine, or by a newer version of Leto"
+                    f"the log has the unknown command {command_name[:100]!r}: it was written by a"
+                    " different kind of state machine, or by a newer version of Leto"
                 )
 
     def _execute_and_record(self, body: bytes) -> bytes:

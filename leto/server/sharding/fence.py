@@ -73,10 +73,10 @@ class Fence:
             return
         slots_text = format_slot_range(slots)
         self.lost_shard_warning = (
-            f"the sharded cluster at {sender} expects its shard of the slots {slots_text} at this"
-            " node, which belongs to another cluster and therefore serves no keys. Stop the nodes"
-            " of this cluster. Then start them with their old data, or run leto restore --slots"
-            f" {slots_text} and send RAFT MEET {sender}"
+            f"the sharded cluster at {sender} expects this node to serve the slots {slots_text}."
+            " But this node belongs to a different cluster, so it serves no keys. Stop all nodes"
+            " of this node's cluster. Then start them with their old data, or run leto restore"
+            f" --slots {slots_text} and send RAFT MEET {sender}"
         )
         self._host.turn.log_error("this node is at the address of a lost shard", slots=slots_text)
         self._set_error(_LOST_SHARD)

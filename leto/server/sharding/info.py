@@ -194,10 +194,7 @@ class ShardInfo:
         )
         if self._machine.stored_shard_map.pending_split_slot is None:
             return f"{problem} If {node_names[0]} is permanently lost, send LEAVE {node_names[0]} to the new shard"
-        return (
-            f"{problem} The slots of the new shard are not served until a majority of its nodes runs. Only if"
-            " all of them are permanently lost: RAFT SPLIT CANCEL"
-        )
+        return f"{problem} The slots of the new shard are not served until a majority of its nodes runs. Only if all of them are permanently lost, send RAFT SPLIT CANCEL"
 
     def _check_shard(self, shard: Shard, slots_text: str) -> Iterator[Condition]:
         """Yield a condition if another shard does not serve, or differs in shared state."""
@@ -214,9 +211,10 @@ class ShardInfo:
             yield Condition(
                 "shard_foreign_nodes",
                 Severity.PROBLEM,
-                f"a restored node or another cluster answers at {addresses} instead of the shard"
-                f" of the slots {slots_text}, and gets no clients. If you have restored it, send it"
-                f" RAFT MEET. Otherwise stop it; if the shard's data is lost, {restore_remedy}",
+                f"the shard of the slots {slots_text} is expected at {addresses}, but a restored"
+                " node or another cluster answers there, so no clients are sent there. If you"
+                " have restored that node, send it RAFT MEET. Otherwise stop it; if the shard's"
+                f" data is lost, {restore_remedy}",
                 slots_text,
             )
         elif remote.is_silent:

@@ -184,7 +184,7 @@ class MeetCommands:
         if theirs.shard_map.own_shard is None:
             raise MeetRejected(
                 f"the shard at {request.address} owns no slots. If it has been restored, send"
-                " RAFT MEET to it instead, with the address of a shard that serves"
+                " RAFT MEET to it instead, with the address of a shard that owns slots"
             )
         if ours.shard_map.own_shard is None and self._machine.stored_shard_map.held_slots is None:
             raise MeetRejected(_SHARD_REPLACED_REASON)

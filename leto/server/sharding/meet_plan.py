@@ -125,9 +125,10 @@ def check_other_slots_unchanged(before: ShardMap, after: ShardMap, replaced_slot
         is_unchanged = successor is not None and after.slots_of(successor) == slots
         if shard.nodes and not is_unchanged and not _overlap(slots, replaced_slots):
             raise MeetRejected(
-                f"the two sides disagree about the slots {format_slot_range(slots)} of"
-                f" {_node_names([shard])}. Check the address. To replace a lost shard, restore"
-                " only that shard, with leto restore --slots, and send RAFT MEET to it"
+                "this node and the node at that address disagree about the slots"
+                f" {format_slot_range(slots)} of {_node_names([shard])}. Check the address. To"
+                " replace a lost shard, restore only that shard, with leto restore --slots, and"
+                " send RAFT MEET to it"
             )
 
 

@@ -353,8 +353,9 @@ class ShardSplitter:
         if alive_names:
             on_reply(
                 admin_error(
-                    f"{alive_names[0]} is alive. If the other new nodes are permanently lost, wait until it has moved to"
-                    " the new shard, and send RAFT RECOVER LOST with their names to it"
+                    f"{alive_names[0]} is alive. If the other new nodes are permanently lost, wait"
+                    f" until {alive_names[0]} has moved to the new shard. Then send it RAFT"
+                    " RECOVER LOST with the names of the lost nodes"
                 )
             )
             return

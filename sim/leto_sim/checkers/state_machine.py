@@ -195,7 +195,8 @@ class StateMachineSafety:
                 raise node_violation(
                     SNAPSHOT_MATCHES_LOG,
                     node,
-                    f"has a state at index {index}, but no node has applied entry {entry_index}",
+                    f"has a state machine that reflects the log up to index {index}, but no node"
+                    f" has applied entry {entry_index}",
                 )
             if isinstance(entry.payload, Command):
                 if hasattr(self._reference, "begin_entry"):

@@ -146,8 +146,8 @@ def seed_or_file(arguments: Namespace) -> str:
 def parse_positive(text: str, most: int | None = None) -> int:
     """Parse an integer from 1 to `most`, or without an upper limit if `most` is None."""
     if not (text.isdecimal() and 1 <= int(text) <= (most or int(text))):
-        limit = "" if most is None else f" to {most}"
-        raise ArgumentTypeError(f"must be a number from 1{limit}, not {text!r}")
+        limit = "of at least 1" if most is None else f"from 1 to {most}"
+        raise ArgumentTypeError(f"must be a whole number {limit}, not {text!r}")
     return int(text)
 
 

@@ -101,7 +101,8 @@ def run(arguments: Namespace) -> int:
         print("\n".join(timeline(witness, encoding)))
         print(f"\n{pluralize(witness.left_out, 'operation')} on this key omitted.")
         print(
-            "The numbers show the longest valid order; - marks the operations that do not fit it."
+            "The numbers show the longest valid order. A dash marks the operations that do not"
+            " fit it."
         )
     elif exit_code:
         print(

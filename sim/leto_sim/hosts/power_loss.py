@@ -134,7 +134,9 @@ def _describe_damage(before: bytes, after: bytes) -> str:
         extent = "all" if not after else f"the last {len(before) - len(after):,} of its"
         return f"lost {extent} {len(before):,} bytes"
     if after.startswith(before):
-        return f"is {len(after):,} bytes long again, after it was truncated to {len(before):,}"
+        return (
+            f"had been truncated to {len(before):,} bytes, but is {len(after):,} bytes long again"
+        )
     byte_pairs = enumerate(zip(before, after, strict=False))
     first_difference = next(offset for offset, (old, new) in byte_pairs if old != new)
     return f"lost writes, the first at offset {first_difference:,} of {len(before):,} bytes"

@@ -112,7 +112,8 @@ def read_file(data: bytes, model: str | None = None, initial: str | None = None)
         return HistoryFile(dialect, dialect.model, as_operations(records, dialect))
     if model_name not in MODELS:
         raise HistoryError(
-            f"line 1: there is no model {format_value(model_name)}, only {', '.join(MODELS)}, or your own: module:Model"
+            f"line 1: there is no model {format_value(model_name)}; choose one of"
+            f" {', '.join(MODELS)}, or name your own as module:Model"
         )
     initial_value: Json = header.get("initial") if initial is None else _parse_value(initial)
     if model_name == "register":
@@ -171,7 +172,9 @@ def _decode_text(content: bytes) -> str:
             f"line {line}: is not {encoding[:5].upper()}: save it as UTF-8"
         ) from None
     if "\0" in text:
-        raise HistoryError("is not text, or UTF-16 without a byte-order mark: save it as UTF-8")
+        raise HistoryError(
+            "is either binary, or UTF-16 without a byte-order mark: save it as UTF-8"
+        )
     return text
 
 

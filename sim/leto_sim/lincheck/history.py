@@ -230,7 +230,9 @@ def _as_operation(
     if record.get("returned") is not None:
         returned = _parse_time(record, "returned")
         if returned < invoked:
-            raise FieldError("returned", f"is {returned}, before it was invoked at {invoked}")
+            raise FieldError(
+                "returned", f"is {returned}, but the operation was invoked later, at {invoked}"
+            )
         if dialect.result_is_needed(command):
             _required_field(record, "result")
     elif record.get("result") is not None:

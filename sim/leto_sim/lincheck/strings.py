@@ -337,7 +337,7 @@ def _parse_set_option(arg: Json) -> SetOption:
     try:
         return SetOption(str(arg).upper())
     except ValueError:
-        message = f"after SET's value must be NX, XX or GET, not {format_value(arg)}"
+        message = f"may have only NX, XX or GET after the value of a SET, not {format_value(arg)}"
         raise FieldError("args", message) from None
 
 

@@ -76,7 +76,7 @@ def test(
     victims: tuple[Victim, ...] = (kill,) if isinstance(kill, str) else tuple(kill)
     if hosts is not None:
         if (nodes, victims, keeps, server) != (3, ("leader",), "everysec", None):
-            raise ValueError("hosts cannot be combined with nodes, kill, keeps or server")
+            raise ValueError("hosts= cannot be combined with nodes=, kill=, keeps= or server=")
         new_world = partial(
             HostWorld,
             host_names(hosts),

@@ -11,7 +11,7 @@ class NotApplied(Exception):
     """
 
     def __init__(self, what: str, leader: str | None = None) -> None:
-        super().__init__(f"{what}; ask {leader or 'again, no leader is known'}")
+        super().__init__(f"{what}; ask {leader or 'again later, since no leader is known'}")
         self.leader = leader
 
 

@@ -404,7 +404,8 @@ def _check_commands_and_queries(
         return
     explanation = (
         f"the {len(operations)} operations on key {operations[0].key!r} are not valid in"
-        f" log order, and {_FALLBACK_SEARCH_STEPS} steps of search found no valid order"
+        f" log order, and {_FALLBACK_SEARCH_STEPS} steps of search found no other order in which"
+        " they are valid"
     )
     raise PropertyViolated(
         LINEARIZABILITY,

@@ -105,7 +105,10 @@ def require_command_table(factory: AnyFactory) -> CommandTable:
     """Return the commands of the machines that a factory makes, or raise `TypeError`."""
     table = command_table_of(factory)
     if table is None:
-        raise TypeError("only a class with @command has commands that can be called by name")
+        raise TypeError(
+            "commands can be called by name only if the state machine is a class with @command"
+            " methods"
+        )
     return table
 
 

@@ -39,7 +39,12 @@ def test_configurations_come_from_the_log_behind_the_snapshot(make, mark):
         ((2, 1), 0, {}, "the log has .* after"),
         ((2,), 3, {"before_log": EntryId(1, 3)}, "does not contain the entry 5@2 of its snapshot"),
         ((), 0, {"before_log": EntryId(2, 9)}, "does not contain"),
-        ((), 0, {"before_log": EntryId(2, 5)}, "the log ends in term 2, beyond the term 1"),
+        (
+            (),
+            0,
+            {"before_log": EntryId(2, 5)},
+            "the log ends in term 2, but the stored current term is only 1",
+        ),
     ],
     ids=["gap", "falling term", "short log", "snapshot before the log", "term"],
 )

@@ -103,7 +103,7 @@ def test_other_entries_than_the_ordered_ones_are_the_callers_mistake(cluster):
     assert 1 < order.last_index - first < len(log) - first
 
     for wrong in (log[first + 1 : first + 2], [log[first], log[first + 2]], log[first:], []):
-        with pytest.raises(EventOutOfOrder, match=f"not the entries of read {order.read}"):
+        with pytest.raises(EventOutOfOrder, match=f"do not match read {order.read}"):
             leader.handle(EntriesRead(order.read, tuple(wrong)))
 
     leader.read_entries()

@@ -33,7 +33,7 @@ def test_what_is_not_outstanding_cannot_become_durable(seq):
         lane.issue(last_index=0, now=0)
     lane.complete(1)
 
-    with pytest.raises(EventOutOfOrder, match=f"written {seq}, but 1 was the last and 3"):
+    with pytest.raises(EventOutOfOrder, match=rf"Written\({seq}\) .* up to 3 .* up to 1 "):
         lane.complete(seq)
 
     assert 1 == lane.written_seq

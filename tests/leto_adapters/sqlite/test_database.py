@@ -217,7 +217,7 @@ async def test_a_sync_that_fails_stops_the_node(options, monkeypatch):
     [
         (Counter(), {"initial": "app.db"}, "for a state machine on disk"),
         (Sqlite(), {"initial": 1}, "path of a file"),
-        (Sqlite(), {"initial": "app.db", "join": "127.0.0.1:1"}, "starts a new cluster"),
+        (Sqlite(), {"initial": "app.db", "join": "127.0.0.1:1"}, "only for a new cluster"),
         (Sqlite(), {"shared_by_workers": True}, "only a Machine"),
     ],
 )

@@ -155,7 +155,7 @@ def test_a_wrong_call_is_rejected_at_once():
         _ = encoded_calls(Bank).steal
     with pytest.raises(TypeError, match="amount"):
         encoded_calls(Bank).withdraw()
-    with pytest.raises(TypeError, match="only a class with @command"):
+    with pytest.raises(TypeError, match="is a class with @command methods"):
         SimulatedCluster(Adder).client()
 
 

@@ -129,7 +129,7 @@ def test_what_cannot_be_written_is_told_before_the_work(flag, capsys, tmp_path, 
         ),
         ("--seeds", "1..", "must be a range"),
         ("--time", "10", "must be a time such as 90s, 10m or 1h, not '10'"),
-        ("--jobs", "0", "must be a number from 1, not '0'"),
+        ("--jobs", "0", "must be a whole number of at least 1, not '0'"),
     ],
 )
 def test_wrong_flags_are_explained(flag, value, complaint, capsys):

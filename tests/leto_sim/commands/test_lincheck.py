@@ -36,7 +36,7 @@ NOT LINEARIZABLE: 4 operations on 1 key; on key x these operations have no valid
    -  c2  GET -> a                 |--|
 
 1 operation on this key omitted.
-The numbers show the longest valid order; - marks the operations that do not fit it.
+The numbers show the longest valid order. A dash marks the operations that do not fit it.
 """
         == capsys.readouterr().out
     )

@@ -38,7 +38,7 @@ def wrap_in_tls():
         (lambda: socket.socket(socket.AF_UNIX), "a Unix or raw socket; use TCP"),
         (wrap_in_tls, "TLS on a blocking socket; use asyncio"),
         (lambda: select.select([0], [], []), "waiting for a pipe"),
-        (lambda: (getattr(select, "epoll", None) or select.kqueue)(), "as Trio uses it"),  # noqa: PLW0108
+        (lambda: (getattr(select, "epoll", None) or select.kqueue)(), "which Trio calls"),  # noqa: PLW0108
         (lambda: os.open("log", os.O_CREAT | os.O_SYNC), "O_SYNC or O_DSYNC; call os.fsync"),
         (lambda: os.sync(), "os.sync; call os.fsync"),  # noqa: PLW0108 - looked up in the run
         (lambda: mmap.mmap(-1, 1).flush(), "mmap.flush; call os.fsync"),

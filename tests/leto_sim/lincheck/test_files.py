@@ -148,13 +148,16 @@ def test_keys_may_hold_something_at_first(text, initial):
             "once upon a time",
             "has an unknown format; expected JSON lines, EDN, a Jepsen log",
         ),
-        ("a\0b", "is not text, or UTF-16 without a byte-order mark: save it as UTF-8"),
+        ("a\0b", "is either binary, or UTF-16 without a byte-order mark: save it as UTF-8"),
         ("op,start,end\nswap,1,2", "line 2: field 'op' must be one of cas, read, write, PUT, GET"),
         (
             "op,start,end\nread,noon,2",
             "line 2: field 'invoked' must be a number, or a time such as",
         ),
-        ("op,f,start,end\nread,1,2", "line 1: more than one column is a name for 'op'"),
+        (
+            "op,f,start,end\nread,1,2",
+            "line 1: more than one column has the name 'op', or a synonym of it",
+        ),
         ("op,start,end\n,1,2", "line 2: field 'op' is missing"),
         ("op,start,end\nread,1,2,3", "line 2: has more cells than there are columns"),
         ("op,value,start,end\n\ncas,1 2,1,2", "line 3: field 'result' must be true or false, not"),

@@ -27,7 +27,7 @@ command(
     "XINFO",
     "readonly; 5.0.0",
     "Describe streams and groups",
-    differs="The fields about radix trees count blocks of a hundred entries.",
+    differs="Leto stores streams in blocks of a hundred entries, and the `radix-tree-*` fields count those blocks.",
 )
 
 

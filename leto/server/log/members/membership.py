@@ -306,7 +306,7 @@ class Membership:
         """Return why a member cannot be replaced for now, or None if it can."""
         old_id = old_member.node_id
         if old_id == self._identity.node_id or self._links.is_up(old_id):
-            return f"{old_member.name} is running, so the request comes from a copy of its data"
+            return f"{old_member.name} is still running, so the node that asks to replace it must be using a copy of its data directory"
         for member in self._status.configuration.members:
             if member.role is MemberRole.JOINING and member.node_id != old_id:
                 return f"{member.name} is still catching up"

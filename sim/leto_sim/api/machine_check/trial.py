@@ -87,7 +87,7 @@ class Finding:
                 format_bytes(command) for command in self.used_by[-_LISTED_COMMANDS_MAX:]
             )
             lines.append(
-                f"\n  before it was restored, the used machine had applied {earlier_commands}"
+                f"\n  before restore() was called on it, the machine had applied {earlier_commands}"
             )
         if self.sides:
             width = max(len(label) for label, _ in self.sides) + 2

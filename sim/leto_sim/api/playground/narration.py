@@ -76,7 +76,7 @@ def explain_change(before: NodeSummary, after: NodeSummary) -> Iterator[str]:
     if after.role == "leader" and after.commit_index > before.commit_index:
         yield f"A majority has stored entry {after.commit_index}, so {name} commits it."
     if (compacted_index := after.log[0]) > before.log[0]:
-        yield f"{name} has a snapshot now, and needs no entries up to {compacted_index}."
+        yield f"{name} has a snapshot now, and no longer needs the log entries up to {compacted_index}."
 
 
 def label_entry(payload: Payload) -> str:

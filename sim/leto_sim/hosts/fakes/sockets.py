@@ -109,7 +109,9 @@ FAKES: Final = [
     *fakes_of(
         select,
         {
-            name: rejecting(f"select.{name}, as Trio uses it; use asyncio or selectors")
+            name: rejecting(
+                f"select.{name} (which Trio calls, for example); use asyncio or selectors"
+            )
             for name in ("devpoll", "epoll", "kqueue")
         },
     ),

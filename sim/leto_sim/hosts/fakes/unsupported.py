@@ -88,7 +88,10 @@ def _audit_file(process: "Process", event: str, arguments: Sequence[Any]) -> Non
     if event == "open" and arguments[2] & _SYNCING_FLAGS:
         process.reject("O_SYNC or O_DSYNC; call os.fsync after writing")
     if event == "sqlite3.connect" and not is_sqlite_simulated():
-        process.reject("SQLite, whose functions this Python hides; use a Python that links to it")
+        process.reject(
+            "SQLite, because this Python build does not expose SQLite's C functions; use a Python"
+            " that links to the SQLite library"
+        )
     paths = [
         os.path.abspath(os.fsdecode(arguments[path]).removeprefix("file:"))  # noqa: PTH100
         for path, directory in _FILE_EVENTS[event]

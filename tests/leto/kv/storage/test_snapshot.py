@@ -77,7 +77,7 @@ def test_chunks_are_bounded_whatever_the_values(size):
 @pytest.mark.parametrize(
     "data, reason",
     [
-        (b"leto-kv\x05" + HEADER[8:], "not a snapshot that this version reads"),
+        (b"leto-kv\x05" + HEADER[8:], "this version of Leto cannot read a snapshot"),
         (HEADER + ENTRY + b"x", "1 bytes follow the snapshot's last entry"),
     ],
 )

@@ -280,7 +280,7 @@ def test_a_damaged_copy_does_not_replace_the_running_original(world, machines):
     world.run(3_000)
 
     assert leader.members[original.name].node_id == original.raft.node_id
-    assert "comes from a copy" in clone.node.status.repair_state.wait_reason
+    assert "must be using a copy" in clone.node.status.repair_state.wait_reason
 
 
 def test_a_removed_node_does_not_come_back(world, machines):
