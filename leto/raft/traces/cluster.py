@@ -25,7 +25,7 @@ class ConfigurationCommitted:
 
 @attrs.define
 class ConfigurationRolledBack:
-    """The configuration at `index` was truncated; the one at `effective` is effective again."""
+    """The configuration at `index` was truncated; the one at index `effective` applies again."""
 
     index: Index
     effective: Index
@@ -40,7 +40,7 @@ class MemberPromoted:
 
 @attrs.define
 class SurvivorsAsked:
-    """A forced recovery started: this node requests the votes of all survivors, and no others."""
+    """A forced recovery started: this node asks all survivors, and only them, for their votes."""
 
     survivors: tuple[NodeId, ...]
 

@@ -83,7 +83,7 @@ class VoteRefused:
 
 @attrs.define
 class VoteCounted:
-    """A voter has voted for this node, which has `votes` votes now."""
+    """A voter has voted for this node; `votes` is the total so far."""
 
     voter: NodeId
     votes: int

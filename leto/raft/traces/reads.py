@@ -9,7 +9,7 @@ from leto.raft.types import Index, Micros, NodeId, RequestId
 
 @attrs.define
 class ReadsIssued:
-    """The leader started heartbeat `round` to confirm `reads` reads at `index` (§6.4)."""
+    """The leader started heartbeat `round` for reads at `index`; `reads` counts them (§6.4)."""
 
     round: int
     index: Index
@@ -35,7 +35,7 @@ class ReadReleased:
 
 @attrs.define
 class ReadIndexAsked:
-    """This follower requested a read index from the leader, for a batch of `reads` reads."""
+    """This follower requested a read index from the leader; `reads` is the batch's size."""
 
     leader: NodeId
     reads: int

@@ -16,7 +16,7 @@ class SnapshotOrdered:
 
 @attrs.define
 class SnapshotNamed:
-    """The snapshot's metadata is durable, so it is now the current snapshot."""
+    """The snapshot's metadata is durable, so this snapshot is now the current one."""
 
     last_included: EntryId
 
@@ -39,7 +39,7 @@ class SnapshotSent:
 
 @attrs.define
 class SnapshotSendAbandoned:
-    """The transfer timed out and a newer snapshot exists, so the leader abandoned this one."""
+    """The leader abandoned the transfer, because it timed out and a newer snapshot exists."""
 
     follower: NodeId
     last_included: EntryId
