@@ -1,10 +1,10 @@
 """A simulation run of complete key-value servers, with random clients under random faults.
 
-After healing, it checks what no walk judges: that a node which is still applying its log is not
-elected, that a corrupted key is repaired, that keys expire on time under new leaders, and that
-every node survives any command. Finally every key is read from every node, and the clients'
-histories are checked. `run_until` fails the run with the given message if its condition is not
-reached in time.
+After healing, it checks what the walks do not reach or judge: that a write at a partitioned
+follower is not logged late, that a node which is still applying its log is not elected, that a
+corrupted key is repaired, that keys expire on time under new leaders, and that every node survives
+any command. Finally every key is read from every node, and the clients' histories are checked.
+`run_until` fails the run with the given message if its condition is not reached in time.
 """
 
 from collections.abc import Callable, Sequence
@@ -30,6 +30,7 @@ from leto_sim.server_level.final_reads import (
 from leto_sim.server_level.key_comparison import format_key
 from leto_sim.server_level.nemesis import CORRUPTED_KEY
 from leto_sim.server_level.redis_client import ClientBehaviour, RequestSource
+from leto_sim.server_level.reply_checker import WRITE_DEADLINE_US
 from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerLevelRun
 from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US
 from leto_sim.server_level.workloads import (
@@ -57,6 +58,7 @@ _CLOCKS_AGREE_MS: Final = 3_000  # how long the log's time takes to follow a clo
 _RECONNECT_US: Final = 5 * SECOND  # how long nodes take to reconnect to each other
 _YEAR_MS: Final = 365 * 86_400_000
 _COUNTER_ABANDON_PROBABILITY: Final = 0.02  # session clients disconnect this often, forcing retries
+_LATE_TOKEN: Final = b"<late.1>"
 _POLL_INTERVAL_US: Final = SECOND // 4
 _DIVERGENCE_SHARE: Final = 0.4  # probability that a run corrupts a key on one node
 _SLOW_ENTRIES: Final = 16  # entries that a slow node applies per election timeout
@@ -160,7 +162,7 @@ class KeyValueRun(ServerLevelRun):
             client.is_paused = paused
 
     def _run_after_healing(self) -> None:
-        """Undo the administrative clients' commands, and check the election and the repair.
+        """Undo the administrative clients' commands, and run the checks that need three nodes.
 
         A nonzero `entry_us` makes applying entries take time.
         """
@@ -168,6 +170,8 @@ class KeyValueRun(ServerLevelRun):
         if scenario.workload.operators:
             self._undo_admin_commands()
         if len(self.node_names) >= NODES_TO_OUTVOTE_ONE:
+            if self._may_use_all_commands and scenario.writes is WriteMode.FORWARD:
+                self._check_no_late_write(rng)
             if scenario.entry_us:
                 self._check_slow_starter_not_elected()
             if self._may_use_all_commands and rng.random() < _DIVERGENCE_SHARE:
@@ -184,6 +188,26 @@ class KeyValueRun(ServerLevelRun):
         """Pause all clients, and run until the nodes have converged."""
         self._set_clients_paused(paused=True)
         self.run_until(lambda: self.is_converged, "the nodes do not converge")
+
+    def _check_no_late_write(self, rng: Random) -> None:
+        """Cut a follower off from the leader while it gets a write, until that write is overdue.
+
+        The reply checker fails the run if the write enters the log after the links are healed.
+        """
+        self._pause_clients_and_converge()
+        leader, reply_checker = self.cluster.leader, self.cluster.reply_checker
+        if leader is None or not self.cluster.is_fully_formed:
+            return
+        follower_name = rng.choice([name for name in self.node_names if name != leader.name])
+        self.nemesis.cut(leader.name, follower_name)
+        reply_checker.on_request(_LATE_TOKEN)
+        self.command((b"DEL", _LATE_TOKEN), follower_name, lambda _: None)
+        self._set_clients_paused(paused=False)
+        self._run_for(SECOND // 2)
+        self._set_clients_paused(paused=True)
+        self._run_for(WRITE_DEADLINE_US + SECOND)
+        self.nemesis.heal_links()
+        self._run_for(_RECONNECT_US)
 
     def _check_slow_starter_not_elected(self) -> None:
         """Check that a node with many unapplied entries, which delay writes, is not elected.
