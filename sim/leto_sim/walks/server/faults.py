@@ -207,10 +207,11 @@ class ClusterWalk(Walk):
     def lose_quorum(self, rng: Random) -> None:
         """Destroy a quorum permanently, in walks that may lose data.
 
-        The operator then sends RAFT RECOVER to the survivors.
+        The operator then sends RAFT RECOVER to the survivors. A node of an older release must not
+        be the only one: it runs the current code, and would raise the log's command level.
         """
         count = len(self._cluster.machines)
-        if self._may_destroy_disks:
+        if self._may_destroy_disks and not self._cluster.scenario.older_level:
             victims = tuple(rng.sample(range(count), count))
             self._inject_fault(faults.LoseQuorum(victims, best_first=bool(rng.randrange(2))))
 
