@@ -79,7 +79,7 @@ class ConnectionWalk(Walk):
         rng = stream(scenario.seed, "clients")
         self._requests = RequestGenerator(rng)
         self._client_count = rng.randint(2, 5)
-        self._guest_share = rng.choice((0, 0, 0.6))
+        self._guest_share = rng.choice((0, 0.8))
         self._script_share = rng.choice((0, 0, 0.3))
         self._model = ServerModel()
         self._observed_clients: list[ModelledClient] = []  # including those that are closing
@@ -501,7 +501,7 @@ class ConnectionWalk(Walk):
         """Change a connection's user between commands."""
         self._send_drawn(rng, commands.LOGINS, commands.LOGINS, commands.READS, commands.WRITES)
 
-    @action(share=0.5, weight=1.5)
+    @action(share=0.7, weight=2)
     def change_guest(self, rng: Random) -> None:
         """Give the user `guest` other rules, or delete it."""
         client = self._connect(rng.choice(self._cluster.machines))
