@@ -590,6 +590,7 @@ class ConnectionWalk(Walk):
         It would disconnect its subscribers, so they leave first.
         """
         cluster, model = self._cluster, self._model
+        self._run.settle()  # a transfer may be under way
         leader = self._run.leaders()[0]
         followers = [machine for machine in cluster.machines if machine is not leader]
         if len(followers) <= 1:
