@@ -197,7 +197,7 @@ class ClusterWalk(Walk):
             addresses = self._cluster.addresses
             self._cluster.add_machine(",".join(rng.sample(addresses, len(addresses))))
 
-    @action(share=0.2, weight=0.5)
+    @action(share=0.4, weight=0.5)
     def move_node(self, rng: Random) -> None:
         """Restart a random server at a new address, in walks that may lose data."""
         if self._may_destroy_disks:
@@ -355,7 +355,7 @@ class ClusterWalk(Walk):
             )
             self._inject_fault(rng.choices(disturbances, weights=(2, 2, 2, 1))[0])
 
-    @action(share=0.6, weight=0.5)
+    @action(share=0.8)
     def damage_disk(self, rng: Random) -> None:
         """Corrupt the stored data of a random server, in walks that may lose data."""
         if self._may_destroy_disks:
