@@ -18,7 +18,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The slots {{ $labels.slots }} of {{ $labels.job }} are not served, because their shard has no leader."
-          remedy: "`leto status` names the nodes that are down: start them. If all their disks are lost: `leto restore --slots`, then `RAFT MEET`."
+          remedy: "`leto status` names the nodes that are down: start them. If all their disks are lost, restore the shard from a backup with `leto restore --slots`, and reconnect it with `RAFT MEET`."
       - alert: LetoShardSurvivesNoLoss
         expr: max by (job, slots) (leto_spare_voters * on (job, instance) group_left (slots) leto_shard_own) < 1
         for: 5m
@@ -30,7 +30,7 @@ groups:
         expr: max by (job) (leto_two_clusters) > 0
         labels: {severity: critical}
         annotations:
-          summary: "A second cluster runs where {{ $labels.job }} should be, and applications may write to either one."
+          summary: "A second cluster answers at an address of {{ $labels.job }}, so applications may write to the wrong cluster."
           remedy: "`leto status` shows the number of keys in each cluster. Find out which one has your data before you delete anything."
       - alert: LetoIsNotWatched
         expr: absent(up{job=~"leto.*"})
@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The loss of one more node of {{ $labels.job }} stops all writes."
-          remedy: "Start the nodes that `leto status` reports as down. Replace a lost node: `LEAVE name`, then start it with an empty data directory."
+          remedy: "Start the nodes that `leto status` reports as down. If a node is permanently lost, remove it with `LEAVE name`, and start a replacement with an empty data directory."
       - alert: LetoNodeCannotServe
         expr: leto_ready == 0
         for: 1m
@@ -121,7 +121,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} of {{ $labels.job }} is {{ $value }} log entries behind."
-          remedy: "Restart no other node until this one has caught up. If the number grows, check the disk and the network of this node."
+          remedy: "Do not restart other nodes until the member has caught up. If its lag grows, check its disk and its network."
       - alert: LetoDiskFillsUp
         expr: leto_disk_full_in_seconds < 3 * 86400
         for: 30m
@@ -152,7 +152,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }}, or a CA certificate in its chain, expires in {{ $value | humanizeDuration }}."
-          remedy: "`leto certs cluster` with all addresses creates new certificates. Copy node.crt and node.key to /etc/leto; the node uses them within a minute. If the CA expires, replace ca.crt as well."
+          remedy: "`leto certs cluster` with all addresses creates new certificates. Copy node.crt and node.key to /etc/leto; the node uses them within a minute. If it is the CA certificate that expires, replace ca.crt as well."
       - alert: LetoBackupIsOld
         # A node forgets the backups that it has served when it restarts; Prometheus remembers them.
         expr: time() - max by (job) (max_over_time(leto_last_backup_timestamp_seconds[2d])) > 26 * 3600

@@ -125,28 +125,38 @@ def test_the_page_of_log_lines_has_every_warning():
     named = re.findall(r"^\| (`.*?`) \|", page, re.MULTILINE)
     beginnings = tuple(text for cell in named for text in re.findall("`(.*?)`", cell))
 
-    told = {
-        text
-        for module in (ROOT / "leto" / "server").rglob("*.py")
-        for text in warnings_in(ast.parse(module.read_text()))
-    }
+    for package in (ROOT / "leto" / "server", ROOT / "adapters" / "leto_adapters"):
+        warnings = {
+            text
+            for module in package.rglob("*.py")
+            for text in warnings_in(ast.parse(module.read_text()))
+        }
 
-    assert set() == {text for text in told if not text.startswith(beginnings)}
+        assert warnings, f"the scan recognizes no log call in {package}"
+        assert set() == {text for text in warnings if not text.startswith(beginnings)}
 
 
 def warnings_in(tree):
-    """What `turn.warn` and `turn.error` are given, as far as it is a constant."""
+    """Yield the constant beginning of each warning or error that a module logs."""
     for node in ast.walk(tree):
-        match node:
-            case ast.Call(
-                func=ast.Attribute(attr="log_warning" | "log_error"), args=[ast.Constant(str(text))]
-            ):
+        match warning_text_argument(node):
+            case ast.Constant(str(text)) | ast.JoinedStr([ast.Constant(str(text)), *_]):
                 yield text
-            case ast.Call(
-                func=ast.Attribute(attr="log_warning" | "log_error"),
-                args=[ast.JoinedStr([ast.Constant(str(text)), *_])],
-            ):
-                yield text
+
+
+def warning_text_argument(node):
+    """Return the text argument if `node` is a call that may log a warning or error, else None."""
+    match node:
+        case ast.Call(args=[ast.Attribute(ast.Name("LogLevel"), "DEBUG" | "INFO"), *_]):
+            return None
+        case (
+            ast.Call(ast.Attribute(attr="log_warning" | "log_error"), [text])
+            | ast.Call(ast.Attribute(ast.Name("logs"), "log"), [_, text])
+            | ast.Call(ast.Name("LogLine"), [_, text, *_])
+            | ast.Call(ast.Name("format_event"), [text, _])
+        ):
+            return text
+    return None
 
 
 def test_the_page_of_parameters_has_each_where_it_belongs():

@@ -39,7 +39,7 @@ def flushall(databases: Databases, _db_index: int, arguments: Request, _stamp_ms
     "HOLDEXPIRY milliseconds",
     "write admin noscript fast; 0.2.0",
     "Pause key expiry for some time",
-    differs="Used by `leto import --follow`: keys expire only when the followed server says so.",
+    differs="Pauses the expiry of keys. `leto import --follow` uses it, so that keys expire only when they expire on the Redis server that is being copied.",
     level=3,
 ).with_databases
 def holdexpiry(

@@ -22,7 +22,7 @@ command(
     "CLUSTER",
     "loading stale no_multi; 3.0.0",
     "Describe the cluster",
-    differs="Supports COUNTKEYSINSLOT, GETKEYSINSLOT, INFO, KEYSLOT, MYID, MYSHARDID, NODES, REPLICAS (SLAVES), SHARDS, SLOTS and HELP. After a request for slots or nodes, the connection gets `MOVED` for commands that the leader has to execute.",
+    differs="Supports COUNTKEYSINSLOT, GETKEYSINSLOT, INFO, KEYSLOT, MYID, MYSHARDID, NODES, REPLICAS (SLAVES), SHARDS, SLOTS and HELP. A connection that has asked for the slots or the nodes counts as a Redis Cluster client: a follower then answers `MOVED` to commands that the leader has to execute.",
 )
 command("CLUSTER COUNTKEYSINSLOT slot", "3.0.0", "Count the keys of a slot")
 command("CLUSTER GETKEYSINSLOT slot count", "3.0.0", "List keys of a slot", known_level=4)

@@ -39,7 +39,7 @@ command(
     "admin noscript stale; 5.0.0",
     "Make the server a replica or a master",
     known_level=3,
-    differs="The leader answers NO ONE with OK. To copy a redis-server, use `leto import --follow`.",
+    differs="Changes nothing, although the leader answers REPLICAOF NO ONE with OK. To copy the data of a redis-server, use `leto import --follow`.",
 )
 command(
     "SLAVEOF (host port | NO ONE)",

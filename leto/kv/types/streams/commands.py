@@ -152,7 +152,7 @@ def split_off_producer(request: Request) -> tuple[Request, Request]:
     "XIDMPRECORD key producer-id idempotent-id id",
     "write denyoom fast; update; 8.6.2",
     "Record the idempotent id of an entry; `leto import` uses this command",
-    differs="The entry may have been deleted, and an earlier record of the idempotent id is replaced.",
+    differs="Succeeds even if the stream entry has been deleted. If the idempotent id is already recorded, the new record replaces the old one.",
     level=PORTABLE_PRODUCERS_LEVEL,
 )
 def xidmprecord(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
