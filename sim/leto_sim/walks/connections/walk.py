@@ -581,9 +581,10 @@ class ConnectionWalk(Walk):
         if self._model.guest_rules is None:
             self._send_unmodelled(intruder, (b"AUTH", b"guest", PASSWORD), ANY_ERROR)
         self._run.settle()
+        self._wait(_ARRIVAL_US)  # it replies LOADING until it has searched its log for users
         intruder.connection.close()
 
-    @action(share=0.7, weight=0.7)
+    @action(share=1, weight=1.5)
     def catch_up_by_snapshot(self, rng: Random) -> None:
         """Cut a follower off while keys or users change, so that it learns that from a snapshot.
 
@@ -595,7 +596,8 @@ class ConnectionWalk(Walk):
         followers = [machine for machine in cluster.machines if machine is not leader]
         if len(followers) <= 1:
             return  # the others would be no quorum
-        follower, writer = rng.choice(followers), self._connect(leader)
+        in_use = [client.machine for client in model.clients if client.machine is not leader]
+        follower, writer = rng.choice(in_use or followers), self._connect(leader)
         for client in [client for client in model.clients if _depends_on_messages(client)]:
             self._disconnect(client)
         self._run.nemesis.log_and_inject(self._run.isolation_of(follower, _OUTPUT_TIMEOUT_US))
