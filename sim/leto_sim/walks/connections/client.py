@@ -64,6 +64,7 @@ class Modes:
     queued: list[Request] | None = None  # since MULTI
     is_transaction_refused: bool = False
     watched: dict[DatabaseKey, KeyState] = attrs.Factory(dict)
+    is_watched_key_written: bool = False  # perhaps with the value that it had
     # By the first letter that the commands and messages of the kind have in front.
     subscriptions: dict[bytes, dict[bytes, None]] = attrs.Factory(
         lambda: {b"": {}, b"p": {}, b"s": {}}

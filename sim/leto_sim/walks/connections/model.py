@@ -45,6 +45,7 @@ ANY_ERROR: Final = Unpredicted("an error", lambda reply: isinstance(reply, Error
 ANY_SUCCESS: Final = Unpredicted("no error", lambda reply: not isinstance(reply, ErrorReply))
 _NO_PERMISSION: Final = ErrorReply("NOPERM")
 _PROTOCOLS: Final[Mapping[bytes, Protocol]] = {b"2": RESP2, b"3": RESP3}
+_TYPE_BY_INITIAL: Final = {b"l": "list", b"z": "zset", b"x": "stream"}
 _NEVER_QUEUED: Final = (b"MULTI", b"EXEC", b"DISCARD", b"WATCH", b"RESET", b"QUIT")
 _ALLOWED_FOR_SUBSCRIBERS: Final = (b"PING", b"RESET", b"QUIT")
 _ALLOWED_BEFORE_LOGIN: Final = (b"RESET", b"QUIT")
@@ -101,6 +102,19 @@ class ServerModel:
     def may_wake_client(self) -> bool:
         """True if a key has changed on which a client waits. It would race with later requests."""
         return any(self._waiting_for(key) for key in self._changed_keys)
+
+    def may_exec_go_either_way(self, modes: Modes) -> bool:
+        """Return whether a watched key was written, but all have their old values."""
+        is_unchanged = [self.database.states[key] == state for key, state in modes.watched.items()]
+        return modes.is_watched_key_written and bool(is_unchanged) and all(is_unchanged)
+
+    def blocks_on_wrong_type(self, db_index: int, request: Request) -> bool:
+        """Return whether a blocking command names a key that holds another type than its own."""
+        return is_blocking(request) and any(
+            self.database.execute(db_index, (b"TYPE", key))
+            not in (Simple("none"), Simple(_TYPE_BY_INITIAL[key[:1]]))
+            for key in keys_in(request)
+        )
 
     def remove(self, client: ModelledClient) -> None:
         """Forget a client whose connection ends."""
@@ -219,6 +233,7 @@ class ServerModel:
             case b"MULTI", None:
                 modes.queued, modes.is_transaction_refused = [], False
             case b"WATCH", None:
+                modes.is_watched_key_written &= bool(modes.watched)
                 for key in request[1:]:
                     modes.watched.setdefault((modes.db_index, key), states[modes.db_index, key])
             case (b"UNWATCH", None) | (b"DISCARD", list()):
@@ -249,6 +264,10 @@ class ServerModel:
         if modes.tracking and command is not request:
             modes.tracking.ever_tracked.update(keys_in(request))  # it may count as a read
         if not is_read(command):
+            for other in self.clients:
+                other.modes.is_watched_key_written |= any(
+                    key in command for _, key in other.modes.watched
+                )
             self._record_changes(client)
         elif modes.tracking:
             is_cached = not (_is_error(reply) or is_blocking(command))

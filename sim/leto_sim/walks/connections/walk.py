@@ -246,7 +246,10 @@ class ConnectionWalk(Walk):
         """
         model, encoded, has_written = self._model, b"", False
         for request in filter(lambda request: self._is_predictable(client, request), requests):
-            if has_written and _overtakes_writes(request):
+            if has_written and (
+                _overtakes_writes(request)
+                or model.blocks_on_wrong_type(client.modes.db_index, request)
+            ):
                 self._write(rng, client, encoded)
                 self._await_output()
                 encoded, has_written = b"", False
@@ -287,6 +290,8 @@ class ConnectionWalk(Walk):
         modes, name = client.modes, request[0]
         if modes.user is None and len(request) > _ARGS_BEFORE_LOGIN_MAX:
             return False  # a protocol error
+        if name == b"EXEC":
+            return not self._model.may_exec_go_either_way(modes)
         if modes.queued is not None:
             return name not in (b"HELLO", b"AUTH", b"UNWATCH", b"PUBSUB", b"CLIENT")
         if is_blocking(request):
