@@ -30,7 +30,6 @@ PACKAGES: Final = (
     "attrs",
     "attr",
     "cattrs",
-    "sortedcontainers",
     "typing_extensions",
 )
 VIEW: Final = ROOT / "sim" / "leto_sim" / "reports" / "view"

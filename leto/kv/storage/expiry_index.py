@@ -39,7 +39,8 @@ class ExpiryIndex:
 
     def keys_expiring_by(self, unix_ms: int) -> list[bytes]:
         """Return the visible keys that will expire by this time, earliest first."""
-        return [key for _, key in self.keys[self.unswept_count : self.count_expired_keys(unix_ms)]]
+        expiries = self.keys.islice(self.unswept_count, self.count_expired_keys(unix_ms))
+        return [key for _, key in expiries]
 
     def first_with_expired_elements(self, unix_ms: int) -> bytes | None:
         """Return the key of the collection whose elements expired first, or None if none have."""

@@ -52,7 +52,11 @@ class IndexedScores:
 
     def bisect_member(self, member: bytes) -> int:
         """Return the rank at which a member belongs, assuming that all scores are equal."""
-        return bisect_left(self._by_rank, member, key=_second_item)
+        return bisect_left(range(len(self._by_rank)), member, key=self._member_at)
+
+    def _member_at(self, rank: int) -> bytes:
+        member: bytes = self._by_rank[rank][1]
+        return member
 
     def entries(self) -> Iterator[Entry]:
         """Iterate over the entries in the order of snapshots and scans; see `BucketedDict`."""
@@ -60,7 +64,7 @@ class IndexedScores:
 
     def ranked_entries(self, start: int, stop: int, *, reverse: bool = False) -> Iterator[Entry]:
         """Iterate over the entries with ranks in `[start, stop)`, highest first if `reverse`."""
-        return self._by_rank.islice(start, stop, reverse)
+        return self._by_rank.islice(start, stop, reverse=reverse)
 
     def sample(self, count: int, prng: Prng) -> Steps[list[bytes]]:
         """Choose random members in steps, as `BucketedDict.sample` does."""
@@ -106,7 +110,7 @@ class IndexedScores:
     def pop_ranks(self, start: int, stop: int) -> list[Entry]:
         """Remove and return the entries with ranks in `[start, stop)`."""
         entries = list(self._by_rank.islice(start, stop))
-        del self._by_rank[start:stop]
+        self._by_rank.remove_range(start, stop)
         for entry in entries:
             self._by_member.pop(entry[1])
         return entries

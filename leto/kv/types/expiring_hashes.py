@@ -81,7 +81,7 @@ class ExpiringHash(Hash):
     def remove_expired(self, unix_ms: int) -> Steps[None]:
         """Remove the fields that expire at or before `unix_ms`, yielding after each batch."""
         while count := min(self.count_expired(unix_ms), ELEMENTS_PER_STEP):
-            for _, field in list(self.expiry_order[:count]):
+            for _, field in list(self.expiry_order.islice(0, count)):
                 self.remove(field)
             yield
 

@@ -1,74 +1,80 @@
-"""The order that copies share, held against a plain sorted list."""
+"""The copy-on-write sorted list, compared with a plain list."""
 
 import random
+from bisect import bisect_left, insort
 
 import pytest
-from sortedcontainers import SortedList
 
 from leto.kv.storage.cow_sorted_list import CowSortedList
 
 
-@pytest.mark.parametrize("load", [4, 8, 1000])
-def test_copies_change_apart_from_each_other(load):
-    dice = random.Random(load)
-    order = CowSortedList()
-    order._reset(load)  # so that few elements have many runs
-    pairs = [(order, SortedList())]
-    for _ in range(3_000):
-        order, model = dice.choice(pairs)
-        change(order, model, dice)
-        if len(pairs) < 5:
-            pairs.append((order.copy(), model.copy()))
-        elif dice.random() < 0.05:
-            del pairs[dice.randrange(5)]
-
-        for order, model in pairs:
-            assert list(order) == list(model)
-            assert len(order) == len(model)
-            order._check()
-
-
-def change(order, model, dice):
-    """Do the same to both."""
-    match dice.choice(["add", "add", "remove", "pop", "update", "cut", "clear"]):
+def change_both(order, model, prng):
+    """Make the same random change to a sorted list and to its model."""
+    match prng.choice(["add", "add", "remove", "remove", "update", "extend", "cut", "clear"]):
         case "add":
-            element = dice.randrange(1_000)
+            element = prng.randrange(1_000)
             order.add(element)
-            model.add(element)
+            insort(model, element)
         case "remove" if model:
-            element = dice.choice(model)
+            element = prng.choice(model)
             order.remove(element)
             model.remove(element)
-        case "pop" if model:
-            assert order.pop() == model.pop()
         case "update":
-            elements = [dice.randrange(1_000) for _ in range(dice.randrange(30))]
+            elements = [prng.randrange(1_000) for _ in range(prng.randrange(20))]
             order.update(iter(elements))
-            model.update(elements)
-        case "cut" if model:
-            first = dice.randrange(len(model))
-            after = min(len(model), first + dice.randrange(20))
-            assert order[first] == model[first]
-            del order[first:after]
-            del model[first:after]
-        case "clear" if dice.random() < 0.1:
-            order.clear()
+            model[:] = sorted(model + elements)
+        case "extend":
+            elements = [max(model, default=0) + offset for offset in range(prng.randrange(10))]
+            order.extend_sorted(elements)
+            model += elements
+        case "cut":
+            start = prng.randrange(len(model) + 1)
+            stop = start + prng.randrange(30)
+            order.remove_range(start, stop)
+            del model[start:stop]
+        case "clear" if prng.random() < 0.1:
+            order.remove_range(0, len(model))
             model.clear()
 
 
-@pytest.mark.parametrize("load", [4, 1000])
-def test_a_fork_changes_and_the_order_does_not(load):
-    dice = random.Random(load)
-    order = CowSortedList()
-    order._reset(load)
-    model = SortedList()
+def assert_equal(order, model, prng):
+    """Compare all elements, and the results of some random lookups."""
+    assert (len(order), list(order)) == (len(model), model)
+    element = prng.randrange(1_100)
+    assert order.bisect_left(element) == bisect_left(model, element)
+    start, stop = prng.randrange(len(model) + 2), prng.randrange(len(model) + 2)
+    assert list(order.islice(start, stop)) == model[start:stop]
+    assert list(order.islice(start, stop, reverse=True)) == model[start:stop][::-1]
+    if start < len(model):
+        assert order[start] == model[start]
+
+
+@pytest.mark.parametrize("chunk_length", [1, 6, 500])
+def test_copies_change_independently(chunk_length):
+    prng = random.Random(chunk_length)
+    pairs = [(CowSortedList(chunk_length), [])]
+    for _ in range(1_000):
+        order, model = prng.choice(pairs)
+        change_both(order, model, prng)
+        if len(pairs) < 4:
+            pairs.append((order.copy(), model.copy()))
+        elif prng.random() < 0.05:
+            del pairs[prng.randrange(4)]
+
+        for order, model in pairs:
+            assert_equal(order, model, prng)
+
+
+@pytest.mark.parametrize("chunk_length", [4, 500])
+def test_changes_of_a_fork_do_not_affect_its_parent(chunk_length):
+    prng = random.Random(chunk_length)
+    order, model = CowSortedList(chunk_length), []
     for _ in range(200):
         fork, fork_model = order.fork(), model.copy()
-        for _ in range(dice.randrange(10)):
-            change(fork, fork_model, dice)
-            assert list(fork) == list(fork_model)
-            fork._check()
-        assert list(order) == list(model)
-        order._check()
+        for _ in range(prng.randrange(10)):
+            change_both(fork, fork_model, prng)
+            assert_equal(fork, fork_model, prng)
+        fork.shrink(10)
+        assert_equal(order, model, prng)
 
-        change(order, model, dice)  # the fork is not used any more
+        change_both(order, model, prng)
