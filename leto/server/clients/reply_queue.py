@@ -21,6 +21,7 @@ from leto.server.log.pending import (
     PendingBlocked,
     PendingRead,
     PendingReply,
+    PendingTransaction,
 )
 
 _LARGE_REPLY_BYTES: Final = 16 * 1024  # smaller replies need no memory reservation
@@ -89,15 +90,24 @@ class ReplyQueue:
         return isinstance(head, PendingReply) and head.may_block
 
     def has_ready_reply(self) -> bool:
-        """Return whether the head of the queue is an encoded reply, or a read that can execute."""
+        """Return whether the head of the queue is an encoded reply, or a read that can execute.
+
+        Replies that directly precede an unresolved EXEC, such as its QUEUED, do not count. They are
+        sent together with its reply, which saves a system call and a wake-up of the client.
+        """
         if not self.items:
             return False
         head = self.items[0]
-        return (
-            isinstance(head, bytes)
-            or head.encoded_reply is not None
-            or (isinstance(head, PendingRead) and head.is_ready)
-        )
+        if isinstance(head, bytes):
+            return not self._is_waiting_for_exec()
+        return head.encoded_reply is not None or (isinstance(head, PendingRead) and head.is_ready)
+
+    def _is_waiting_for_exec(self) -> bool:
+        """Return whether the first placeholder is that of a transaction, and is unresolved."""
+        for item in self.items:
+            if not isinstance(item, bytes):
+                return isinstance(item, PendingTransaction) and item.encoded_reply is None
+        return False
 
     def add(self, reply: bytes) -> None:
         """Queue an encoded reply after all earlier replies."""

@@ -49,6 +49,7 @@ from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import (
     PendingRead,
+    PendingTransaction,
     PendingWrite,
     ReplyTransform,
 )
@@ -138,7 +139,8 @@ class Submitter:
             inner_requests: The commands of a transaction.
         """
         admission = self._admission
-        command_name = "exec" if request[2] == TRANSACTION else "acl"
+        is_transaction = request[2] == TRANSACTION
+        command_name = "exec" if is_transaction else "acl"
         rejection = (
             admission.check_write(force_forward=True)
             if force_forward
@@ -150,7 +152,11 @@ class Submitter:
         if rejection is not None:
             connection.reply(transform(connection.translate_error(rejection, request)))
             return
-        write = PendingWrite(connection, [request], self._turn.now)
+        write = (
+            PendingTransaction(connection, [request], self._turn.now)
+            if is_transaction
+            else PendingWrite(connection, [request], self._turn.now)
+        )
         write.transform, write.is_tracked = transform, is_tracked
         write.has_scripts = any(map(has_script, inner_requests or [request]))
         write.needs_trial = self._large_writes.may_outgrow_memory(inner_requests) or any(

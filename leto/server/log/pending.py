@@ -249,7 +249,8 @@ class PendingReply:
             assert len(replies) == len(self.requests), "each request has exactly one reply"
             if self.transform is not None:
                 replies = [self.transform(reply) for reply in replies]
-            protocol, has_error, encoded = self.protocol, False, list[bytes]()
+            protocol, has_error = self.protocol, False
+            encoded: list[bytes] = []
             for reply in replies:
                 encoded.append(encode_reply(reply, protocol))
                 if reply is None:
@@ -396,6 +397,12 @@ class PendingWrite(PendingReply):
         if not self.encoded_reply:
             self.requests = self.requests[count:]
         return first_part
+
+
+class PendingTransaction(PendingWrite):
+    """A pending reply to EXEC. The replies before it, such as QUEUED, are sent together with it."""
+
+    __slots__ = ()
 
 
 class PendingRead(PendingReply):

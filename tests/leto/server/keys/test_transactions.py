@@ -48,6 +48,17 @@ def test_commands_between_multi_and_exec_are_done_together_in_order(client, comm
     assert expected == replies_to(client, "MULTI", *commands, "EXEC", "PING")
 
 
+def test_the_replies_to_a_pipelined_transaction_are_sent_together(world):
+    machine = world.founded()
+    client = world.client(machine)
+    machine.holds_disk = True
+
+    assert [] == replies_to(client, "MULTI", "INCR a", "EXEC")
+    machine.release_disk()
+
+    assert [OK, QUEUED, (1,)] == client.received()
+
+
 @pytest.mark.parametrize("wrong", ["NOSUCH", "SET a", "SNAPSHOT", "SET a " + "x" * 1_000])
 def test_one_refused_command_lets_exec_do_nothing(world, wrong):
     client = world.client(world.founded(limits=Limits(write_bytes_max=500)))
