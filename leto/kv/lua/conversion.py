@@ -38,21 +38,19 @@ _SCALAR_TYPES: Final = frozenset({bytes, int})
 
 def measure_reply(reply: Reply) -> tuple[int, int]:
     """Return the total size of a reply's strings in bytes, and its number of values."""
-    match reply:
-        case bytes():
-            return len(reply), 1
-        case tuple() if set(map(type, reply)) == {bytes}:
+    parts: Iterable[Reply]
+    if isinstance(reply, bytes):
+        return len(reply), 1
+    if isinstance(reply, tuple):
+        if set(map(type, reply)) == {bytes}:
             return sum(map(len, reply)), len(reply)  # type: ignore[arg-type]  # all members are bytes
-        case tuple():
-            parts: Iterable[Reply] = reply
-        case Push(members=parts) | SetReply(members=parts):
-            pass
-        case MapReply(pairs=pairs) | PairsReply(pairs=pairs):
-            parts = chain.from_iterable(pairs)
-        case Verbatim(text=text):
-            return len(text), 1
-        case _:
-            return 0, 1
+        parts = reply
+    elif isinstance(reply, Push | SetReply):
+        parts = reply.members
+    elif isinstance(reply, MapReply | PairsReply):
+        parts = chain.from_iterable(reply.pairs)
+    else:
+        return len(reply.text) if isinstance(reply, Verbatim) else 0, 1
     size_bytes, count = 0, 1
     for part in parts:
         part_bytes, part_count = measure_reply(part)

@@ -6,7 +6,6 @@ variables last for only one call.
 """
 
 from collections.abc import Mapping
-from functools import partial
 from typing import Final, TypeAlias
 
 from leto.kv import errors
@@ -16,7 +15,7 @@ from leto.kv.generic.dumps import decode_library_dump, dump_libraries
 from leto.kv.generic.glob import filter_and_charge
 from leto.kv.lua import FunctionInfo, Sandbox, check_name
 from leto.kv.lua.engines import ScriptMode
-from leto.kv.lua.interpreter import Interpreter
+from leto.kv.lua.interpreter import Invocation
 from leto.kv.lua.sandbox import LIBRARY_CHUNK_NAME, Functions, strip_shebang
 from leto.kv.lua.script_cache import SourceCache
 from leto.kv.lua.scripts import (
@@ -104,7 +103,6 @@ class Libraries:
         if may_write and (command.name == "fcall_ro" or mode is ScriptMode.READ):
             return _WRITE_FLAG_IN_READ_ONLY_CALL
         execute = executor_for_script_flags(self._databases, execute, function.flags)
-        keys, function_args = arguments[3 : 3 + key_count], arguments[3 + key_count :]
         context = ScriptContext(
             self._databases, db_index, stamp_ms, execute, mode, may_write=may_write
         )
@@ -112,13 +110,15 @@ class Libraries:
             strip_shebang(source), LIBRARY_CHUNK_NAME, is_limited=False
         )
         assert not isinstance(compiled, ErrorReply), "only valid libraries are stored"
-        run_function = partial(
-            self._sandbox.run,
-            Interpreter.run_function,
-            compiled,
-            (function_name, stamp_ms, keys, function_args, context),
+        invocation = Invocation(
+            compiled=compiled,
+            name=function_name,
+            is_function=True,
+            seed=stamp_ms,
+            key_count=key_count,
+            values=arguments[3:],
         )
-        return context.run(self._sandbox, run_function)
+        return context.run(self._sandbox, invocation)
 
     def is_read_only(self, arguments: Request) -> bool:
         """Return whether the function that an FCALL request names has the `no-writes` flag."""

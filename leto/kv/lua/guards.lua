@@ -231,8 +231,11 @@ local function check_moves(count)
   if count > CHEAP_MOVES then check_clock() end
 end
 
+local state = {has_called_insert = false}  -- for the prelude
+
 function table.insert(...)
   local values, position, value = ...
+  state.has_called_insert = true
   if type(values) == 'table' then
     if select('#', ...) == 2 then return insert(values, position) end
     position = select('#', ...) == 3 and to_int(position)
@@ -294,3 +297,5 @@ function _G.unpack(...)
   end
   return select(1, check_pcall('unpack', pcall(unpack, ...)))
 end
+
+return state

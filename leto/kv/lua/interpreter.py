@@ -21,11 +21,13 @@ process aborts. These invariants ensure that Lua never raises an error inside lu
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import sha1
-from typing import Final, Protocol, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
+
+import attrs
 
 from leto.kv.commands.table import REDIS_VERSION
 from leto.kv.lua import lupa_loader
-from leto.kv.lua.compiler import PIECE_BYTES, CompileError, compile_to_bytecode
+from leto.kv.lua.compiler import PIECE_BYTES, CompiledScript, CompileError, compile_to_bytecode
 from leto.kv.lua.conversion import (
     DEPTH_MAX,
     SAMPLED_BYTES,
@@ -96,47 +98,56 @@ _STATUS: Final = 6  # the value is the text of a status reply
 _OK: Final = (b"OK", _STATUS)
 
 
-class ScriptHost(Protocol):
-    """The environment of a running script: it executes commands and checks permissions."""
+class ScriptHost:
+    """The environment of a running script: it executes commands and checks permissions.
 
-    call_steps: int  # steps to charge for the last command
-    may_pause: bool  # whether the script may pause so that other clients are served
+    This base class is the host while no script runs, or while a library loads and cannot call
+    commands.
+    """
+
+    def __init__(self, *, may_pause: bool = False) -> None:
+        self.call_steps = 0  # steps to charge for the last command
+        self.may_pause = may_pause  # whether the script may pause so that other clients are served
 
     def call(self, request: Request) -> Reply | Incremental[Reply]:
         """Execute a command that the script has called."""
-        ...
+        raise AssertionError(f"only a running script can call {request[0]!r}")
 
     def allows(self, request: Request) -> bool:
         """Return whether ACL rules allow the script's user to run the request."""
-        ...
+        raise AssertionError(f"only a running script can check {request[0]!r}")
 
     def count_steps(self, steps: int) -> None:
         """Record that the script has done `steps` more units of work."""
-        ...
 
 
-class _NoScriptHost:
-    """The host while no script runs, or while a library loads and cannot call commands."""
-
-    call_steps = 0
-    may_pause = False
-
-    def call(self, _request: Request) -> Reply:
-        raise AssertionError("there is no redis.call")
-
-    def allows(self, _request: Request) -> bool:
-        raise AssertionError("there is no redis.acl_check_cmd")
-
-    def count_steps(self, steps: int) -> None:
-        pass
-
-
-_NO_SCRIPT_HOST: Final = _NoScriptHost()
+_NO_SCRIPT_HOST: Final = ScriptHost()
 
 
 Result = TypeVar("Result")
 
 ScriptResult: TypeAlias = Reply | LimitExceeded
+
+
+@attrs.frozen(kw_only=True)
+class Invocation:
+    """One call of a script or function.
+
+    Attributes:
+        compiled: The script, or the library that has the function.
+        name: The script's SHA-1 digest, or the function's name.
+        is_function: True for FCALL.
+        seed: The seed for `math.random`.
+        key_count: The number of leading `values` that are keys.
+        values: The keys, followed by the other arguments.
+    """
+
+    compiled: CompiledScript
+    name: bytes
+    is_function: bool
+    seed: int
+    key_count: int
+    values: Request
 
 
 class Interpreter:
@@ -182,7 +193,7 @@ class Interpreter:
         self._used_bytes: Callable[[], int] = self._lua.get_memory_used
         self._functions: dict[bytes, Value] = {}  # loaded chunks, keyed by their bytecode
         # State of the running script:
-        self._name = self._source_name = ""
+        self._name, self._source_name = b"", ""
         self._host: ScriptHost = _NO_SCRIPT_HOST
         self._exceeded_limit: LimitExceeded | None = None
         # Raised by a command; raised again once Lua has returned.
@@ -253,50 +264,28 @@ class Interpreter:
         del self._prepare, self._run_script, self._run_library, self._run_function, self._resume
         del self._lua, self._used_bytes, self.null
 
-    def run_script(
-        self,
-        code: bytes,
-        name: str,
-        seed: int,
-        keys: Request,
-        arguments: Request,
-        host: ScriptHost,
+    def run(
+        self, code: bytes, invocation: Invocation, host: ScriptHost
     ) -> ScriptResult | Incremental[ScriptResult]:
-        """Run a compiled script until it finishes or exceeds a limit.
+        """Run a script, or load a library and call one of its functions.
 
         Args:
-            code: The bytecode from `compile_script`.
-            name: The script's SHA-1 digest, for error messages.
-            seed: The seed for `math.random`.
-            keys: The script's KEYS.
-            arguments: The script's ARGV.
+            code: The bytecode of the script or library, for this interpreter's engine.
+            invocation: What to run, and with which arguments.
             host: Executes the commands that the script calls.
 
         Returns:
             The script's reply or the exceeded limit, wrapped in `Incremental` if the script has
             paused.
         """
-        self._reset_for_run(name, "@user_script", seed, host)
-        function = self._load_function(code, is_library=False)
-        return self._run_with_args(self._run_script, (function,), keys, arguments)
-
-    def run_function(
-        self,
-        code: bytes,
-        name: bytes,
-        seed: int,
-        keys: Request,
-        arguments: Request,
-        host: ScriptHost,
-    ) -> ScriptResult | Incremental[ScriptResult]:
-        """Load the library in `code`, and call its function `name`.
-
-        The other arguments and the result are as for `run_script`.
-        """
-        self._reset_for_run(to_text(name), "@user_function", seed, host)
+        name, is_function = invocation.name, invocation.is_function
+        source_name = "@user_function" if is_function else "@user_script"
+        self._reset_for_run(name, source_name, invocation.seed, host)
+        function = self._load_function(code, is_library=is_function)
+        if not is_function:
+            return self._run_with_args(self._run_script, (function,), invocation)
         self.registration = Registration(self)
-        function = self._load_function(code, is_library=True)
-        return self._run_with_args(self._run_function, (function, name), keys, arguments)
+        return self._run_with_args(self._run_function, (function, name), invocation)
 
     def run_library(self, code: bytes) -> ScriptResult | Incremental[ScriptResult]:
         """Run a library's top-level code, which adds its functions to `self.registration`.
@@ -304,7 +293,7 @@ class Interpreter:
         There is no script name and no host, so the code cannot call Redis commands. The random seed
         is 0. The run needs free memory for one value without string data: the loaded function.
         """
-        self._reset_for_run("", "@user_function", 0, _NO_SCRIPT_HOST)
+        self._reset_for_run(b"", "@user_function", 0, _NO_SCRIPT_HOST)
         self.registration = Registration(self)
         function = self._load_function(code, is_library=True)
         if not self._has_memory_for(0, 1):
@@ -314,7 +303,7 @@ class Interpreter:
     # Running a script.
 
     def _reset_for_run(
-        self, script_name: str, source_name: str, seed: int, host: ScriptHost
+        self, script_name: bytes, source_name: str, seed: int, host: ScriptHost
     ) -> None:
         """Reset the step counters, the protocol version and the random seed for a new script."""
         self._name, self._source_name = script_name, source_name
@@ -343,23 +332,22 @@ class Interpreter:
         self,
         entry_point: Callable[..., Value],
         leading_args: tuple[Value, ...],
-        keys: Request,
-        arguments: Request,
+        invocation: Invocation,
     ) -> ScriptResult | Incremental[ScriptResult]:
         """Call an entry point of the prelude with a script's keys and arguments.
 
         Lua receives `leading_args`, the number of keys, and then the keys and arguments. Many
         values are passed as one table, which is faster in lupa.
         """
-        values = keys + arguments
+        key_count, values = invocation.key_count, invocation.values
         if not self._has_memory_for(request_size_bytes(values), len(values) or 1):
             return TOO_MUCH_MEMORY
         if len(values) > DIRECT_VALUES_MAX:
             table = self._call_without_memory_limit(self.make_table, values)
             return self._exceeded_limit or self._call_lua(
-                entry_point, (*leading_args, len(keys), table)
+                entry_point, (*leading_args, key_count, table)
             )
-        return self._call_lua(entry_point, (*leading_args, len(keys), *values))
+        return self._call_lua(entry_point, leading_args + (key_count,) + values)  # noqa: RUF005 - faster than unpacking
 
     def _call_lua(
         self, entry_point: Callable[..., Value], values: tuple[Value, ...] = ()
@@ -428,7 +416,7 @@ class Interpreter:
         _, text, line = lua_result
         if text == b"ERR not enough memory":
             return TOO_MUCH_MEMORY
-        location = f" script: {self._name}, on {self._source_name}:{line}."
+        location = f" script: {to_text(self._name)}, on {self._source_name}:{line}."
         return ErrorReply(to_text(text) + (location if self._name else ""))
 
     # Callbacks from Lua. They must not raise exceptions (invariant 3).
@@ -520,7 +508,7 @@ class Interpreter:
         value: Value
         if reply is None:
             value = False
-        elif isinstance(reply, int):
+        elif isinstance(reply, int) or (isinstance(reply, bytes) and len(reply) < SAMPLED_BYTES):
             value = reply
         elif reply is OK:
             value = _OK
@@ -803,7 +791,7 @@ class Interpreter:
         `_FREE_COLLISIONS` strings are not counted.
         """
         long_strings = [
-            value for value in values if type(value) is bytes and len(value) >= SAMPLED_BYTES
+            value for value in values if isinstance(value, bytes) and len(value) >= SAMPLED_BYTES
         ]
         if not long_strings or not self.engine.counts_collisions:
             return

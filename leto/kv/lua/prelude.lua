@@ -43,7 +43,7 @@ end
 
 -- The coroutine that runs the scripts, one at a time.
 local worker, worker_loop
-local has_coroutines = false  -- whether a script has created coroutines of its own
+local has_coroutines, guards = false  -- whether a script has created coroutines; the guards' state
 
 local chunk_name = 'user_script'  -- 'user_function' while a library runs
 local saved_error, saved_line  -- the origin of an error that a guard has raised again
@@ -91,7 +91,7 @@ if add_guards then
     error('aborted', 0)
   end
 
-  add_guards(patterns, {
+  guards = add_guards(patterns, {
     check_clock = function() if poll_limits() then abort() end end,
     charge = function(new_steps) if on_tick(new_steps) then abort() end end,
     location = function() return chunk_name .. ':' .. current_line(running()) .. ': ' end,
@@ -595,6 +595,27 @@ if add_guards then
   end
 
   _G.loadstring = globals.loadstring  -- `load` passes it the text that it has collected
+end
+
+-- Shortcuts for the start and the end of a script.
+if add_guards then
+  local clean_up_fully, split_table = clean_up, split_arguments
+
+  function clean_up()
+    -- No other built-in can add a value to a read-only table.
+    if guards.has_called_insert then
+      guards.has_called_insert = false
+      return clean_up_fully()
+    end
+    rawset(env, 'KEYS', nil)
+    rawset(env, 'ARGV', nil)
+    return not has_coroutines
+  end
+
+  function split_arguments(key_count, first, ...)
+    if key_count == 1 and type(first) == 'string' then return {first}, {...} end
+    return split_table(key_count, first, ...)
+  end
 end
 
 return prepare, run_script, run_library, run_function, resume_script

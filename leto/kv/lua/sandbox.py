@@ -8,14 +8,14 @@ reuse. `prelude.lua` ensures that a script cannot observe earlier ones. Only int
 usual engine, Lua 5.1, are reused.
 """
 
-from collections.abc import Callable, Mapping
-from typing import Final, TypeAlias, TypeVarTuple
+from collections.abc import Mapping
+from typing import Final, TypeAlias
 
 from leto.kv.lua import lupa_loader
 from leto.kv.lua.compiler import BytecodeCache, CompiledScript, CompileError, compile_to_bytecode
 from leto.kv.lua.conversion import to_text
 from leto.kv.lua.engines import LUA51, LUAJIT, Engine
-from leto.kv.lua.interpreter import Interpreter, ScriptResult
+from leto.kv.lua.interpreter import Interpreter, Invocation, ScriptHost, ScriptResult
 from leto.kv.lua.limits import (
     MEMORY_BYTES_MAX,
     SLOW_STEPS_PER_US,
@@ -43,9 +43,6 @@ _COMPILE_ERRORS: Final = {
     SCRIPT_CHUNK_NAME: "Error compiling script (new function)",
     LIBRARY_CHUNK_NAME: "Error compiling function",
 }
-
-Arguments = TypeVarTuple("Arguments")
-
 
 Functions: TypeAlias = Mapping[bytes, FunctionInfo]
 """The functions of one library, by name."""
@@ -106,11 +103,7 @@ class Sandbox:
         return compiled
 
     def run(
-        self,
-        run: Callable[[Interpreter, bytes, *Arguments], ScriptResult | Incremental[ScriptResult]],
-        compiled: CompiledScript,
-        arguments: tuple[*Arguments],
-        engine: Engine,
+        self, invocation: Invocation, host: ScriptHost, engine: Engine
     ) -> ScriptResult | Incremental[ScriptResult]:
         """Run a script or function in a suitable interpreter.
 
@@ -121,9 +114,8 @@ class Sandbox:
         retry a script that caused too many string hash collisions in Lua 5.1.
 
         Args:
-            run: `Interpreter.run_script` or `Interpreter.run_function`.
-            compiled: The script or library.
-            arguments: The arguments for `run` that follow the bytecode.
+            invocation: What to run, and with which arguments.
+            host: Executes the commands that the script calls.
             engine: The engine to use.
 
         Returns:
@@ -132,9 +124,10 @@ class Sandbox:
         """
         if not lupa_loader.HAS_LUA:
             return lupa_loader.NO_LUA
+        compiled = invocation.compiled
         if not engine.is_guarded:
             interpreter = Interpreter(engine)
-            result = run_to_end(run(interpreter, compiled.code, *arguments))
+            result = run_to_end(interpreter.run(compiled.code, invocation, host))
             interpreter.close()
             return result
         if self._now_us() > TIME_MAX_US:
@@ -152,7 +145,7 @@ class Sandbox:
             )
             self._idle_interpreter = None  # a script that pauses keeps its interpreter
         interpreter.limit_memory(self._allowance)
-        reply = run(interpreter, code, *arguments)
+        reply = interpreter.run(code, invocation, host)
         if isinstance(reply, Incremental):
             return Incremental(self._finish_in_steps(interpreter, reply.steps))
         self._reuse_or_close(interpreter)

@@ -15,7 +15,6 @@ expires after up to an hour without use. One sent with SCRIPT LOAD never expires
 """
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from hashlib import sha1
 from typing import Final
 
@@ -29,8 +28,8 @@ from leto.kv.errors import CommandError, call_or_error_reply, required
 from leto.kv.generic.dumps import dump_bytes_min
 from leto.kv.lua import SCRIPT_FLAGS, LimitExceeded, Sandbox, ScriptResult, legacy
 from leto.kv.lua.compiler import CompiledScript
-from leto.kv.lua.engines import LUA51, LUAJIT, Engine, ScriptMode
-from leto.kv.lua.interpreter import Interpreter
+from leto.kv.lua.engines import LUA51, LUAJIT, ScriptMode
+from leto.kv.lua.interpreter import Invocation, ScriptHost
 from leto.kv.lua.limits import MEMORY_BYTES_MAX, TOO_MANY_COLLISIONS
 from leto.kv.lua.sandbox import SCRIPT_CHUNK_NAME, strip_shebang
 from leto.kv.lua.script_cache import SourceCache
@@ -130,17 +129,18 @@ class Scripts:
             self._sources.store_for(_EVAL_CACHE_TTL_MS, digest, source)
         if flags is not None:
             execute = executor_for_script_flags(self._databases, execute, flags)
-        keys, script_args = arguments[3 : 3 + key_count], arguments[3 + key_count :]
         context = ScriptContext(
             self._databases, db_index, stamp_ms, execute, mode, may_write=may_write
         )
-        run_script = partial(
-            self._sandbox.run,
-            Interpreter.run_script,
-            compiled,
-            (digest.decode(), stamp_ms, keys, script_args, context),
+        invocation = Invocation(
+            compiled=compiled,
+            name=digest,
+            is_function=False,
+            seed=stamp_ms,
+            key_count=key_count,
+            values=arguments[3:],
         )
-        return context.run(self._sandbox, run_script)
+        return context.run(self._sandbox, invocation)
 
     def is_read_only(self, arguments: Request) -> bool:
         """Return whether the script of an EVAL or EVALSHA request declares the `no-writes` flag."""
@@ -315,30 +315,33 @@ class AsUser:
         return denial.error_in_script(self.username)
 
 
-@attrs.define(eq=False)
-class ScriptContext:
+class ScriptContext(ScriptHost):
     """The environment of one run of a script or function, which executes its `redis.call`s.
     It tracks the selected database, checks each command, and counts its cost in steps.
     """
 
-    _databases: Databases
-    _db_index: int
-    _stamp_ms: int
-    _execute: Execute
-    _mode: ScriptMode
-    _may_write: bool
-    call_steps: int = 0  # steps to charge for the last command
-    may_pause: bool = False
-    _steps: int = 0  # total steps, counted here only if there is no `script_record`
-
-    def __attrs_post_init__(self) -> None:
+    def __init__(
+        self,
+        databases: Databases,
+        db_index: int,
+        stamp_ms: int,
+        execute: Execute,
+        mode: ScriptMode,
+        *,
+        may_write: bool,
+    ) -> None:
         """Allow the script to pause for other clients only if the leader's record of it says so."""
-        record = self._databases.script_record
-        self.may_pause = record is not None and record.may_pause
+        record = databases.script_record
+        super().__init__(may_pause=record is not None and record.may_pause)
+        self._databases = databases
+        self._db_index = db_index
+        self._stamp_ms = stamp_ms
+        self._execute = execute
+        self._mode = mode
+        self._may_write = may_write
+        self._steps = 0  # total steps, counted here only if there is no `script_record`
 
-    def run(
-        self, sandbox: Sandbox, run: Callable[[Engine], ScriptResult | Incremental[ScriptResult]]
-    ) -> Reply | Incremental[Reply]:
+    def run(self, sandbox: Sandbox, invocation: Invocation) -> Reply | Incremental[Reply]:
         """Run the script and return its reply. A script that exceeds a limit has no effect.
 
         When the leader records the script's effects, the script runs on a fork of the data, and
@@ -348,26 +351,26 @@ class ScriptContext:
 
         Args:
             sandbox: The sandbox in which the script runs.
-            run: `Sandbox.run` with all arguments bound except the engine.
+            invocation: What to run, and with which arguments.
         """
         record = self._databases.script_record
         # There is a record only while the leader runs the script on a fork.
         if record is not None:
-            result = run(LUAJIT if record.is_jit else LUA51)
+            result = sandbox.run(invocation, self, LUAJIT if record.is_jit else LUA51)
             if isinstance(result, Incremental):
                 return Incremental(_finish_in_steps(record, result.steps))
             return _record_result(record, result)
         if self._mode is ScriptMode.LEGACY:
             with self._databases.undoable() as undo_log:
-                result = run_to_end(run(legacy.LEVEL_2))
+                result = run_to_end(sandbox.run(invocation, self, legacy.LEVEL_2))
                 if self._may_write and isinstance(result, LimitExceeded):
                     undo_log.undo()
             return _to_reply(result)
         initial_db_index = self._db_index  # the script may select another database
-        result = run_to_end(run(LUA51))
+        result = run_to_end(sandbox.run(invocation, self, LUA51))
         if result is TOO_MANY_COLLISIONS:
             self._db_index = initial_db_index
-            result = run_to_end(run(LUAJIT))
+            result = run_to_end(sandbox.run(invocation, self, LUAJIT))
         sandbox.add_steps(self._steps)
         return _to_reply(result)
 

@@ -165,20 +165,23 @@ class JsonCodec:
     def _encode_table(self, pairs: list[tuple[Value, Value]], depth: int) -> bytes:
         """Encode a table as an array if its keys are dense indices, and otherwise as an object."""
         highest_index, encode = highest_array_index(pairs), self.encode
-        converts_sparse_to_object, ratio, safe_size = [
-            to_number(self._setting(name)) for name in _SPARSE_SETTINGS
-        ]
-        is_sparse = ratio > 0 and highest_index > safe_size and highest_index > ratio * len(pairs)
-        if is_sparse and not converts_sparse_to_object:
-            raise ValueError("Cannot serialise table: excessively sparse array")
-        if highest_index and not is_sparse:
+        if highest_index and self._is_dense(highest_index, len(pairs)):
             members = dict(pairs)
             indices = range(1, highest_index + 1)
             return b"[%b]" % b",".join([encode(members.get(index), depth) for index in indices])
-        fields = [(_key_to_string(key), value) for key, value in pairs]
         return b"{%b}" % b",".join(
-            [b"%b:%b" % (encode(key), encode(value, depth)) for key, value in fields]
+            [b"%b:%b" % (encode(_key_to_string(key)), encode(value, depth)) for key, value in pairs]
         )
+
+    def _is_dense(self, highest_index: int, member_count: int) -> bool:
+        """Return whether an array has few gaps. If not, raise unless it may become an object."""
+        converts_sparse_to_object, ratio, safe_size = [
+            to_number(self._setting(name)) for name in _SPARSE_SETTINGS
+        ]
+        is_sparse = ratio > 0 and highest_index > safe_size and highest_index > ratio * member_count
+        if is_sparse and not converts_sparse_to_object:
+            raise ValueError("Cannot serialise table: excessively sparse array")
+        return not is_sparse
 
     def decode(self, text: Value) -> Value:
         """Implement `cjson.decode`: parse JSON into Lua values."""

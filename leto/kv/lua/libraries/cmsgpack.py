@@ -186,10 +186,13 @@ class MessagePackCodec:
 
     def _make_map(self, parts: list[Value]) -> Value:
         """Create a Lua table from alternating keys and values."""
-        for key in parts[::2]:
+        members: dict[Value, Value] = {}
+        for index in range(0, len(parts), 2):
+            key = parts[index]
             if key is None or key != key:  # noqa: PLR0124 - tests for NaN
                 raise LibraryError(f"ERR table index is {'nil' if key is None else 'NaN'}")
-        return self._lua.make_table(dict(zip(parts[::2], parts[1::2], strict=True)))
+            members[key] = parts[index + 1]
+        return self._lua.make_table(members)
 
 
 def _read_size(tag: int, data: bytes, offset: int) -> tuple[int, int]:
