@@ -81,12 +81,19 @@ def untrack_gc(container: Container) -> Container:
 
 def run_steps(steps: Generator[object, None, Result]) -> Result:
     """Run all steps without pausing, and return the result."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            result: Result = end.value
-            return result
+    # Catching `StopIteration` would be simpler, but takes microseconds in compiled code.
+    results: list[Result] = []
+    for _ in _collect_result(steps, results):
+        pass
+    return results[0]
+
+
+def _collect_result(
+    steps: Generator[object, None, Result], results: list[Result]
+) -> Iterator[object]:
+    """Yield what `steps` yields, and then append its result to `results`."""
+    result = yield from steps
+    results.append(result)
 
 
 def run_to_end(result: Result | Incremental[Result]) -> Result:

@@ -35,10 +35,10 @@ def parse_double(text: bytes) -> float | None:
 
 def format_double(number: float) -> bytes:
     """Format a double as Redis does, so that `parse_double` returns the same value."""
+    if -_INTEGER_MAX <= number <= _INTEGER_MAX and float(integer := int(number)) == number:
+        return b"%d" % integer if integer or math.copysign(1.0, number) > 0 else b"-0"
     if not math.isfinite(number):
         return b"%a" % number
-    if number.is_integer() and abs(number) <= _INTEGER_MAX:
-        return b"%d" % number if number or math.copysign(1, number) > 0 else b"-0"
     shortest = Decimal(repr(number))
     exponent = shortest.adjusted()
     # The power of ten of the last digit.

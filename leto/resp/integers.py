@@ -11,12 +11,15 @@ INTEGER_MIN: Final = -(2**63)
 INTEGER_MAX: Final = 2**63 - 1
 
 _DIGITS_MAX: Final = 20  # the length of -2**63, including its sign
+_SMALL_INTEGERS: Final = {b"%d" % number: number for number in range(-1, 1_000)}
 
 
 def parse_integer(text: bytes) -> int | None:
     """Parse a signed 64-bit integer in canonical form. Return None for any other text."""
     if len(text) > _DIGITS_MAX:
         return None
+    if (number := _SMALL_INTEGERS.get(text)) is not None:
+        return number
     try:
         number = int(text)
     except ValueError:

@@ -217,19 +217,17 @@ def is_large_reply(reply: Reply) -> bool:
     """
     if isinstance(reply, _SCALAR_TYPES):
         return isinstance(reply, bytes) and len(reply) > LONG_BYTES
-    members: tuple[object, ...]
-    match reply:
-        case tuple():
-            if len(reply) <= _FEW_MEMBERS:
-                return any(map(is_large_reply, reply)) or reply_size_bytes(reply) > LONG_BYTES
-            members = reply
-        case MapReply(pairs=pairs) | PairsReply(pairs=pairs):
-            members = pairs
-        case SetReply(members=set_members):
-            members = set_members
-        case _:
-            return False
-    return len(members) > ELEMENTS_AT_ONCE or reply_size_bytes(reply) > LONG_BYTES
+    if isinstance(reply, tuple):
+        member_count = len(reply)
+        if member_count <= _FEW_MEMBERS and any(map(is_large_reply, reply)):
+            return True
+    elif isinstance(reply, _PAIRED_TYPES):
+        member_count = len(reply.pairs)
+    elif isinstance(reply, SetReply):
+        member_count = len(reply.members)
+    else:
+        return False
+    return member_count > ELEMENTS_AT_ONCE or reply_size_bytes(reply) > LONG_BYTES
 
 
 def encode_in_steps(reply: Reply, protocol: Protocol) -> Iterator[bytes]:

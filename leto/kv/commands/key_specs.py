@@ -175,7 +175,8 @@ def keys_with_access(command: Command, request: Request) -> list[tuple[bytes, st
         keys = spec.find_keys(request, option_lengths)
         if keys is None:
             return None
-        result += [(key, _access_of(command, request, spec.access)) for key in keys]
+        access = _access_of(command, request, spec.access)
+        result += [(key, access) for key in keys]
     return result
 
 

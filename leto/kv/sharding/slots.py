@@ -115,10 +115,9 @@ def _slot_of_keys(command: Command, request: Request) -> int:
     if command.subcommands or "movablekeys" in command.flags:
         has_valid_arity = command.subcommand_of(request).accepts_arg_count(len(request))
         keys = keys_with_access(command, request) if has_valid_arity else None
-        slots = [slot_of(key) for key, _ in keys or ()]
-        return common_slot(
-            slots + _slots_of_patterns(request) if command.name in _SORT_COMMANDS else slots
-        )
+        slot = common_slot(map(slot_of, [key for key, _ in keys or ()]))
+        is_sort = command.name in _SORT_COMMANDS
+        return common_slot([slot, *_slots_of_patterns(request)]) if is_sort else slot
     return common_slot(map(slot_of, command.keys_of(request)))
 
 

@@ -11,7 +11,9 @@ reads, and on the leader's fork (`leto.kv.memory_guard`).
 Invariant: there are no limits while a log entry is applied.
 """
 
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NoReturn
+
+import attrs
 
 from leto.kv.errors import CommandError
 from leto.resp import ErrorReply, MapReply, PairsReply, Reply, SetReply
@@ -34,7 +36,8 @@ _REFERENCE_BYTES: Final = 16  # in a list, and in the tuple that is built from i
 _OBJECT_BYTES: Final = 56
 
 
-class Headroom(NamedTuple):
+@attrs.frozen
+class Headroom:
     """The memory that one log entry may use: for new data, and for replies and temporary values."""
 
     growth_bytes: int = 1 << 62

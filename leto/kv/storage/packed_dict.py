@@ -72,11 +72,11 @@ class PackedDict:
         """Set an item that `can_hold` accepts. Return the previous value, or None for a new key."""
         packed, start = self._packed, self._find_value(key)
         if start < 0:
-            self._packed = b"".join([packed, _KEY_MARKER, key, _VALUE_MARKER, value])
+            self._packed = b"%b\xff%b\xfe%b" % (packed, key, value)
             self._count += 1
             return None
         end = self._find_value_end(start)
-        self._packed = packed[:start] + value + packed[end:]
+        self._packed = b"%b%b%b" % (packed[:start], value, packed[end:])
         return packed[start:end]
 
     def pop(self, key: bytes) -> bytes | None:
@@ -121,12 +121,12 @@ class PackedDict:
         # A key with a value marker could match several adjacent items.
         if len(key) >= len(self._packed) or _VALUE_MARKER_BYTE in key:
             return -1
-        offset = self._packed.find(_KEY_MARKER + key + _VALUE_MARKER)
+        offset = self._packed.find(b"\xff%b\xfe" % key)  # faster than adding the markers
         return -1 if offset < 0 else offset + len(key) + 2
 
     def _find_value_end(self, start: int) -> int:
         """Return the offset just past the value that starts at `start`."""
-        end = self._packed.find(_KEY_MARKER, start)
+        end = self._packed.find(_KEY_MARKER_BYTE, start)
         return len(self._packed) if end < 0 else end
 
 

@@ -63,10 +63,10 @@ class PackedScores:
         # A member with a separator could match several adjacent members.
         if len(member) >= len(self._members) or _SEPARATOR_BYTE in member:
             return None
-        offset = self._members.find(_SEPARATOR + member + _SEPARATOR)
+        offset = self._members.find(b"\xff%b\xff" % member)  # faster than adding the separators
         if offset < 0:
             return None
-        return self._positions.index(self._members.count(_SEPARATOR, 0, offset))
+        return self._positions.index(self._members.count(_SEPARATOR_BYTE, 0, offset))
 
     def count_below(self, score: float) -> int:
         """Count the members that have a lower score."""

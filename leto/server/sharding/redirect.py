@@ -10,6 +10,7 @@ several hash slots, because these will stop working after the first split.
 """
 
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 import attrs
@@ -111,9 +112,7 @@ class Redirector:
 
         Only the start of a large transaction is inspected; the state machine checks the rest.
         """
-        slots = [
-            slot_of(key) for (_, key), _ in zip(watched, range(INSPECTED_ARGS_MAX), strict=False)
-        ]
+        slots = [slot_of(key) for _, key in islice(watched, INSPECTED_ARGS_MAX)]
         slots += [
             slot_of_request(request)
             for request in requests[:INSPECTED_ARGS_MAX]

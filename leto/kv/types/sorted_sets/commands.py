@@ -9,7 +9,7 @@ import math
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import chain, takewhile
+from itertools import chain
 from operator import itemgetter
 from typing import ClassVar, Final, Self
 
@@ -287,7 +287,12 @@ _ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 
 def zadd_options(arguments: Request) -> list[bytes]:
     """Return the options between the key and the first score of a ZADD request, in upper case."""
-    return list(takewhile(_ADD_OPTIONS.__contains__, map(bytes.upper, arguments[2:])))
+    options: list[bytes] = []
+    for argument in arguments[2:]:
+        if (option := argument.upper()) not in _ADD_OPTIONS:
+            break
+        options.append(option)
+    return options
 
 
 @command(
@@ -303,7 +308,7 @@ def zadd(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
         return errors.SYNTAX
     if b"NX" in options and b"XX" in options:
         return errors.XX_WITH_NX
-    if sum([option in options for option in (b"NX", b"GT", b"LT")]) > 1:
+    if len(options) > 1 and sum([option in options for option in (b"NX", b"GT", b"LT")]) > 1:
         return errors.GT_LT_OR_NX
     if b"INCR" in options and len(pairs) > 2:  # noqa: PLR2004 - one score and one member
         return errors.INCR_WITH_SEVERAL_PAIRS

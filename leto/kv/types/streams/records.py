@@ -11,7 +11,9 @@ import re
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
+
+import attrs
 
 from leto.kv.errors import INVALID_STREAM_ID, required
 
@@ -72,7 +74,8 @@ def previous_id(stream_id: StreamId) -> StreamId:
     return (int.from_bytes(stream_id, "big") - 1).to_bytes(ID_BYTES, "big")
 
 
-class _Block(NamedTuple):
+@attrs.frozen
+class _Block:
     """An immutable run of consecutive records, which copies of a `Records` can share."""
 
     records: tuple[bytes, ...]
@@ -171,8 +174,8 @@ class Records:
         """Add a record whose id is higher than all others, starting a new block if necessary."""
         record_bytes = len(record) + RECORD_OVERHEAD_BYTES
         if self.blocks and len(self.blocks[-1].records) < _BLOCK_RECORDS:
-            records, size_bytes = self.blocks[-1]
-            self.blocks[-1] = _Block((*records, record), size_bytes + record_bytes)
+            last = self.blocks[-1]
+            self.blocks[-1] = _Block(last.records + (record,), last.size_bytes + record_bytes)  # noqa: RUF005 - faster than unpacking
         else:
             self.blocks.append(_Block((record,), record_bytes))
         self.count += 1
@@ -197,7 +200,7 @@ class Records:
         popped.blocks = self.blocks[:full_blocks]
         del self.blocks[:full_blocks]
         if remaining and self.blocks:
-            records, size_bytes = self.blocks[0]
+            records, size_bytes = self.blocks[0].records, self.blocks[0].size_bytes
             partial_block = _make_block(records[:remaining])
             popped.blocks.append(partial_block)
             self.blocks[0] = _Block(records[remaining:], size_bytes - partial_block.size_bytes)
