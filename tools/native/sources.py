@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from tools.native.calls import find_type_tuples, inline_builtin_calls
 from tools.native.classes import expand_classes
 from tools.native.constants import declare_constants
 
@@ -17,6 +18,7 @@ _ROOT: Final = Path(__file__).resolve().parents[2]
 # Glob patterns below `leto`.
 _COMPILED: Final = (
     "checksums.py",
+    "control_commands.py",
     "ropes.py",
     "steps.py",
     "resp/*.py",
@@ -35,6 +37,8 @@ _COMPILED: Final = (
     "server/program/program.py",
     "server/program/watchers.py",
     "wal/*.py",
+    "kv/acl.py",
+    "kv/commands/key_specs.py",
     "kv/commands/options.py",
     "kv/commands/table.py",
     "kv/commands/stepwise.py",
@@ -43,6 +47,7 @@ _COMPILED: Final = (
     "kv/sharding/slots.py",
     "kv/sharding/shard_map.py",
     "kv/storage/buckets.py",
+    "kv/storage/cow_sorted_list.py",
     "kv/storage/databases.py",
     "kv/storage/keyspace.py",
     "kv/storage/expiry_index.py",
@@ -57,8 +62,10 @@ _COMPILED: Final = (
     "kv/generic/commands.py",
     "kv/lua/compiler.py",
     "kv/lua/conversion.py",
+    "kv/lua/engines.py",
     "kv/lua/interpreter.py",
     "kv/lua/libraries/cmsgpack.py",
+    "kv/lua/limits.py",
     "kv/lua/sandbox.py",
     "kv/lua/scripts.py",
     "kv/lua/script_cache.py",
@@ -66,6 +73,7 @@ _COMPILED: Final = (
     "kv/rdb/input.py",
     "kv/requests/classify.py",
     "kv/requests/envelope.py",
+    "kv/requests/sessions.py",
     "kv/requests/transactions.py",
     "kv/script_effects.py",
     "kv/script_recording.py",
@@ -90,7 +98,6 @@ _INTERPRETED: Final = (
     "__init__.py",
     # Rarely used code.
     "clients/*_command*.py",
-    "clients/auth.py",
     "clients/pubsub.py",
     "clients/reply_filter.py",
     "sharding/info.py",
@@ -101,7 +108,6 @@ _INTERPRETED: Final = (
     "keys/*_command*.py",
     "keys/declarations.py",
     "keys/tracking.py",
-    "keys/transactions.py",
     "wire/handshake.py",
     "wire/auth.py",
     # Interpreted code inherits from these classes.
@@ -152,6 +158,7 @@ def write_sources(folder: Path) -> Sequence[str]:
         shutil.copy(Path(__file__).with_name(Path(replaced).name), package / replaced)
     compiled: list[str] = []
     paths = {path for pattern in _COMPILED for path in package.glob(pattern)}
+    type_tuples = find_type_tuples([path.read_text("utf-8") for path in sorted(paths)])
     for path in sorted(paths | {adapters / name for name in _ADAPTERS}):
         if any(map(path.match, _INTERPRETED)):
             continue
@@ -159,7 +166,7 @@ def write_sources(folder: Path) -> Sequence[str]:
         allows_subclasses = any(map(path.match, _SUBCLASSABLE))
         expanded = expand_classes(path.read_text("utf-8"), allows_subclasses=allows_subclasses)
         _check_defaults(module, expanded)
-        path.write_text(declare_constants(expanded), "utf-8")
+        path.write_text(declare_constants(inline_builtin_calls(expanded, type_tuples)), "utf-8")
         compiled.append(module)
     shutil.copy(Path(__file__).with_name("fields.py"), package / "native_fields.py")
     return compiled
