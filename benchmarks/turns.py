@@ -21,7 +21,7 @@ from typing import TypeAlias
 
 import attrs
 
-from benchmarks.speed.throughput import SCRIPT
+from benchmarks.speed.workloads import RATE_LIMITER
 from benchmarks.support.report import parser, run, table
 from leto.machine import StateMachine
 from leto.resp import Request, encode_request
@@ -69,7 +69,7 @@ Executed: TypeAlias = Counter[CodeType]
 
 SET: Request = (b"SET", b"key", b"x" * 64)
 GET: Request = (b"GET", b"key")
-EVALSHA: Request = (b"EVALSHA", sha1(SCRIPT.encode()).hexdigest().encode(), b"1", b"rate")  # noqa: S324
+EVALSHA: Request = (b"EVALSHA", sha1(RATE_LIMITER.encode()).hexdigest().encode(), b"1", b"rate")  # noqa: S324
 
 
 def _no() -> None:
@@ -260,7 +260,7 @@ def measure() -> Turns:
     bytecodes: dict[str, dict[str, float]] = {}
     for command in (SET, GET, EVALSHA):
         if command is EVALSHA:
-            cluster.execute(cluster.leader, (b"SCRIPT", b"LOAD", SCRIPT.encode()), 1)
+            cluster.execute(cluster.leader, (b"SCRIPT", b"LOAD", RATE_LIMITER.encode()), 1)
         for clients in CLIENTS:
             executed = cluster.execute(cluster.leader, command, clients, cluster.leader)
             label = f"{command[0].decode()}, {_clients(clients)}"

@@ -6,7 +6,7 @@ table of keys are filled, so that their fixed sizes count towards no row.
 """
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +15,14 @@ import attrs
 from benchmarks.support.client import Client, number
 from benchmarks.support.cluster import one_node, redis_server, scratch_directory
 from benchmarks.support.processes import Program
-from benchmarks.support.report import parser, run, table
+from benchmarks.support.report import (
+    REDIS,
+    add_installations_flag,
+    installations_by_name,
+    markdown_table,
+    parser,
+    run,
+)
 
 WITHIN_S: Final = 3600
 _ELEMENTS_PER_PIPELINE: Final = 1_000
@@ -52,66 +59,73 @@ class Shape:
 
 
 @attrs.frozen(kw_only=True)
-class Row:
-    """The bytes per key for one shape of value."""
+class ServerMemory:
+    """The memory of one server."""
 
-    shape: str
-    key_count: int
-    leto_bytes: int
-    counted_bytes: int  # Leto's estimate, which counts against `maxmemory`
-    redis_bytes: int
+    empty_bytes: int
+    warm_bytes: int  # after the warm-up
+    bytes_per_key: Mapping[str, int]  # by shape
+    counted_bytes_per_key: Mapping[str, int]  # the server's own figure, for `maxmemory`
 
 
 @attrs.frozen(kw_only=True)
 class Memory:
     """The result of the benchmark."""
 
-    rows: Sequence[Row]
-    empty_node_bytes: int
-    warm_node_bytes: int
+    servers: Mapping[str, ServerMemory]  # the installations of Leto, and then redis-server
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """Return a table with a row for each shape, and the node's size before the first row."""
-        header = ("bytes per key", "keys", "Leto", "redis-server", "counted by Leto")
-        cells: list[list[str]] = []
-        for row in self.rows:
-            figures = (row.key_count, row.leto_bytes, row.redis_bytes, row.counted_bytes)
-            cells.append([row.shape, *[f"{figure:,}" for figure in figures]])
-        return [
-            *table(header, cells),
-            f"empty node: {self.empty_node_bytes / 1e6:.0f} MB",
-            f"after the warm-up: {self.warm_node_bytes / 1e6:.0f} MB",
+        """Return a table with a row for each shape, and the nodes' sizes before the first row."""
+        first_name, first = next(iter(self.servers.items()))
+        columns = [server.bytes_per_key for server in self.servers.values()]
+        rows = [
+            [shape, *[f"{column[shape]:,}" for column in (*columns, first.counted_bytes_per_key)]]
+            for shape in first.bytes_per_key
         ]
+        sizes = [
+            f"{name} takes {server.empty_bytes / 1e6:.0f} MB when it is empty,"
+            f" and {server.warm_bytes / 1e6:.0f} MB after the warm-up."
+            for name, server in self.servers.items()
+        ]
+        header = ["Bytes per key", *self.servers, f"counted by {first_name}"]
+        return [*markdown_table(header, rows), "", *sizes]
 
 
-def measure(parent: Path | None, *, element_count: int, leto: Path | None) -> Memory:
-    """Write about `element_count` elements of each shape to both servers."""
+def measure(
+    parent: Path | None, *, element_count: int, installations: Mapping[str, Path | None]
+) -> Memory:
+    """Write about `element_count` elements of each shape to a node of each Leto, and to Redis."""
+    servers: dict[str, ServerMemory] = {}
+    for name, leto in installations.items():
+        with scratch_directory(parent) as scratch, one_node(scratch, leto) as node:
+            servers[name] = _measure_server(node.program, node.port, element_count)
+    with scratch_directory(parent) as scratch, redis_server(scratch, syncs=False) as redis:
+        servers[REDIS] = _measure_server(redis.program, redis.port, element_count)
+    return Memory(servers=servers)
+
+
+def _measure_server(server: Program, port: int, element_count: int) -> ServerMemory:
+    """Warm up an empty server, and then add the keys of one shape after the other."""
     shapes = [Shape("string", 1)]
     shapes += [Shape(type_name, count) for type_name in _COMMANDS for count in _ELEMENT_COUNTS]
-    rows: list[Row] = []
-    with (
-        scratch_directory(parent) as scratch,
-        one_node(scratch, leto) as node,
-        redis_server(scratch, syncs=False) as redis,
-    ):
-        empty_node_bytes = node.program.memory_bytes()
-        _warm_up(node.port)
-        _warm_up(redis.port)
-        warm_node_bytes = node.program.memory_bytes()
-        keys = range(0)
-        for shape in shapes:
-            keys = range(keys.stop, keys.stop + max(element_count // shape.element_count, 1))
-            counted_bytes_before = _read_counted_bytes(node.port)
-            row = Row(
-                shape=str(shape),
-                key_count=len(keys),
-                leto_bytes=_measure_bytes_per_key(node.program, node.port, shape, keys),
-                counted_bytes=(_read_counted_bytes(node.port) - counted_bytes_before) // len(keys),
-                redis_bytes=_measure_bytes_per_key(redis.program, redis.port, shape, keys),
-            )
-            rows.append(row)
-    return Memory(rows=rows, empty_node_bytes=empty_node_bytes, warm_node_bytes=warm_node_bytes)
+    empty_bytes = server.memory_bytes()
+    _warm_up(port)
+    warm_bytes = server.memory_bytes()
+    resident: dict[str, int] = {}
+    counted: dict[str, int] = {}
+    keys = range(0)
+    for shape in shapes:
+        keys = range(keys.stop, keys.stop + max(element_count // shape.element_count, 1))
+        counted_bytes_before = _read_counted_bytes(port)
+        resident[str(shape)] = _measure_bytes_per_key(server, port, shape, keys)
+        counted[str(shape)] = (_read_counted_bytes(port) - counted_bytes_before) // len(keys)
+    return ServerMemory(
+        empty_bytes=empty_bytes,
+        warm_bytes=warm_bytes,
+        bytes_per_key=resident,
+        counted_bytes_per_key=counted,
+    )
 
 
 def _warm_up(port: int) -> None:
@@ -136,7 +150,7 @@ def _measure_bytes_per_key(server: Program, port: int, shape: Shape, key_numbers
 
 
 def _read_counted_bytes(port: int) -> int:
-    """Return a node's estimate of the size of its data."""
+    """Return a server's estimate of the size of its data."""
     with Client(port) as client:
         return number(client.information("memory").get("used_memory_dataset"))
 
@@ -152,10 +166,14 @@ def main() -> int:
         metavar="N",
         help="the strings or elements of each row (default: a million)",
     )
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program instead")
+    add_installations_flag(flags)
     arguments = flags.parse_args()
     return run(
-        lambda: measure(arguments.directory, element_count=arguments.elements, leto=arguments.leto),
+        lambda: measure(
+            arguments.directory,
+            element_count=arguments.elements,
+            installations=installations_by_name(arguments.leto),
+        ),
         as_json=arguments.json,
         within_s=WITHIN_S,
     )

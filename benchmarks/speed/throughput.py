@@ -21,7 +21,7 @@ from pathlib import Path
 import attrs
 
 from benchmarks.support import etcd
-from benchmarks.support.client import HOST, Client
+from benchmarks.support.client import HOST
 from benchmarks.support.cluster import (
     ETCD_PACKAGE,
     Cluster,
@@ -38,8 +38,6 @@ from benchmarks.support.report import middle, parser, run, table
 WITHIN_S = 2400
 ONE_RUN_WITHIN_S = 120
 COMMANDS = ("SET", "GET")
-SCRIPT = """local count = redis.call('INCR', KEYS[1])
-if count == 1 then redis.call('EXPIRE', KEYS[1], 60) end return count"""
 VALUE_BYTES = 64
 KEYS = 100_000
 SYNCS = 200
@@ -63,7 +61,6 @@ class Load:
 
 
 LOADS = (Load(1, 1, 5_000), Load(50, 1, 50_000), Load(50, 16, 200_000))
-SCRIPT_LOADS = (Load(1, 1, 5_000), Load(50, 1, 50_000))
 
 
 @attrs.frozen(kw_only=True)
@@ -162,7 +159,6 @@ def measure(
     parent: Path | None,
     *,
     rounds: int,
-    commands: Sequence[str],
     loads: Sequence[Load],
     leto: Path | None,
     others: Mapping[str, Path | None],
@@ -178,7 +174,7 @@ def measure(
                 systems[name] = _leto(running.enter_context(three_nodes(folder, leto=program)))
         redis = running.enter_context(redis_server(scratch))
         systems[REDIS] = System(execute=partial(redis_benchmark, redis.port), asked=redis.program)
-        if has_etcd() and any(command in COMMANDS for command in commands):
+        if has_etcd():
             nodes = running.enter_context(etcd.three_etcd_nodes(scratch))
             leader = next(node for node in nodes if node.leads)
             systems[ETCD] = System(
@@ -187,7 +183,7 @@ def measure(
                 others=[node.program for node in nodes if node is not leader],
             )
         comparisons = [
-            _compare(systems, command, load, rounds) for load in loads for command in commands
+            _compare(systems, command, load, rounds) for load in loads for command in COMMANDS
         ]
     return Throughput(
         comparisons=tuple(comparisons),
@@ -212,8 +208,7 @@ def _compare(
     asked = {
         name: system
         for name, system in systems.items()
-        # Clients of etcd wait for each answer, and send no scripts.
-        if name != ETCD or (load.pipeline == 1 and command in COMMANDS)
+        if name != ETCD or load.pipeline == 1  # clients of etcd wait for each answer
     }
     in_turns = [
         {name: system.measure(command, load) for name, system in asked.items()}
@@ -235,20 +230,20 @@ def _median(samples: list[Sample]) -> Sample:
 
 
 def redis_benchmark(port: int, command: str, load: Load) -> Sample:
-    """One run.
+    """Run SET or GET on random keys with redis-benchmark."""
+    arguments = ["-d", str(VALUE_BYTES), "-r", str(KEYS), "-t", command.lower()]
+    return run_redis_benchmark(port, load, arguments)
+
+
+def run_redis_benchmark(port: int, load: Load, further_arguments: Sequence[str]) -> Sample:
+    """Run redis-benchmark once, with further flags and the command that it is to send.
 
     Raises:
         Failure: the node answered with an error, or not at all.
     """
     arguments = [installed("redis-benchmark"), "-h", HOST, "-p", str(port), "--csv"]
-    arguments += ["-d", str(VALUE_BYTES), "-r", str(KEYS)]
     arguments += ["-c", str(load.clients), "-P", str(load.pipeline), "-n", str(load.requests)]
-    if command == "EVALSHA":
-        with Client(port) as client:
-            digest = client.call("SCRIPT", "LOAD", SCRIPT)
-        arguments += ["EVALSHA", str(digest), "1", "rate:__rand_int__"]
-    else:
-        arguments += ["-t", command.lower()]
+    arguments += further_arguments
     try:
         done = subprocess.run(
             arguments, check=True, capture_output=True, text=True, timeout=ONE_RUN_WITHIN_S
@@ -311,9 +306,6 @@ def main() -> int:
         "--compiled", type=Path, metavar="PATH", help="measure this program `leto`, too"
     )
     flags.add_argument("--earlier", type=Path, metavar="PATH", help="the same of another release")
-    flags.add_argument(
-        "--scripts", action="store_true", help="measure a script that limits a rate, and no more"
-    )
     flags.add_argument("--svg", type=Path, metavar="PATH", help="draw the ratios into this file")
     arguments = flags.parse_args()
 
@@ -321,8 +313,7 @@ def main() -> int:
         result = measure(
             arguments.directory,
             rounds=arguments.rounds,
-            commands=("EVALSHA",) if arguments.scripts else COMMANDS,
-            loads=SCRIPT_LOADS if arguments.scripts else LOADS[-1:] if arguments.quick else LOADS,
+            loads=LOADS[-1:] if arguments.quick else LOADS,
             leto=arguments.leto,
             others={COMPILED: arguments.compiled, EARLIER: arguments.earlier},
         )

@@ -5,7 +5,6 @@ a failure, its own time limit - the processes that it started are gone afterward
 """
 
 import contextlib
-import os
 import random
 import signal
 import socket
@@ -100,9 +99,9 @@ class Program:
         return int(line.split()[1]) * 1024
 
     def processor_s(self) -> float:
-        """What it has taken of the processors so far."""
-        numbers = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(numbers[11]) + int(numbers[12])) / os.sysconf("SC_CLK_TCK")
+        """Return the processor time that all of its threads have used so far."""
+        # The id that `clock_getcpuclockid` gives on Linux. /proc counts only in steps of 10 ms.
+        return time.clock_gettime(~self.pid << 3 | 2)
 
 
 def free_ports(count: int) -> list[int]:

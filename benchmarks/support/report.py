@@ -20,6 +20,7 @@ from benchmarks.support.processes import Failure, time_limit
 
 EXIT_BROKEN = 1
 EXIT_NOT_MEASURED = 2
+REDIS = "redis-server"  # the heading of its column
 
 
 class Result(attrs.AttrsInstance, Protocol):
@@ -51,6 +52,26 @@ def parser(description: str | None) -> argparse.ArgumentParser:
     return flags
 
 
+def add_installations_flag(flags: argparse.ArgumentParser) -> None:
+    """Add `--leto`, for a benchmark that compares any number of installations."""
+    flags.add_argument(
+        "--leto",
+        action="append",
+        default=[],
+        metavar="[NAME=]PATH",
+        help="measure this program `leto` instead of the imported one; can be repeated",
+    )
+
+
+def installations_by_name(flag_values: Sequence[str]) -> dict[str, Path | None]:
+    """Return the programs that `--leto` names, by column heading. None is the imported Leto."""
+    installations: dict[str, Path | None] = {}
+    for flag_value in flag_values:
+        name, _, path = flag_value.rpartition("=")
+        installations[name or path] = Path(path)
+    return installations or {"Leto": None}
+
+
 def run(measure: Callable[[], Result], *, as_json: bool, within_s: int) -> int:
     """Measure, print, and say how it went as an exit code."""
     try:
@@ -80,6 +101,12 @@ def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
     """Columns as wide as their widest cell; the first to the left, numbers to the right."""
     widths = [max(len(row[column]) for row in [header, *rows]) for column in range(len(header))]
     return [_line(row, widths) for row in [header, *rows]]
+
+
+def markdown_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
+    """Format a Markdown table whose columns, except for the first, are aligned to the right."""
+    header_line, *row_lines = [f"| {' | '.join(cells)} |" for cells in [header, *rows]]
+    return [header_line, "|---|" + "---:|" * (len(header) - 1), *row_lines]
 
 
 def _line(row: Sequence[str], widths: Sequence[int]) -> str:
