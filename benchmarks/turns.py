@@ -36,9 +36,9 @@ from leto.server.world import (
     Dial,
     DiskJob,
     DiskJobDone,
-    Fact,
-    Order,
     Port,
+    ServerAction,
+    ServerEvent,
     Started,
     Transmit,
 )
@@ -129,17 +129,17 @@ class Machine:
     ) -> None:
         machine = None if own is None else ObjectMachine(own)
         self.server = Server(settings, random.Random(settings.name), machine=machine)
-        self.facts: list[Fact] = [Started(())]
+        self.events: list[ServerEvent] = [Started(())]
         self.others: dict[ConnectionId, tuple[Machine, ConnectionId]] = {}
         self.replied: set[ConnectionId] = set()
-        self.counts = Counter[type[Fact] | type[Order]]()
+        self.counts = Counter[type[ServerEvent] | type[ServerAction]]()
         self._ids = map(ConnectionId, count(1))
         self._cluster = cluster
 
     def accept(self, port: Port) -> ConnectionId:
         """Let somebody connect."""
         connection = next(self._ids)
-        self.facts.append(ConnectionAccepted(connection, port, "here:1", "there:1"))
+        self.events.append(ConnectionAccepted(connection, port, "here:1", "there:1"))
         return connection
 
     def take_turn(self, now: int, executed: Executed | None = None) -> None:
@@ -147,30 +147,30 @@ class Machine:
         sys.settrace(None if executed is None else _count_in(executed))
         deadline = self.server.deadline
         if deadline is not None and deadline <= now:
-            self.facts.append(ClockTicked())
-        facts, self.facts = self.facts, []
-        orders = self.server.handle_all(facts, now, now // 1000) if facts else ()
+            self.events.append(ClockTicked())
+        events, self.events = self.events, []
+        actions = self.server.handle_all(events, now, now // 1000) if events else ()
         sys.settrace(None)
-        self.counts.update(map(type, [*facts, *orders]))
-        for order in orders:
-            self._perform(order)
+        self.counts.update(map(type, [*events, *actions]))
+        for action in actions:
+            self._perform(action)
 
-    def _perform(self, order: Order) -> None:
-        match order:
+    def _perform(self, action: ServerAction) -> None:
+        match action:
             case Transmit(connection=connection, data=data):
                 if connection in self.others:
                     other, there = self.others[connection]
-                    other.facts.append(BytesReceived(there, data))
+                    other.events.append(BytesReceived(there, data))
                 else:
                     self.replied.add(connection)
             case DiskJob(job=job):
-                self.facts.append(DiskJobDone(job))
+                self.events.append(DiskJobDone(job))
             case Dial(dial=dial, address=address):
                 name, _, port = address.partition(":")
                 other, here = self._cluster.machines[name], next(self._ids)
                 there = other.accept(Port.CLIENT if port == "5379" else Port.PEER)
                 self.others[here], other.others[there] = (other, there), (self, here)
-                self.facts.append(ConnectionDialled(dial, here, "here:1", address))
+                self.events.append(ConnectionDialled(dial, here, "here:1", address))
             case _:
                 pass
 
@@ -233,7 +233,7 @@ class Cluster:
                 for machine in counted:
                     machine.counts.clear()
             asked.replied.clear()
-            asked.facts += [BytesReceived(each, encode_request(command)) for each in connections]
+            asked.events += [BytesReceived(each, encode_request(command)) for each in connections]
             while len(asked.replied) < clients:
                 self.now += TURN_US
                 for machine in self.machines.values():
@@ -246,7 +246,7 @@ class Cluster:
         answers: list[bytes | NotDone] = []
         for number in range(ROUNDS):
             self.leader.server.program.propose(b"x" * 64, answers.append)
-            self.leader.facts.append(ClockTicked())
+            self.leader.events.append(ClockTicked())
             while len(answers) <= number:
                 self.now += TURN_US
                 for machine in self.machines.values():

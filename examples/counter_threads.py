@@ -28,7 +28,7 @@ from leto_adapters.driving.applier import (
     seconds_until,
     try_each_node_blocking,
 )
-from leto_adapters.driving.disk import Disk, Done, Order, bootstrap
+from leto_adapters.driving.disk import Disk, DiskAction, Done, bootstrap
 
 
 class CounterNode:
@@ -39,7 +39,7 @@ class CounterNode:
         self.raft = Node(Config(), self.disk.restored, random.Random())
         self.applier = Applier(Counter())
         self.events = queue.SimpleQueue[ev.Event | Done]()
-        self.disk_orders = queue.SimpleQueue[Order | None]()  # None stops the disk thread
+        self.disk_actions = queue.SimpleQueue[DiskAction | None]()  # None stops the disk thread
         self.outboxes = {
             m.node_id: queue.Queue[bytes](1_000) for m in peers.other_members(self.raft)
         }
@@ -79,7 +79,7 @@ class CounterNode:
             event = self.applier.restored(self.next_event())
             for action in self.raft.handle(event, now_us()):
                 self.perform(action)
-        self.disk_orders.put(None)
+        self.disk_actions.put(None)
 
     def next_event(self) -> ev.Event | Done:
         """Wait for the next event, or return `TimerFired` at the core's deadline."""
@@ -103,11 +103,11 @@ class CounterNode:
             case act.FailStop(reason=reason):
                 raise OSError(reason)
             case _:  # disk I/O: Write, TakeSnapshot, RestoreSnapshot, ReadSnapshotChunk, Compact
-                self.disk_orders.put(self.applier.frozen(action))
+                self.disk_actions.put(self.applier.frozen(action))
 
     def use_disk(self) -> None:
         """Perform the disk operations in order, and queue their results as events."""
-        while (order := self.disk_orders.get()) is not None:
+        while (order := self.disk_actions.get()) is not None:
             self.disk.perform(order, self.events.put)
 
     def listen(self) -> None:

@@ -25,7 +25,7 @@ from leto_adapters.driving.applier import (
     seconds_until,
     try_each_node,
 )
-from leto_adapters.driving.disk import Disk, Done, Order, bootstrap
+from leto_adapters.driving.disk import Disk, DiskAction, Done, bootstrap
 
 
 class CounterNode:
@@ -37,7 +37,7 @@ class CounterNode:
         self.applier = Applier(Counter())
         self.scope = trio.CancelScope()
         self.event_sender, self.events = trio.open_memory_channel[ev.Event | Done](math.inf)
-        self.disk_sender, self.disk_orders = trio.open_memory_channel[Order](math.inf)
+        self.disk_sender, self.disk_actions = trio.open_memory_channel[DiskAction](math.inf)
         ids = [member.node_id for member in peers.other_members(self.raft)]
         self.outboxes = {to: trio.open_memory_channel[bytes](1_000) for to in ids}
 
@@ -107,7 +107,7 @@ class CounterNode:
         def done(event: Done) -> None:
             trio.from_thread.run_sync(self.event_sender.send_nowait, event)
 
-        async for order in self.disk_orders:
+        async for order in self.disk_actions:
             await trio.to_thread.run_sync(self.disk.perform, order, done)
 
     async def receive(self, stream: trio.SocketStream) -> None:

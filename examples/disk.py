@@ -3,8 +3,8 @@
 from leto_adapters.driving.disk import (
     Content,
     Disk,
+    DiskAction,
     Done,
-    Order,
     bootstrap,
 )
 
@@ -20,3 +20,4 @@ __all__ = [
 
 # Names from earlier releases.
 found = bootstrap
+Order = DiskAction

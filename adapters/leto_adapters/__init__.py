@@ -1,7 +1,7 @@
 """Leto's I/O layer: asyncio sockets, durable files, signals and the command line.
 
-This package contains no Raft rules and no command semantics. It performs the orders of the sans-IO
-core in `leto`, and reports the resulting events to it as facts.
+This package contains no Raft rules and no command semantics. It performs the actions of the sans-IO
+core in `leto`, and reports the resulting events to it.
 
 The server, in reading order:
 

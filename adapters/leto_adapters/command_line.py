@@ -197,9 +197,9 @@ async def _serve(
 ) -> Stop:
     """Run the server until it stops, with signal handlers, file reloading and the HTTP port.
 
-    SIGHUP reloads the TLS and secret files, and `runtime.post_fact` passes the result to the server
-    as an event. `new_watchdog` creates the monitor that ends a stalled process, given a function
-    that returns the index of the log entry being applied.
+    SIGHUP reloads the TLS and secret files, and `runtime.post_event` passes the result to the
+    server. `new_watchdog` creates the monitor that ends a stalled process, given a function that
+    returns the index of the log entry being applied.
 
     Returns:
         The exit code and message with which the server stopped.
@@ -217,7 +217,7 @@ async def _serve(
     loop = asyncio.get_running_loop()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signal_number, signal_handler.on_signal, signal_number)
-    reloader = Reloader(tls, read_secrets or (lambda: settings.secrets), runtime.post_fact)
+    reloader = Reloader(tls, read_secrets or (lambda: settings.secrets), runtime.post_event)
     loop.add_signal_handler(signal.SIGHUP, reloader.reload_all)
     reloader.watch(loop)
     with ExitStack() as exit_stack:

@@ -1,4 +1,4 @@
-"""One TCP or Unix connection, which reports its events (`Fact` objects) to the sans-IO server.
+"""One TCP or Unix connection, which reports its events to the sans-IO server.
 
 The runtime decides when the events are handled, and `leto.server` interprets the bytes.
 
@@ -22,11 +22,11 @@ from leto.server.world import (
     Close,
     ConnectionClosed,
     ConnectionId,
-    Fact,
     InputEnded,
     OutputBacklog,
     PauseReading,
     ResumeReading,
+    ServerEvent,
 )
 from leto_adapters.dialer import host_of
 from leto_adapters.lingering import Lingering
@@ -80,7 +80,7 @@ class Connection(asyncio.Protocol):
         self,
         connection_id: ConnectionId,
         on_opened: OpenedCallback,
-        on_fact: Callable[[Fact], None],
+        on_event: Callable[[ServerEvent], None],
         *,
         keepalive_s: int,
         is_client: bool = False,
@@ -90,13 +90,13 @@ class Connection(asyncio.Protocol):
         Args:
             connection_id: The id by which the server refers to this connection.
             on_opened: Called once the connection is open.
-            on_fact: Called with each later event (a `Fact`), such as received bytes or the close.
+            on_event: Called with each later event, such as received bytes or the close.
             keepalive_s: The idle time before TCP keepalive probes start.
             is_client: Whether the other end is a Redis client rather than another node.
         """
         self.id = connection_id
         self._on_opened = on_opened
-        self._post_event = on_fact
+        self._post_event = on_event
         self._keepalive_s = keepalive_s
         self._is_client = is_client
         self._has_input_ended = False

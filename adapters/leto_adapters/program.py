@@ -1,4 +1,4 @@
-"""The interface of a sans-IO program: it consumes events (`Fact`) and returns actions (`Order`).
+"""The interface of a sans-IO program: it consumes events and returns actions.
 
 `leto.server.world` defines both types.
 """
@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Protocol, runtime_checkable
 
 from leto.raft.types import Micros
-from leto.server.world import Fact, Order
+from leto.server.world import ServerAction, ServerEvent
 
 
 class DrivenProgram(Protocol):
@@ -18,7 +18,7 @@ class DrivenProgram(Protocol):
         """The time at which the program needs its next `ClockTicked`, if any."""
         ...
 
-    def handle(self, fact: Fact, now: Micros, unix_ms: int, /) -> Sequence[Order]:
+    def handle(self, event: ServerEvent, now: Micros, unix_ms: int, /) -> Sequence[ServerAction]:
         """Process one event, and return the actions that the driver must perform in sequence."""
         ...
 
@@ -27,6 +27,8 @@ class DrivenProgram(Protocol):
 class BatchingProgram(Protocol):
     """A program that can process all events of one event loop iteration as a batch."""
 
-    def handle_all(self, facts: Iterable[Fact], now: Micros, unix_ms: int, /) -> Sequence[Order]:
+    def handle_all(
+        self, events: Iterable[ServerEvent], now: Micros, unix_ms: int, /
+    ) -> Sequence[ServerAction]:
         """Process several events, and return the actions for the driver to perform in order."""
         ...

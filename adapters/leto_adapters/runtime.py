@@ -1,4 +1,4 @@
-"""The asyncio driver that feeds a sans-IO program events (`Fact`) and runs its actions (`Order`).
+"""The asyncio driver that feeds a sans-IO program events and runs its actions.
 
 It implements the contract in the docstring of `leto.server.world`. The hot path, which delivers
 events, sends data and sets the timer, is in `turns`. This module handles the rarer work: opening
@@ -29,7 +29,6 @@ from leto.server.world import (
     Dial,
     DialFailed,
     DialId,
-    Fact,
     KeepAlive,
     LogLevel,
     LogLine,
@@ -37,6 +36,7 @@ from leto.server.world import (
     Port,
     ProcessUsage,
     ResumeReading,
+    ServerEvent,
     Started,
     Stop,
     StopRequested,
@@ -115,7 +115,7 @@ class Runtime:
         self._loop.set_exception_handler(self._on_unhandled)
         servers: list[asyncio.Server] = []
         try:
-            self.post_fact(Started(self._directory.files()))
+            self.post_event(Started(self._directory.files()))
             for port, sockets in self._listeners.items():
                 for sock in sockets:
                     is_unix_socket = sock.family == socket.AF_UNIX
@@ -129,16 +129,16 @@ class Runtime:
 
     def request_stop(self, reason: str) -> None:
         """Request a graceful stop of the program."""
-        self.post_fact(StopRequested(reason))
+        self.post_event(StopRequested(reason))
 
     @property
     def sync_latency(self) -> LatencyHistogram:
         """The histogram of the time that the disk takes to make a write durable."""
         return self._turn_runner.sync_latency
 
-    def post_fact(self, fact: Fact) -> None:
+    def post_event(self, event: ServerEvent) -> None:
         """Queue an event, which the program gets in the next iteration of the event loop."""
-        self._turn_runner.post_fact(fact)
+        self._turn_runner.post_event(event)
 
     # --- actions -------------------------------------------------------------------------
 
@@ -186,7 +186,7 @@ class Runtime:
             """Register an accepted connection, and report it to the program."""
             self._connections[connection.id] = connection
             is_encrypted = tls is not None
-            self.post_fact(
+            self.post_event(
                 ConnectionAccepted(connection.id, port, local, remote, is_encrypted, is_unix_socket)
             )
             if self._has_closed:  # accepted just as the listeners were closing
@@ -220,27 +220,27 @@ class Runtime:
             """Register the established connection, and report it to the program."""
             del self._dials[dial_id]
             self._connections[connection.id] = connection
-            self.post_fact(ConnectionDialled(dial_id, connection.id, local, remote))
+            self.post_event(ConnectionDialled(dial_id, connection.id, local, remote))
 
         connection = self._new_connection(on_opened)
         try:
             await connect(address, lambda: connection, self._tls)
         except CannotConnect as failure:
             if self._dials.pop(dial_id, None) is not None:
-                self.post_fact(DialFailed(dial_id, str(failure), refused=failure.refused))
+                self.post_event(DialFailed(dial_id, str(failure), refused=failure.refused))
             elif connection.id in self._connections:
                 # The dial timed out just as it succeeded, and uvloop closes it without a callback.
                 connection.close(abort=True)
                 connection.connection_lost(failure)
 
-    def _on_connection_event(self, event: Fact) -> None:
+    def _on_connection_event(self, event: ServerEvent) -> None:
         """Post a connection's event to the program, and unregister the connection if it closed."""
         if isinstance(event, ConnectionClosed):
             if self._connections.pop(event.connection, None) is None:
                 return  # the close was already reported
             self._lingering.discard(event.connection)
             self._connection_ended.set()
-        self.post_fact(event)
+        self.post_event(event)
 
     # --- shutdown ------------------------------------------------------------------------
 

@@ -1,6 +1,6 @@
 """The driver's hot path, which runs the program once per event loop iteration (a *turn*).
 
-A turn delivers the queued events (`Fact`), performs the resulting actions (`Order`), and sets the
+A turn delivers the queued events, performs the resulting actions, and sets the
 timer for the program's deadline. Network writes and disk jobs are handled here, and other actions
 by the runtime.
 
@@ -22,13 +22,13 @@ from leto.server.world import (
     ConnectionId,
     Dial,
     DiskJob,
-    Fact,
     KeepAlive,
     LogLevel,
     LogLine,
-    Order,
     PauseReading,
     ResumeReading,
+    ServerAction,
+    ServerEvent,
     Stop,
     Transmit,
 )
@@ -48,7 +48,7 @@ InfrequentAction: TypeAlias = (
 
 
 class TurnRunner:
-    """The loop that passes events (`Fact`) to a program, and performs its actions (`Order`).
+    """The loop that passes events to a program, and performs its actions.
 
     Args:
         program: The program to run.
@@ -84,14 +84,14 @@ class TurnRunner:
             fail: Called with an unexpected exception from the program or the driver.
         """
         self._program = program
-        self._handle_all: Callable[[Iterable[Fact], Micros, int], Iterable[Order]] = (
+        self._handle_all: Callable[[Iterable[ServerEvent], Micros, int], Iterable[ServerAction]] = (
             program.handle_all if isinstance(program, BatchingProgram) else self._handle_each
         )
         self._loop = loop
         self._connections = connections
         self._perform = perform
         self._fail = fail
-        self._queued_events: list[Fact] = []  # queued for the next turn
+        self._queued_events: list[ServerEvent] = []  # queued for the next turn
         self._is_turn_scheduled = False
         self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
@@ -99,9 +99,9 @@ class TurnRunner:
         self._disk = Disk(directory, self._schedule_turn_threadsafe)
         self.sync_latency = self._disk.sync_latency
 
-    def post_fact(self, fact: Fact) -> None:
+    def post_event(self, event: ServerEvent) -> None:
         """Queue an event, and schedule a turn if none is scheduled."""
-        self._queued_events.append(fact)
+        self._queued_events.append(event)
         if not self._is_turn_scheduled:
             self._is_turn_scheduled = True
             self._loop.call_soon(self._run_turn)
@@ -151,7 +151,9 @@ class TurnRunner:
         except Exception as error:  # noqa: BLE001 - `fail` stops the node
             self._fail(error)
 
-    def _handle_each(self, events: Iterable[Fact], now: Micros, unix_ms: int) -> Iterator[Order]:
+    def _handle_each(
+        self, events: Iterable[ServerEvent], now: Micros, unix_ms: int
+    ) -> Iterator[ServerAction]:
         """Deliver events one at a time, yielding each one's actions before delivering the next."""
         for event in events:
             if self._is_stopped:
@@ -184,6 +186,6 @@ class TurnRunner:
         self._timer = None
         deadline = self._program.deadline
         if deadline is not None and deadline <= clock.monotonic_us():
-            self.post_fact(ClockTicked())
+            self.post_event(ClockTicked())
         else:  # the deadline was postponed, or the delay was capped
             self._schedule_timer()

@@ -1,4 +1,4 @@
-"""A complete Leto node without I/O: `Server` consumes facts (events) and returns orders (actions).
+"""A complete Leto node without I/O: `Server` consumes events and returns actions.
 
 A node has three layers. Each layer depends only on the layers below it:
 

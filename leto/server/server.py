@@ -1,5 +1,5 @@
 """The `Server` class, which assembles a complete Leto node.
-The server does no I/O: it consumes events (*facts*) and returns actions (*orders*). A *turn* is one
+The server does no I/O: it consumes events and returns actions. A *turn* is one
 iteration of the event loop; the `Turn` object provides the clock.
 
 The state machine determines which frontend the node gets. `leto.server.server_loop` implements the
@@ -28,8 +28,8 @@ from leto.server.world import ProcessUsage
 class Server(ServerLoop):
     """One node of a cluster, without I/O.
 
-    Pass facts, such as bytes received from clients, to `handle` or `handle_all`, and perform the
-    orders that they return. `leto.server.world` defines both.
+    Pass events, such as bytes received from clients, to `handle` or `handle_all`, and perform the
+    actions that they return. `leto.server.world` defines both.
 
     Args:
         settings: The node's configuration.

@@ -1,11 +1,11 @@
-"""The main loop of a node: it turns facts (I/O events) into orders (I/O actions).
+"""The main loop of a node: it turns I/O events into I/O actions.
 A *turn* is one iteration of the event loop; the `Turn` object provides the clock and the logger.
 
 Each call of `handle_all` is one *turn*, which has four phases:
-    1. Dispatch each fact to the component that it concerns, such as a connection or the disk queue.
+    1. Pass each event to the component that it concerns, such as a connection or the disk queue.
     2. Run the timers that have expired.
     3. Run the log and the frontends until both are idle.
-    4. Return the orders: one per link and per client with all of its output, then the disk jobs.
+    4. Return the actions: one per link and per client with all of its output, then the disk jobs.
 
 This module also implements graceful shutdown.
 
@@ -37,13 +37,13 @@ from leto.server.world import (
     DiskJobDone,
     DiskJobFailed,
     DiskSpaceMeasured,
-    Fact,
     FilesDeleted,
     FilesRead,
     InputEnded,
-    Order,
     OutputBacklog,
     Port,
+    ServerAction,
+    ServerEvent,
     Started,
     Stop,
     StopRequested,
@@ -116,8 +116,8 @@ class ServerLoop(LogListener):
             return raft_deadline if timer_deadline is None else timer_deadline
         return min(timer_deadline, raft_deadline)
 
-    def handle(self, fact: Fact, now: Micros, unix_ms: int) -> Sequence[Order]:
-        """Process one fact.
+    def handle(self, fact: ServerEvent, now: Micros, unix_ms: int) -> Sequence[ServerAction]:
+        """Process one event.
 
         Args:
             fact: The event that has happened.
@@ -125,14 +125,16 @@ class ServerLoop(LogListener):
             unix_ms: The wall-clock time in milliseconds.
 
         Returns:
-            The orders to perform. They can all be started immediately, in order.
+            The actions to perform. They can all be started immediately, in order.
         """
         return self.handle_all((fact,), now, unix_ms)
 
-    def handle_all(self, facts: Iterable[Fact], now: Micros, unix_ms: int) -> Sequence[Order]:
-        """Process all facts since the last call in one turn.
+    def handle_all(
+        self, facts: Iterable[ServerEvent], now: Micros, unix_ms: int
+    ) -> Sequence[ServerAction]:
+        """Process all events since the last call in one turn.
 
-        This is much cheaper than one call per fact, because the node batches the proposals, read
+        This is much cheaper than one call per event, because the node batches the proposals, read
         barriers and replies of many clients.
 
         If a timer is overdue by more than the reply timeout, the process was paused. The frontend
@@ -144,7 +146,7 @@ class ServerLoop(LogListener):
             unix_ms: The wall-clock time in milliseconds.
 
         Returns:
-            The orders to perform. They can all be started immediately, in order.
+            The actions to perform. They can all be started immediately, in order.
         """
         if self._has_stopped:
             return ()
@@ -153,18 +155,18 @@ class ServerLoop(LogListener):
         if deadline is not None and now - deadline > self.settings.limits.reply_within_us:
             self._frontend.on_stall()
         for fact in facts:
-            # Fast path: half of all facts.
+            # Fast path: half of all events.
             if type(fact) is BytesReceived and not self._has_stopped:
                 self._host.connection_table.on_data(fact.connection, fact.data)
             else:
-                self._dispatch_fact(fact)
+                self._dispatch_event(fact)
         self._run_until_idle()
-        return self._turn.take_orders()
+        return self._turn.take_actions()
 
-    # --- dispatching facts -------------------------------------------------------------
+    # --- dispatching events -------------------------------------------------------------
 
-    def _dispatch_fact(self, fact: Fact) -> None:
-        """Pass one event from the I/O layer (a *fact*) to the component that handles it.
+    def _dispatch_event(self, event: ServerEvent) -> None:
+        """Pass one event from the I/O layer to the component that handles it.
 
         Most events concern a connection or a disk job. These are less obvious:
 
@@ -175,9 +177,9 @@ class ServerLoop(LogListener):
           accepting clients, and recovers its log with a series of disk jobs.
         """
         if self._has_stopped:
-            return  # an earlier fact in this turn has stopped the node
+            return  # an earlier event in this turn has stopped the node
         connection_table = self._host.connection_table
-        match fact:
+        match event:
             case DiskJobDone(job=job, data=data):
                 self._host.disk_queue.on_job_done(job, data)
             case BytesReceived(connection=connection, data=data):
@@ -187,24 +189,24 @@ class ServerLoop(LogListener):
             case OutputBacklog(connection=connection, unsent_bytes=unsent_bytes):
                 connection_table.on_backlog(connection, unsent_bytes)
             case ConnectionAccepted():
-                connection_table.on_accepted(fact)
+                connection_table.on_accepted(event)
             case InputEnded(connection=connection):
                 self._frontend.clients.on_input_ended(connection)
             case ConnectionClosed():
-                connection_table.on_closed(fact)
+                connection_table.on_closed(event)
             case ConnectionDialled():
-                connection_table.on_connected(fact)
+                connection_table.on_connected(event)
             case DialFailed():
-                connection_table.on_dial_failed(fact)
+                connection_table.on_dial_failed(event)
             case DiskJobFailed(reason=reason):
                 self._on_disk_failure(reason)
             case DiskSpaceMeasured(free_bytes=free_bytes):
                 self._on_disk_measured(free_bytes)
             case FilesDeleted():
-                self._on_files_deleted(fact)
+                self._on_files_deleted(event)
             case FilesRead():
-                self._host.cluster_secret.set_secrets(fact.secrets)
-                self._frontend.status.certificate_expires_at_ms = fact.certificate_ends_ms
+                self._host.cluster_secret.set_secrets(event.secrets)
+                self._frontend.status.certificate_expires_at_ms = event.certificate_ends_ms
             case Started(files=files):
                 self._frontend.status.started_at = self._turn.now
                 self._log.log_clock.start()
@@ -216,7 +218,7 @@ class ServerLoop(LogListener):
             case StopRequested(reason=reason):
                 self._begin_shutdown(reason)
             case _:
-                assert_never(fact)
+                assert_never(event)
 
     def _on_disk_failure(self, reason: str) -> None:
         """Report a failed disk job to the Raft core, or exit if the node is still booting."""

@@ -1,16 +1,16 @@
 """The interface between a node and its I/O layer, which is called the *world*.
 
 The world is either asyncio or the simulator. It operates connections and files, and supplies the
-time. It reports I/O events to the node as *facts*, and the node requests I/O actions as *orders*.
+time. The world reports events to the node, and performs the actions that the node returns.
 All other logic is in `leto.server`, and is the same in both worlds.
 
 A world must keep this contract:
-    1. It passes the facts since the last call to `Server.handle_all`, in order, or a single fact to
-       `Server.handle`. The returned orders can all be started immediately, in order.
+    1. It passes the events since the last call to `Server.handle_all`, in order, or a single event
+       to `Server.handle`. The returned actions can all be started immediately, in order.
     2. `now` is monotonic time in microseconds. `unix_ms` is the wall clock, which is used only for
        timestamps.
     3. The bytes of a connection arrive in order, and may be split anywhere. A connection ends with
-       exactly one `ConnectionClosed`, and its id is never reused. The world ignores orders for a
+       exactly one `ConnectionClosed`, and its id is never reused. The world ignores actions for a
        connection that has ended, even before it has reported that.
     4. Disk jobs, and the steps of each job, are performed in order. Each job ends with one
        `DiskJobDone` or `DiskJobFailed`, and no job is performed after a failure. Only data covered
@@ -44,7 +44,7 @@ class Port(Enum):
     PEER = "peer"
 
 
-# --- facts ---------------------------------------------------------------------------
+# --- events ---------------------------------------------------------------------------
 
 
 @attrs.frozen
@@ -57,14 +57,14 @@ class FileFound:
 
 @attrs.frozen
 class Started:
-    """The fact that the world is ready. `files` lists the data directory, sorted by name."""
+    """A report that the world is ready. `files` lists the data directory, sorted by name."""
 
     files: tuple[FileFound, ...]
 
 
 @attrs.frozen
 class ClockTicked:
-    """The fact that `Server.deadline` has been reached. An early or repeated tick is harmless."""
+    """A report that `Server.deadline` has been reached. An early or repeated tick is harmless."""
 
 
 @attrs.frozen
@@ -188,7 +188,7 @@ class DiskSpaceMeasured:
 
 @attrs.frozen
 class FilesDeleted:
-    """The fact that another program has deleted files that the node has used, or their directory.
+    """A report that another program has deleted files that the node has used, or their directory.
 
     A world that reports this must keep these files usable until the node deletes them too, as a
     POSIX system does with open files. After the directory's deletion, it reports no free space.
@@ -200,7 +200,7 @@ class FilesDeleted:
 
 @attrs.frozen(kw_only=True)
 class ProcessUsage:
-    """The memory and CPU usage of the process. This is not a fact: INFO fetches it on demand."""
+    """The memory and CPU usage of the process. This is not an event: INFO fetches it on demand."""
 
     process_id: int
     resident_bytes: int
@@ -213,7 +213,7 @@ class ProcessUsage:
     is_compiled: bool = False  # the process runs the compiled build of Leto
 
 
-Fact: TypeAlias = (
+ServerEvent: TypeAlias = (
     Started
     | ClockTicked
     | ConnectionAccepted
@@ -232,7 +232,7 @@ Fact: TypeAlias = (
 )
 
 
-# --- orders --------------------------------------------------------------------------
+# --- actions --------------------------------------------------------------------------
 
 
 @attrs.frozen
@@ -323,7 +323,7 @@ class Stop:
     message: str
 
 
-Order: TypeAlias = (
+ServerAction: TypeAlias = (
     Dial | Transmit | PauseReading | ResumeReading | Close | KeepAlive | DiskJob | LogLine | Stop
 )
 
@@ -332,3 +332,7 @@ Order: TypeAlias = (
 DiskRoomMeasured = DiskSpaceMeasured
 Log = LogLine
 ProcessUse = ProcessUsage
+
+# Names from earlier releases.
+Fact: TypeAlias = ServerEvent
+Order: TypeAlias = ServerAction

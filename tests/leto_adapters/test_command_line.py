@@ -268,10 +268,10 @@ class Fake:
     def __init__(self, settings, _rng, _observer, **_uses):
         self.settings = settings
 
-    def handle(self, fact, _now, _unix_ms):
-        if isinstance(fact, Started):
+    def handle(self, event, _now, _unix_ms):
+        if isinstance(event, Started):
             os.kill(os.getpid(), self.signal_at_start)
-        return [self.stop] if isinstance(fact, StopRequested) else []
+        return [self.stop] if isinstance(event, StopRequested) else []
 
 
 def no_preparation():
@@ -330,7 +330,7 @@ def test_a_misspelt_variable_is_named_without_its_value(run_stand_in, monkeypatc
 
 def test_with_json_every_line_is_some(run_stand_in, capsys):
     class Broken(Fake):
-        def handle(self, fact, _now, _unix_ms):
+        def handle(self, event, _now, _unix_ms):
             raise ClockWentBack("now went back")
 
     assert 70 == run_stand_in(Broken, "-log-format=json")
@@ -352,7 +352,7 @@ def test_last_words_and_exit_code_are_the_servers(run_stand_in, capsys):
 
 def test_bug_ends_the_process_with_its_traceback_and_one_line(run_stand_in, capsys):
     class Broken(Fake):
-        def handle(self, fact, _now, _unix_ms):
+        def handle(self, event, _now, _unix_ms):
             raise ClockWentBack("now went back")
 
     assert 70 == run_stand_in(Broken)

@@ -247,7 +247,7 @@ def test_a_write_that_finds_no_room_waits_for_it(tmp_path, directory, monkeypatc
     disk.submit(DiskJob(2, (ReadAt("log", 0, 9),)))
     while small.tries < 3:
         time.sleep(0.01)
-    assert not any(isinstance(fact, DiskJobDone) for fact in iter(disk.pop_outcome, None))
+    assert not any(isinstance(event, DiskJobDone) for event in iter(disk.pop_outcome, None))
     small.room = 100
     while DiskJobDone(2, (b"abcdef",)) not in told:
         told += iter(disk.pop_outcome, None)
@@ -267,7 +267,7 @@ def test_while_there_is_no_room_that_is_what_is_told(directory, monkeypatch):
     disk.close()  # which ends the wait for room
 
     assert DiskSpaceMeasured(0) == told[-1]
-    assert not any(isinstance(fact, DiskJobDone) for fact in iter(disk.pop_outcome, None))
+    assert not any(isinstance(event, DiskJobDone) for event in iter(disk.pop_outcome, None))
 
 
 def test_owner_is_woken_once_for_what_it_has_not_taken(directory):

@@ -66,26 +66,26 @@ class Script:
 
     def __init__(self, answer=lambda _: ()):
         self.deadline = None
-        self.facts = []
+        self.events = []
         self.times = []
         self._answer = answer
         self._told = asyncio.Event()
         self.measured = asyncio.Event()
 
-    def handle(self, fact, now, unix_ms, /):
-        if isinstance(fact, DiskSpaceMeasured):
+    def handle(self, event, now, unix_ms, /):
+        if isinstance(event, DiskSpaceMeasured):
             self.measured.set()  # told whenever it pleases: no script answers it
             return ()
-        self.facts.append(fact)
+        self.events.append(event)
         self.times.append((now, unix_ms))
         self._told.set()
-        orders = list(self._answer(fact))
-        if isinstance(fact, InputEnded):
-            orders.append(Close(fact.connection))
-        return orders or ([BYE] if isinstance(fact, StopRequested) else [])
+        orders = list(self._answer(event))
+        if isinstance(event, InputEnded):
+            orders.append(Close(event.connection))
+        return orders or ([BYE] if isinstance(event, StopRequested) else [])
 
     def all(self, kind):
-        return [fact for fact in self.facts if isinstance(fact, kind)]
+        return [event for event in self.events if isinstance(event, kind)]
 
     async def until(self, condition):
         """Until it has been told what makes the condition true."""
@@ -94,7 +94,7 @@ class Script:
             await self._told.wait()
 
     async def next(self, kind):
-        """The last fact of a kind, awaited if there is none yet."""
+        """The last event of a kind, awaited if there is none yet."""
         await self.until(lambda: self.all(kind))
         return self.all(kind)[-1]
 
@@ -145,9 +145,9 @@ async def running(script, path):
         await asyncio.wait([node.ended])
 
 
-def echo(fact):
-    if isinstance(fact, BytesReceived):
-        return [Transmit(fact.connection, fact.data.upper())]
+def echo(event):
+    if isinstance(event, BytesReceived):
+        return [Transmit(event.connection, event.data.upper())]
     return []
 
 
@@ -163,17 +163,17 @@ async def test_stop_ends_the_run_with_its_last_words(tmp_path):
 
 
 async def test_after_stop_nothing_is_told(tmp_path):
-    script = Script(lambda fact: [BYE] if isinstance(fact, ConnectionAccepted) else [])
+    script = Script(lambda event: [BYE] if isinstance(event, ConnectionAccepted) else [])
     async with running(script, tmp_path) as node, node.client():
         await node.ended
 
-    assert [Started, ConnectionAccepted] == [type(fact) for fact in script.facts]
+    assert [Started, ConnectionAccepted] == [type(event) for event in script.events]
 
 
 async def test_last_replies_leave_before_the_end(tmp_path):
-    def answer(fact):
-        if isinstance(fact, BytesReceived):
-            return [Transmit(fact.connection, b"x" * 3_000_000), BYE]
+    def answer(event):
+        if isinstance(event, BytesReceived):
+            return [Transmit(event.connection, b"x" * 3_000_000), BYE]
         return []
 
     async with running(Script(answer), tmp_path) as node, node.client() as (reader, writer):
@@ -183,9 +183,9 @@ async def test_last_replies_leave_before_the_end(tmp_path):
 
 
 async def test_client_that_does_not_read_does_not_hold_up_the_end(tmp_path):
-    def answer(fact):
-        if isinstance(fact, ConnectionAccepted):
-            return [Transmit(fact.connection, b"x" * 50_000_000), BYE]
+    def answer(event):
+        if isinstance(event, ConnectionAccepted):
+            return [Transmit(event.connection, b"x" * 50_000_000), BYE]
         return []
 
     async with running(Script(answer), tmp_path) as node:
@@ -211,10 +211,10 @@ async def test_client_that_comes_in_as_the_ports_are_closed_is_closed_too(monkey
 
 @pytest.mark.parametrize("kind", [Started, ConnectionAccepted, ClockTicked, DiskJobDone])
 async def test_error_of_the_program_ends_the_run(tmp_path, kind):
-    def answer(fact):
-        if isinstance(fact, kind):
-            raise EventOutOfOrder(fact)
-        return [DiskJob(1, ())] if isinstance(fact, Started) else []
+    def answer(event):
+        if isinstance(event, kind):
+            raise EventOutOfOrder(event)
+        return [DiskJob(1, ())] if isinstance(event, Started) else []
 
     script = Script(answer)
     script.deadline = 0
@@ -222,7 +222,7 @@ async def test_error_of_the_program_ends_the_run(tmp_path, kind):
         with pytest.raises(EventOutOfOrder):
             await node.ended
 
-    assert isinstance(script.facts[-1], kind), "nothing was told afterwards"
+    assert isinstance(script.events[-1], kind), "nothing was told afterwards"
 
 
 async def test_so_does_a_stop_iteration_of_the_program(tmp_path):
@@ -273,9 +273,9 @@ async def test_cancelled_run_closes_everything(tmp_path):
 
 async def test_what_happens_in_one_round_is_handled_in_one_turn(tmp_path):
     class Together(Script):
-        def handle_all(self, facts, now, unix_ms, /):
-            turns.append(list(facts))
-            return [order for fact in facts for order in self.handle(fact, now, unix_ms)]
+        def handle_all(self, events, now, unix_ms, /):
+            turns.append(list(events))
+            return [order for event in events for order in self.handle(event, now, unix_ms)]
 
     turns = []
     script = Together(echo)
@@ -286,7 +286,7 @@ async def test_what_happens_in_one_round_is_handled_in_one_turn(tmp_path):
         assert [b"HELLO", b"HELLO"] == [await reader.read(100) for reader, _ in (one, other)]
 
     assert [b"hello", b"hello"] in [
-        [fact.data for fact in turn if isinstance(fact, BytesReceived)] for turn in turns
+        [event.data for event in turn if isinstance(event, BytesReceived)] for turn in turns
     ]
 
 
@@ -296,8 +296,8 @@ async def test_what_happens_in_one_round_is_handled_in_one_turn(tmp_path):
 async def test_deadline_may_move_in_both_directions(tmp_path):
     deadlines = iter([60_000_000, 20_000, 40_000])
 
-    def answer(fact):
-        if not isinstance(fact, StopRequested):
+    def answer(event):
+        if not isinstance(event, StopRequested):
             after = next(deadlines, None)
             script.deadline = None if after is None else script.times[0][0] + after
         return []
@@ -310,16 +310,16 @@ async def test_deadline_may_move_in_both_directions(tmp_path):
 
     ticks = [
         at - script.times[0][0]
-        for fact, (at, _) in zip(script.facts, script.times, strict=True)
-        if isinstance(fact, ClockTicked)
+        for event, (at, _) in zip(script.events, script.times, strict=True)
+        if isinstance(event, ClockTicked)
     ]
     assert 1 == len(ticks)
     assert 40_000 <= ticks[0] < 1_000_000
 
 
 async def test_a_deadline_is_kept_though_the_machine_was_suspended(tmp_path, monkeypatch):
-    def answer(fact):
-        is_first = isinstance(fact, Started)
+    def answer(event):
+        is_first = isinstance(event, Started)
         script.deadline = script.times[0][0] + HOUR_US if is_first else None
         return []
 
@@ -334,9 +334,9 @@ async def test_a_deadline_is_kept_though_the_machine_was_suspended(tmp_path, mon
 
 
 async def test_deadline_that_is_due_lets_others_in_between(tmp_path):
-    def answer(fact):
+    def answer(event):
         script.deadline = 0
-        return echo(fact)
+        return echo(event)
 
     script = Script(answer)
     async with running(script, tmp_path) as node, node.client() as (reader, writer):
@@ -367,7 +367,7 @@ async def test_client_is_announced_heard_answered_and_seen_off(tmp_path):
         BytesReceived(connection, b"hello"),
         InputEnded(connection),
         ConnectionClosed(connection, "closed"),
-    ] == script.facts[1:5]
+    ] == script.events[1:5]
 
 
 async def test_client_that_has_ended_its_side_is_still_answered(tmp_path):
@@ -381,9 +381,9 @@ async def test_client_that_has_ended_its_side_is_still_answered(tmp_path):
 async def test_client_that_still_sends_finds_why_it_is_closed(tmp_path):
     """A socket that is closed with unread bytes is reset, and what was sent last is lost."""
 
-    def answer(fact):
-        if isinstance(fact, BytesReceived):
-            return [Transmit(fact.connection, b"enough"), Close(fact.connection)]
+    def answer(event):
+        if isinstance(event, BytesReceived):
+            return [Transmit(event.connection, b"enough"), Close(event.connection)]
         return []
 
     script = Script(answer)
@@ -402,9 +402,9 @@ async def test_client_that_still_sends_finds_why_it_is_closed(tmp_path):
 async def test_client_finds_the_end_together_with_the_last_bytes(tmp_path):
     """Some clients use a connection again at once, unless it has ended."""
 
-    def answer(fact):
-        if isinstance(fact, BytesReceived):
-            return [Transmit(fact.connection, b"+OK", is_last=True), Close(fact.connection)]
+    def answer(event):
+        if isinstance(event, BytesReceived):
+            return [Transmit(event.connection, b"+OK", is_last=True), Close(event.connection)]
         return []
 
     def say_goodbye(port):
@@ -427,7 +427,7 @@ async def test_many_clients_may_come_at_once(tmp_path):
 
 
 async def test_small_packets_leave_at_once_and_vanished_clients_are_found(tmp_path):
-    script = Script(lambda fact: [KeepAlive(60)] if isinstance(fact, ConnectionAccepted) else [])
+    script = Script(lambda event: [KeepAlive(60)] if isinstance(event, ConnectionAccepted) else [])
     async with running(script, tmp_path) as node, node.client():
         await script.next(ConnectionAccepted)
         async with node.client():
@@ -441,9 +441,9 @@ async def test_small_packets_leave_at_once_and_vanished_clients_are_found(tmp_pa
 
 
 async def test_close_lets_the_output_leave_first(tmp_path):
-    def answer(fact):
-        if isinstance(fact, ConnectionAccepted):
-            return [Transmit(fact.connection, b"x" * 5_000_000), Close(fact.connection)]
+    def answer(event):
+        if isinstance(event, ConnectionAccepted):
+            return [Transmit(event.connection, b"x" * 5_000_000), Close(event.connection)]
         return []
 
     script = Script(answer)
@@ -452,11 +452,11 @@ async def test_close_lets_the_output_leave_first(tmp_path):
 
 
 async def test_abort_drops_the_output(tmp_path):
-    def answer(fact):
-        if isinstance(fact, ConnectionAccepted):
+    def answer(event):
+        if isinstance(event, ConnectionAccepted):
             return [
-                Transmit(fact.connection, b"x" * 50_000_000),
-                Close(fact.connection, abort=True),
+                Transmit(event.connection, b"x" * 50_000_000),
+                Close(event.connection, abort=True),
             ]
         return []
 
@@ -468,9 +468,9 @@ async def test_abort_drops_the_output(tmp_path):
 
 
 async def test_orders_for_a_connection_that_has_ended_are_without_effect(tmp_path):
-    def answer(fact):
-        if isinstance(fact, ConnectionAccepted | ConnectionClosed):
-            one = fact.connection
+    def answer(event):
+        if isinstance(event, ConnectionAccepted | ConnectionClosed):
+            one = event.connection
             late = [Transmit(one, b"x"), PauseReading(one), ResumeReading(one), Close(one)]
             return [Close(one, abort=True), *late]
         return []
@@ -487,15 +487,15 @@ async def test_orders_for_a_connection_that_has_ended_are_without_effect(tmp_pat
 async def test_output_that_cannot_leave_is_told_until_it_has_left(tmp_path):
     size = 50_000_000
 
-    def answer(fact):
-        if isinstance(fact, ConnectionAccepted):
-            return [Transmit(fact.connection, b"x" * size), Transmit(fact.connection, b"y" * 10)]
+    def answer(event):
+        if isinstance(event, ConnectionAccepted):
+            return [Transmit(event.connection, b"x" * size), Transmit(event.connection, b"y" * 10)]
         return []
 
     script = Script(answer)
     async with running(script, tmp_path) as node, node.client() as (reader, _):
         await script.next(OutputBacklog)
-        before = [fact.unsent_bytes for fact in script.all(OutputBacklog)]
+        before = [event.unsent_bytes for event in script.all(OutputBacklog)]
         await reader.readexactly(size + 10)
         await script.until(lambda: not script.all(OutputBacklog)[-1].unsent_bytes)
 
@@ -513,14 +513,14 @@ async def test_long_output_leaves_in_order_and_lets_others_have_their_turn(
     rounds = itertools.count()
     this_round = next(rounds)
 
-    def answer(fact):
-        if not isinstance(fact, ConnectionAccepted):
+    def answer(event):
+        if not isinstance(event, ConnectionAccepted):
             return []
-        transport = node.runtime._connections[fact.connection].transport
-        connection = node.runtime._connections[fact.connection]
+        transport = node.runtime._connections[event.connection].transport
+        connection = node.runtime._connections[event.connection]
         connection.transport = Watched(transport, lambda size: written.append((this_round, size)))
-        closed = [Close(fact.connection)] if ends else []
-        return [*(Transmit(fact.connection, part) for part in parts), *closed]
+        closed = [Close(event.connection)] if ends else []
+        return [*(Transmit(event.connection, part) for part in parts), *closed]
 
     script = Script(answer)
     async with running(script, tmp_path) as node, node.client() as (reader, _):
@@ -543,8 +543,8 @@ async def test_long_output_leaves_in_order_and_lets_others_have_their_turn(
 async def test_paused_connection_is_not_read_until_resumed(tmp_path):
     one = ConnectionId(1)
 
-    def answer(fact):
-        match fact:
+    def answer(event):
+        match event:
             case BytesReceived(connection=1):
                 return [PauseReading(one), PauseReading(one), Transmit(one, b"paused")]
             case BytesReceived():
@@ -562,14 +562,14 @@ async def test_paused_connection_is_not_read_until_resumed(tmp_path):
             second.write(b"resume")
             await reader.readexactly(6)
 
-    assert [b"1", b"resume", b"2"] == [fact.data for fact in script.all(BytesReceived)]
+    assert [b"1", b"resume", b"2"] == [event.data for event in script.all(BytesReceived)]
 
 
 async def test_who_sends_much_lets_others_have_their_turn(tmp_path):
     rounds, of_pieces = itertools.count(), []
 
-    def answer(fact):
-        if isinstance(fact, BytesReceived) and len(fact.data) >= LARGE_READ_BYTES:
+    def answer(event):
+        if isinstance(event, BytesReceived) and len(event.data) >= LARGE_READ_BYTES:
             of_pieces.append(this_round)
         return []
 
@@ -577,7 +577,7 @@ async def test_who_sends_much_lets_others_have_their_turn(tmp_path):
     script = Script(answer)
     async with running(script, tmp_path) as node, node.client() as (_, writer):
         writer.write(bytes(20_000_000))
-        while sum(len(fact.data) for fact in script.all(BytesReceived)) < 20_000_000:
+        while sum(len(event.data) for event in script.all(BytesReceived)) < 20_000_000:
             this_round = next(rounds)
             await asyncio.sleep(0)
 
@@ -589,8 +589,8 @@ async def test_who_sends_much_lets_others_have_their_turn(tmp_path):
 
 
 async def test_dialled_connection_is_announced_and_carries_bytes(tmp_path):
-    def answer(fact):
-        match fact:
+    def answer(event):
+        match event:
             case Started():
                 return [Dial(DialId(7), address)]
             case ConnectionDialled(connection=connection):
@@ -621,7 +621,7 @@ async def test_failed_dial_is_told(tmp_path):
         silent.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         dial = [Dial(DialId(1), address)]
-        script = Script(lambda fact: dial if isinstance(fact, Started) else [])
+        script = Script(lambda event: dial if isinstance(event, Started) else [])
 
         async with running(script, tmp_path):
             failed = await script.next(DialFailed)
@@ -637,7 +637,7 @@ async def test_dial_that_fails_after_it_succeeded_is_a_closed_connection(tmp_pat
 
     monkeypatch.setattr("leto_adapters.runtime.connect", connect_and_fail)
 
-    script = Script(lambda fact: [Dial(DialId(1), address)] if isinstance(fact, Started) else [])
+    script = Script(lambda event: [Dial(DialId(1), address)] if isinstance(event, Started) else [])
     with socket.create_server(("127.0.0.1", 0)) as other:
         address = f"127.0.0.1:{other.getsockname()[1]}"
         async with running(script, tmp_path):
@@ -654,8 +654,8 @@ async def test_node_survives_a_dial_whose_time_is_up_as_it_succeeds(tmp_path, mo
         connection_made(connection, transport)
         time.sleep(0.2)
 
-    def answer(fact):
-        match fact:
+    def answer(event):
+        match event:
             case Started():
                 return [Dial(DialId(1), address)]
             case ConnectionAccepted():
@@ -695,23 +695,23 @@ async def test_disk_jobs_are_performed_and_answered(tmp_path):
         DiskJob(4, (SyncFile("1.wal"),)),
     ]
 
-    script = Script(lambda fact: jobs if isinstance(fact, Started) else [])
+    script = Script(lambda event: jobs if isinstance(event, Started) else [])
     async with running(script, tmp_path):
         await script.next(DiskJobFailed)
         await asyncio.sleep(0.01)
 
     reason = "SyncFile 2.wal: No such file or directory"
-    assert [DiskJobDone(1), DiskJobDone(2, (b"cd",)), DiskJobFailed(3, reason)] == script.facts[
+    assert [DiskJobDone(1), DiskJobDone(2, (b"cd",)), DiskJobFailed(3, reason)] == script.events[
         1:-1
     ]
 
 
 @pytest.mark.parametrize("abort", [False, True])
 async def test_orders_for_a_closed_connection_are_ignored(tmp_path, abort):
-    def answer(fact):
-        if not isinstance(fact, BytesReceived):
+    def answer(event):
+        if not isinstance(event, BytesReceived):
             return []
-        closed = fact.connection
+        closed = event.connection
         return [
             Close(closed, abort),
             Transmit(closed, b"late"),

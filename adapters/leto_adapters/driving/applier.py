@@ -14,7 +14,7 @@ from leto.raft.actions import Answer, Apply, Committed, Readable, Refused, TakeS
 from leto.raft.entries import Command
 from leto.raft.events import Applied, CommandsProposed, Event, Proposal, SnapshotRestored
 from leto.raft.types import EntryId, Micros, RequestId
-from leto_adapters.driving.disk import Content, Done, Order
+from leto_adapters.driving.disk import Content, DiskAction, Done
 
 NodeT = TypeVar("NodeT")
 Request: TypeAlias = Callable[[RequestId], Event]  # `ReadRequested`, or from `proposal`
@@ -101,7 +101,7 @@ class Applier:
             case failure:
                 future.set_exception(NotDone(failure))
 
-    def frozen(self, order: Order | TakeSnapshot) -> Order:
+    def frozen(self, order: DiskAction | TakeSnapshot) -> DiskAction:
         """Prepare a Raft action (`order`) for the disk, which cannot access the state machine.
 
         For `TakeSnapshot`, freeze the machine's current state by serializing it, and return those

@@ -43,7 +43,9 @@ class Content:
     data: bytes
 
 
-Order: TypeAlias = Write | Content | RestoreSnapshot | ReadSnapshotChunk | ReadEntries | Compact
+DiskAction: TypeAlias = (
+    Write | Content | RestoreSnapshot | ReadSnapshotChunk | ReadEntries | Compact
+)
 Done: TypeAlias = Written | WriteFailed | SnapshotTaken | Content | SnapshotChunkRead | EntriesRead
 
 
@@ -142,7 +144,7 @@ class Disk:
         self.cluster_id: ClusterId = self._log.cluster_id
         self.restored = opened.restored
 
-    def perform(self, order: Order, tell: Callable[[Done], None]) -> None:
+    def perform(self, order: DiskAction, tell: Callable[[Done], None]) -> None:
         """Perform a storage action (`order`), and pass any completion event to the callback `tell`.
 
         An I/O error is reported as `WriteFailed`, and all later actions are ignored.
@@ -162,7 +164,7 @@ class Disk:
         self._files.close()
         self._directory.close()
 
-    def _perform(self, action: Order) -> Done | None:
+    def _perform(self, action: DiskAction) -> Done | None:
         """Perform one storage action of the Raft node, and return its completion event or None.
 
         The log does no I/O itself: it translates each action into file operations, which
@@ -234,3 +236,4 @@ def _perform_operations(files: Files, operations: Iterable[DiskOperation]) -> by
 
 # Names from earlier releases.
 found = bootstrap
+Order: TypeAlias = DiskAction

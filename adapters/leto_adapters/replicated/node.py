@@ -272,7 +272,7 @@ class ReplicatedNode(NodeHandle[MachineT]):
 
     def next_turn(self) -> None:
         """Wake the server, with a clock event, so that it processes newly submitted requests."""
-        self._runtime.post_fact(ClockTicked())
+        self._runtime.post_event(ClockTicked())
 
     @property
     def status(self) -> Status:

@@ -364,7 +364,7 @@ def _with_bootstrap_priority(settings: Settings, server_machine: ProgramMachine)
 def _run_in_turn(runner: ServerRunner, work: Callable[[], None]) -> None:
     """Wake the node with a clock event, and run `work` when it next processes its events."""
     runner.server.program.call_soon(work)
-    runner.runtime.post_fact(ClockTicked())
+    runner.runtime.post_event(ClockTicked())
 
 
 def _attach_caller(

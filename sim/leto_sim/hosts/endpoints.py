@@ -78,14 +78,14 @@ class SocketTable(Sockets):
         for table in (self.endpoints, self.connections, self.dials, self.ends):
             table.clear()
 
-    def _on_network_event(self, event: world.Fact) -> None:
+    def _on_network_event(self, event: world.ServerEvent) -> None:
         """Pass a network event to its socket, unless the process has ended or a fault drops it.
 
-        The network's observer sees each event first (`on_fact`), and decides whether it is
+        The network's observer sees each event first (`on_event`), and decides whether it is
         delivered. A dial is an outgoing connection attempt.
         """
         process = self.process
-        if process.has_ended or not self.network.observer.on_fact(process, event):
+        if process.has_ended or not self.network.observer.on_event(process, event):
             return
         match event:
             case world.BytesReceived():

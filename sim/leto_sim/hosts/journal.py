@@ -8,7 +8,7 @@ import attrs
 
 from leto.raft.events import Event
 from leto.raft.types import Micros
-from leto.server.world import BytesReceived, Fact
+from leto.server.world import BytesReceived, ServerEvent
 from leto_sim.hosts.network import TrafficObserver
 from leto_sim.hosts.power_loss import Loss
 from leto_sim.world.time import Scheduler
@@ -52,16 +52,16 @@ class Journal(TrafficObserver):
     def on_raft_event(self, host: str, event: Event) -> None:
         """Observe an event that a Raft node has handled."""
 
-    def on_fact(self, process: "Process", fact: Fact) -> bool:
-        """Add the bytes of a network event (`fact`) to the digest; return True to deliver it."""
-        if type(fact) is BytesReceived:
+    def on_event(self, process: "Process", event: ServerEvent) -> bool:
+        """Add the bytes of a network event to the digest; return True to deliver it."""
+        if type(event) is BytesReceived:
             # OpenSSL has a random generator of its own, so ciphertext differs between runs.
             connection_key, is_handshake = (
-                (process.pid, fact.connection),
-                fact.data.startswith(TLS_HANDSHAKE),
+                (process.pid, event.connection),
+                event.data.startswith(TLS_HANDSHAKE),
             )
             is_encrypted = self._is_encrypted.setdefault(connection_key, is_handshake)
-            self._add_to_digest(process.name, b"" if is_encrypted else fact.data)
+            self._add_to_digest(process.name, b"" if is_encrypted else event.data)
         return True
 
     def on_datagram_arrived(self, number: int, process: "Process", data: bytes) -> None:  # noqa: ARG002

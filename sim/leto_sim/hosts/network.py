@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from leto.server.world import Fact
+from leto.server.world import ServerEvent
 from leto_sim.server_level.network import ConnectionEnd, Pipe, StreamNetwork
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
@@ -31,8 +31,8 @@ class TrafficObserver:
     def on_send(self, process: "Process", end: ConnectionEnd, data: bytes) -> None:
         """Observe data before it is sent on a connection."""
 
-    def on_fact(self, process: "Process", fact: Fact) -> bool:  # noqa: ARG002
-        """Observe a network event (`fact`) on a connection; return whether to deliver it."""
+    def on_event(self, process: "Process", event: ServerEvent) -> bool:  # noqa: ARG002
+        """Observe a network event on a connection; return whether to deliver it."""
         return True
 
     def on_datagram_sent(self, number: int, source: str, target: str, data: bytes) -> None:

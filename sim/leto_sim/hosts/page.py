@@ -8,7 +8,7 @@ import attrs
 
 from leto.raft.events import Event
 from leto.raft.types import Micros, NodeId
-from leto.server.world import BytesReceived, Fact
+from leto.server.world import BytesReceived, ServerEvent
 from leto_sim.hosts.journal import Journal
 from leto_sim.hosts.kernel import TEST, TEST_ADDRESS
 from leto_sim.hosts.power_loss import Loss
@@ -72,17 +72,17 @@ class RecordingJournal(Journal):
         message = self._add_message(process.sockets.host, end.peer.sockets.host, data)
         self._in_transit.setdefault(end.outgoing, deque()).append(message)
 
-    def on_fact(self, process: "Process", fact: Fact) -> bool:
-        """Count the bytes of a network event (`fact`), and mark completed messages as arrived."""
-        if type(fact) is BytesReceived:
-            messages = self._in_transit.get(process.sockets.ends[fact.connection].incoming)
-            size = len(fact.data)
+    def on_event(self, process: "Process", event: ServerEvent) -> bool:
+        """Count the bytes of a network event, and mark completed messages as arrived."""
+        if type(event) is BytesReceived:
+            messages = self._in_transit.get(process.sockets.ends[event.connection].incoming)
+            size = len(event.data)
             while messages and size >= messages[0].missing_bytes:
                 size -= messages[0].missing_bytes
                 self._add_arrival(messages.popleft())
             if messages:
                 messages[0].missing_bytes -= size
-        return super().on_fact(process, fact)
+        return super().on_event(process, event)
 
     def on_datagram_sent(self, number: int, source: str, target: str, data: bytes) -> None:
         self._datagrams[number] = self._add_message(source, target, data)

@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from leto.raft.types import Micros
-from leto.server.world import BytesReceived, ConnectionClosed, ConnectionId, Fact
+from leto.server.world import BytesReceived, ConnectionClosed, ConnectionId, ServerEvent
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.errors import TookTooLong
 from leto_sim.hosts.isolation.marshalling import Packed, pack_each
@@ -177,17 +177,17 @@ class _FaultInjector(TrafficObserver):
             with outside():
                 self._inject(fault, state.node)
 
-    def on_fact(self, process: Process, fact: Fact) -> bool:
-        """Track a network event (`fact`), and inject the faults that are planned for its replies.
+    def on_event(self, process: Process, event: ServerEvent) -> bool:
+        """Track a network event, and inject the faults that are planned for its replies.
 
         Return whether the event is delivered to the program.
         """
-        state = self._connections.get((process, getattr(fact, "connection", ConnectionId(0))))
-        if state is not None and isinstance(fact, ConnectionClosed):
-            self._world.calls.on_closed(state, fact.reason)
-        if state is None or not isinstance(fact, BytesReceived):
+        state = self._connections.get((process, getattr(event, "connection", ConnectionId(0))))
+        if state is not None and isinstance(event, ConnectionClosed):
+            self._world.calls.on_closed(state, event.reason)
+        if state is None or not isinstance(event, BytesReceived):
             return True
-        for fault in self._world.calls.on_reply_data(state, fact.data):
+        for fault in self._world.calls.on_reply_data(state, event.data):
             if fault.phase is CallPhase.REPLIED:
                 self._inject_after_delivery(fault, state.node)
             elif self._inject(fault, state.node) in {state.node, process.name}:

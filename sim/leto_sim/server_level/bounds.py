@@ -113,7 +113,7 @@ def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:
     pipeline_max = limits.pipeline_commands_max + 1  # plus one for a protocol error
     bounds: Bounds = {
         **memory.CORE_BUSY_BOUNDS,
-        "Turn._orders": 0,  # must be empty between turns
+        "Turn._actions": 0,  # must be empty between turns
         "ClientTable.flush_queue": 0,
         "KeyValueClientTable.flush_queue": 0,
         "Links.outgoing": 0,

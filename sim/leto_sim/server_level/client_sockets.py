@@ -1,5 +1,5 @@
 """Checks of a server's replies to its clients, based on the bytes at its sockets. A server
-receives facts (input events) and returns orders (I/O actions to perform). A turn is one iteration
+receives input events and returns I/O actions. A turn is one iteration
 of its event loop. A failed check raises `PropertyViolated`, which ends the run.
 
 Every request must be answered in time, unless the client has stopped reading.
@@ -128,9 +128,9 @@ class ClientConnectionChecker:
     )
     _acknowledged_changes: list[Request] = attrs.Factory(list)  # JOIN and LEAVE, in this turn
 
-    def on_fact(self, fact: world.Fact, now: Micros) -> None:
+    def on_event(self, event: world.ServerEvent, now: Micros) -> None:
         """Track client connections, their requests and their output backlog."""
-        match fact:
+        match event:
             case world.BytesReceived(connection=connection, data=data):
                 if client := self._clients.get(connection):
                     client.on_request_data(data, now)

@@ -1,5 +1,5 @@
 """A simulated file system with slow operations, and torn writes after power cuts. A server submits
-disk jobs, each a sequence of operations, and gets each result as an event (a `Fact`).
+disk jobs, each a sequence of operations, and gets each result as an event.
 
 It guarantees only contract 4 of `leto.server.world`: synced data survives a power cut, and so does
 an arbitrary subset of the unsynced sectors and directory changes. Killing a process loses nothing.
@@ -258,7 +258,7 @@ class DiskQueue:
     _scheduler: Scheduler
     _rng: Random
     timing: DiskTiming
-    _deliver: Callable[[world.Fact], None]
+    _deliver: Callable[[world.ServerEvent], None]
     cannot_read: bool = False  # set by the nemesis
     free_space: FreeSpace = FreeSpace.ENOUGH  # set by the nemesis
     on_rename_or_delete: Callable[[], None] | None = (
@@ -332,7 +332,7 @@ class DiskQueue:
         """Return whether the operation is a write, and the disk is completely full."""
         return self.free_space is FreeSpace.NONE and isinstance(operation, disk_ops.WriteAt)
 
-    def _perform(self, job: world.DiskJob) -> world.Fact:
+    def _perform(self, job: world.DiskJob) -> world.ServerEvent:
         """Perform a job, and return the event for its success or failure.
 
         A failure closes the queue.

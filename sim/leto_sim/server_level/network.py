@@ -1,6 +1,6 @@
 """A TCP-like network of ordered streams, which can be fragmented, slow, half-open or reset. A host
 is an IP address, a link is one direction between two hosts, and a dial is a connection attempt.
-Processes are notified by events of the type `Fact`.
+Processes are notified by events of the type `ServerEvent`.
 
 A cut link delays the bytes of a connection that outlives the cut, but loses none. It can lose the
 notice that a connection has ended. Each link's random numbers are independent of the faults, so
@@ -82,7 +82,7 @@ class _LinkRng:
 class Sockets:
     """The open connections of one process, and the callback for its network events."""
 
-    def __init__(self, host: str, deliver: Callable[[world.Fact], None]) -> None:
+    def __init__(self, host: str, deliver: Callable[[world.ServerEvent], None]) -> None:
         self.host = host
         self.deliver = deliver
         self.is_frozen = False  # the process is paused and reads nothing

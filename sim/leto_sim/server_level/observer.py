@@ -1,6 +1,7 @@
-"""The observer that reports each server's events to the checkers. A server receives facts
-(input events) and returns orders (I/O actions to perform). A turn is one iteration of its event
-loop, and an incarnation is one run of the server from its start to its exit.
+"""The observer that reports each server's events to the checkers.
+
+A turn is one iteration of a server's event loop, and an incarnation is one run of the server from
+its start to its exit.
 
 Log writes and Raft messages are decoded from the bytes that the server writes to its disk and its
 peers. Only its status and its applied entries are taken from inside the server.
@@ -164,19 +165,19 @@ class ServerIncarnation:
             entry_us = self._cluster.scenario.entry_us + self._host_machine.entry_us
             self._host_machine.process.work_us += len(entries) * entry_us
 
-    def on_fact(self, process: Process, fact: world.Fact) -> None:
-        """Observe a fact before the server handles it, and check newly durable writes."""
-        self._cluster.event_recorder.on_fact(process, fact)
+    def on_event(self, process: Process, event: world.ServerEvent) -> None:
+        """Observe an event before the server handles it, and check newly durable writes."""
+        self._cluster.event_recorder.on_event(process, event)
         self._now = self._host_machine.clock.now(self._cluster.scheduler.now)
-        if type(fact) is world.ClockTicked:
+        if type(event) is world.ClockTicked:
             return
-        self.connection_checker.on_fact(fact, self._now)
-        if type(fact) is world.BytesReceived:
-            return  # a shortcut, since these are half of all facts
-        if isinstance(fact, world.DiskJobDone):
+        self.connection_checker.on_event(event, self._now)
+        if type(event) is world.BytesReceived:
+            return  # a shortcut, since these are half of all events
+        if isinstance(event, world.DiskJobDone):
             if self.has_started or not self._may_be_replaced:
                 self._check_durable_writes()
-        elif isinstance(fact, world.StopRequested):
+        elif isinstance(event, world.StopRequested):
             self._is_stopping = True
 
     @property
@@ -201,14 +202,14 @@ class ServerIncarnation:
             content = self.durable_state.snapshot_content(snapshot)
             self._checkers.safety.check_content(self, snapshot.last_included.index, content)
 
-    def on_order(self, process: Process, order: world.Order) -> None:
+    def on_action(self, process: Process, action: world.ServerAction) -> None:
         """Report the replies, Raft messages and log writes in a server's order to the checkers."""
-        self._cluster.event_recorder.on_order(process, order)
+        self._cluster.event_recorder.on_action(process, action)
         self._register_if_started()
-        match order:
+        match action:
             case world.Transmit():
-                self.connection_checker.on_transmit(order, self._now)
-                for send in self._messages_in(order, process):
+                self.connection_checker.on_transmit(action, self._now)
+                for send in self._messages_in(action, process):
                     self._checkers.on_send(self, send)
                     if isinstance(send.message, InstallSnapshotResponse):
                         is_in_progress = send.message.next_offset and not send.message.match_index
@@ -219,7 +220,7 @@ class ServerIncarnation:
                 if segment_number(file) is not None:
                     self._checkers.coverage.record(CoveragePoint.OLD_ENTRIES_READ)
             case world.DiskJob():
-                for record in self._records_in(order):
+                for record in self._records_in(action):
                     if isinstance(record, Write) and self.has_started:
                         self._on_write_issued(record)
             case world.Close(connection=connection) if not self._is_stopping:
@@ -229,7 +230,7 @@ class ServerIncarnation:
             case world.LogLine(level=world.LogLevel.ERROR, event=event) if (
                 event.startswith("repair:") and not self._may_be_replaced
             ):
-                raise node_violation(NO_NEEDLESS_REPAIR, self, f"logs {order}")
+                raise node_violation(NO_NEEDLESS_REPAIR, self, f"logs {action}")
             case world.Stop(message=message):
                 self._is_stopping = True
                 if "the data directory is damaged" in message:
@@ -307,13 +308,13 @@ class ServerIncarnation:
         for deletion in machine.deletions:
             deletion.is_missing = False
 
-    def _messages_in(self, order: world.Transmit, process: Process) -> Iterator[Send]:
+    def _messages_in(self, action: world.Transmit, process: Process) -> Iterator[Send]:
         """Yield the Raft messages in data that is sent to another server."""
-        end = process.sockets.ends.get(order.connection)
+        end = process.sockets.ends.get(action.connection)
         peer = end and self._cluster.machine_at(end.peer.sockets.host)
         if peer:
-            reader = self._frame_readers.setdefault(order.connection, FrameReader())
-            for frame in reader.feed(order.data):
+            reader = self._frame_readers.setdefault(action.connection, FrameReader())
+            for frame in reader.feed(action.data):
                 message = decode(frame)
                 if isinstance(message, Message):
                     yield Send(peer.node_id or _UNKNOWN_NODE_ID, message)

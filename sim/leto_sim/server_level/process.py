@@ -1,6 +1,6 @@
 """A simulated process: a sans-IO server or client with its clock, sockets and disk. The program
-receives facts (input events) and returns orders (I/O actions to perform). A turn is one call of the
-program, for one fact or for a batch (round) of them.
+receives input events and returns I/O actions. A turn is one call of the
+program, for one event or for a batch (round) of them.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -25,23 +25,27 @@ FIRST_UNIX_MS: Final = 1_700_000_000_000
 
 
 class FactHandler(Protocol):
-    """A sans-IO program, which takes facts and returns orders. `deadline` is by its own clock."""
+    """A sans-IO program, which takes events and returns actions. `deadline` is by its own clock."""
 
     @property
     def deadline(self) -> Micros | None: ...
 
-    def handle(self, fact: world.Fact, now: Micros, unix_ms: int) -> Sequence[world.Order]: ...
+    def handle(
+        self, event: world.ServerEvent, now: Micros, unix_ms: int
+    ) -> Sequence[world.ServerAction]: ...
 
 
-HandleAll: TypeAlias = Callable[[Sequence[world.Fact], Micros, int], Sequence[world.Order]]
+HandleAll: TypeAlias = Callable[
+    [Sequence[world.ServerEvent], Micros, int], Sequence[world.ServerAction]
+]
 
 
 class ProcessObserver(Protocol):
-    """An observer that is called before each fact and order, and at the end of each turn."""
+    """An observer that is called before each event and action, and at the end of each turn."""
 
-    def on_fact(self, process: "Process", fact: world.Fact) -> None: ...
+    def on_event(self, process: "Process", event: world.ServerEvent) -> None: ...
 
-    def on_order(self, process: "Process", order: world.Order) -> None: ...
+    def on_action(self, process: "Process", action: world.ServerAction) -> None: ...
 
     def after_turn(self, process: "Process") -> None: ...
 
@@ -77,7 +81,7 @@ class HostClock:
 
 @attrs.define(eq=False)
 class Process:
-    """The driver of a sans-IO program, which delivers its facts and performs its orders."""
+    """The driver of a sans-IO program, which delivers its events and performs its actions."""
 
     name: str
     host: str
@@ -88,19 +92,23 @@ class Process:
     _observer: ProcessObserver
     _rng: Random
     sockets: Sockets = attrs.field(init=False)
-    processor: Processor[world.Fact] = attrs.field(init=False)
+    processor: Processor[world.ServerEvent] = attrs.field(init=False)
     disk_queue: "DiskQueue | None" = None
-    handle_all: HandleAll | None = None  # set if the program can handle a batch of facts
-    round_us: Micros = 0  # how long facts are batched; 0: no batching
-    # Returns the data to send for an order of the process, which it may alter.
-    rewrite_output: Callable[[world.Transmit], bytes] = lambda order: order.data
+    handle_all: HandleAll | None = None  # set if the program can handle a batch of events
+    round_us: Micros = 0  # how long events are batched; 0: no batching
+    # Returns the data to send for an action of the process, which it may alter.
+    rewrite_output: Callable[[world.Transmit], bytes] = lambda action: action.data
     work_us: Micros = 0  # CPU time used in this turn and not yet charged
     has_ended: bool = False
     exit_callbacks: list[Callable[[], object]] = attrs.field(factory=list[Callable[[], object]])
-    _batched_facts: list[world.Fact] = attrs.field(factory=list[world.Fact])  # the current batch
+    _batched_events: list[world.ServerEvent] = attrs.field(
+        factory=list[world.ServerEvent]
+    )  # the current batch
     _timer_at: Micros | None = None  # when the timer fires, in simulated time
     _timer_deadline: Micros | None = None  # the timer's deadline by the machine's clock
-    _order_handlers: Mapping[type[world.Order], Callable[..., None]] = attrs.field(init=False)
+    _action_handlers: Mapping[type[world.ServerAction], Callable[..., None]] = attrs.field(
+        init=False
+    )
 
     def __attrs_post_init__(self) -> None:
         """Create the sockets and the event queue, and a handler for each type of order."""
@@ -108,15 +116,17 @@ class Process:
         self.sockets = sockets = Sockets(self.host, self.deliver)
         self.processor = Processor(self._scheduler, self._handle_or_batch)
         # A dictionary lookup is four times as fast as `match`. `_handle` deals with `Stop` itself.
-        self._order_handlers = {
-            world.Transmit: lambda order: network.transmit(
-                sockets, order.connection, self.rewrite_output(order)
+        self._action_handlers = {
+            world.Transmit: lambda action: network.transmit(
+                sockets, action.connection, self.rewrite_output(action)
             ),
             world.DiskJob: self._submit,
-            world.Dial: lambda order: network.dial(sockets, order.dial, order.address),
-            world.PauseReading: lambda order: network.pause(sockets, order.connection),
-            world.ResumeReading: lambda order: network.resume(sockets, order.connection),
-            world.Close: lambda order: network.close(sockets, order.connection, abort=order.abort),
+            world.Dial: lambda action: network.dial(sockets, action.dial, action.address),
+            world.PauseReading: lambda action: network.pause(sockets, action.connection),
+            world.ResumeReading: lambda action: network.resume(sockets, action.connection),
+            world.Close: lambda action: network.close(
+                sockets, action.connection, abort=action.abort
+            ),
             world.KeepAlive: lambda _: None,  # not needed: a vanished client breaks its stream
             world.LogLine: lambda _: None,  # the observer has already traced it
         }
@@ -125,14 +135,14 @@ class Process:
         """Deliver the program's first event, with the files in its data directory."""
         self.deliver(world.Started(files))
 
-    def deliver(self, fact: world.Fact) -> None:
-        """Pass a fact to the program, or queue it if the process is paused or busy."""
+    def deliver(self, event: world.ServerEvent) -> None:
+        """Pass an event to the program, or queue it if the process is paused or busy."""
         if self.has_ended:
             return
         if self.processor.is_deferring:
-            self.processor.defer(fact)
+            self.processor.defer(event)
         else:
-            self._handle_or_batch(fact)
+            self._handle_or_batch(event)
 
     def pause(self) -> None:
         """Suspend the process, as SIGSTOP does: it handles no events and reads no sockets."""
@@ -176,53 +186,53 @@ class Process:
         for callback in self.exit_callbacks:
             callback()
 
-    def _handle_or_batch(self, fact: world.Fact) -> None:
-        """Handle a fact now, or add it to the batch that is handled after `round_us`."""
+    def _handle_or_batch(self, event: world.ServerEvent) -> None:
+        """Handle an event now, or add it to the batch that is handled after `round_us`."""
         if not self.round_us:
-            self._handle((fact,))
+            self._handle((event,))
             return
-        if not self._batched_facts:
+        if not self._batched_events:
             self._scheduler.after(self.round_us, self._handle_batch)
-        self._batched_facts.append(fact)
+        self._batched_events.append(event)
 
     def _handle_batch(self) -> None:
-        """Handle the batched facts, or requeue them if the process is paused or busy."""
-        facts, self._batched_facts = self._batched_facts, []
+        """Handle the batched events, or requeue them if the process is paused or busy."""
+        events, self._batched_events = self._batched_events, []
         if self.processor.is_paused or self.processor.is_occupied:
-            self.processor.waiting.extendleft(reversed(facts))
+            self.processor.waiting.extendleft(reversed(events))
         elif not self.has_ended:
-            self._handle(facts)
+            self._handle(events)
 
-    def _handle(self, facts: Sequence[world.Fact]) -> None:
-        """Run one turn: pass facts to the program, and perform the orders that it returns.
+    def _handle(self, events: Sequence[world.ServerEvent]) -> None:
+        """Run one turn: pass events to the program, and perform the actions that it returns.
 
-        `work_us` is the simulated CPU time that the turn used; further facts wait for that long.
+        `work_us` is the simulated CPU time that the turn used; further events wait for that long.
         """
-        for fact in facts:
-            self._observer.on_fact(self, fact)
-        handlers = self._order_handlers
-        for order in self._call_program(facts):
-            self._observer.on_order(self, order)
-            if type(order) is world.Stop:
+        for event in events:
+            self._observer.on_event(self, event)
+        handlers = self._action_handlers
+        for action in self._call_program(events):
+            self._observer.on_action(self, action)
+            if type(action) is world.Stop:
                 self.kill()
-                self._observer.on_stop(self, order)
+                self._observer.on_stop(self, action)
                 return
-            handlers[type(order)](order)
+            handlers[type(action)](action)
         if self.work_us:
             self.processor.occupy_for(self.work_us)
             self.work_us = 0
         self._set_timer()
         self._observer.after_turn(self)
 
-    def _call_program(self, facts: Sequence[world.Fact]) -> Sequence[world.Order]:
-        """Return the program's orders for `facts`. An unexpected exception fails the run."""
+    def _call_program(self, events: Sequence[world.ServerEvent]) -> Sequence[world.ServerAction]:
+        """Return the program's actions for `events`. An unexpected exception fails the run."""
         clock, time = self.clock, self._scheduler.now
         now, unix_ms = clock.now(time), clock.unix_ms(time)
         try:
             if self.handle_all is not None:
-                return self.handle_all(facts, now, unix_ms)
-            (fact,) = facts
-            return self.program.handle(fact, now, unix_ms)
+                return self.handle_all(events, now, unix_ms)
+            (event,) = events
+            return self.program.handle(event, now, unix_ms)
         except OutcomesDiffer as difference:
             return [world.Stop(1, str(difference))]
         except PropertyViolated:

@@ -1,5 +1,5 @@
 """A simulated Redis client with one connection at a time. It is a sans-IO program: it receives
-facts (network and timer events) and returns orders (I/O actions to perform). A request source
+network and timer events and returns I/O actions. A request source
 supplies its pipelines.
 """
 
@@ -164,7 +164,7 @@ class RedisClient:
         self._master_address: str | None = None  # the master's address from a Sentinel's last reply
         self._has_sent_quit = False  # the server should now close the connection
         self.is_paused = False  # while True, it sends no new requests
-        self._orders: list[world.Order] = []
+        self._actions: list[world.ServerAction] = []
         self._now: Micros = 0
 
     @property
@@ -184,32 +184,34 @@ class RedisClient:
         timeout_at = self._outstanding[0][1] + self._behaviour.patience_us
         return timeout_at if action_at is None else min(action_at, timeout_at)
 
-    def handle(self, fact: world.Fact, now: Micros, _unix_ms: int) -> Sequence[world.Order]:
-        """Process a network or timer event, and return the resulting orders.
+    def handle(
+        self, event: world.ServerEvent, now: Micros, _unix_ms: int
+    ) -> Sequence[world.ServerAction]:
+        """Process a network or timer event, and return the resulting actions.
 
         Reconnect if the oldest outstanding request has waited for the reply timeout, `patience_us`.
         """
         self._now = now
-        match fact:
+        match event:
             case world.ConnectionDialled(dial=dial, connection=connection):
                 self._on_dialled(dial, connection)
             case world.DialFailed(dial=dial) if dial == self._last_dial_id and self._is_dialling:
                 self._is_dialling = False
                 self._retry_random_node()
-            case world.BytesReceived() if fact.connection == self._connection:
-                self._on_data(fact.data)
-            case world.ConnectionClosed() if fact.connection == self._connection:
+            case world.BytesReceived() if event.connection == self._connection:
+                self._on_data(event.data)
+            case world.ConnectionClosed() if event.connection == self._connection:
                 self._connection = None
                 self._retry_random_node()
             case _:
-                pass  # usually `ClockTicked`; deadlines are checked below for every fact
+                pass  # usually `ClockTicked`; deadlines are checked below for every event
         if self._outstanding and self._outstanding[0][1] + self._behaviour.patience_us <= now:
             self._abort_and_reconnect()
         if self._next_action_at is not None and self._next_action_at <= now:
             self._next_action_at = None
             self._take_next_action()
-        orders, self._orders = self._orders, []
-        return orders
+        actions, self._actions = self._actions, []
+        return actions
 
     def _take_next_action(self) -> None:
         """Connect, resume reading or send the next pipeline, depending on the state."""
@@ -217,12 +219,12 @@ class RedisClient:
             if not self._is_dialling:
                 self._is_dialling = True
                 self._last_dial_id += 1
-                self._orders.append(
+                self._actions.append(
                     world.Dial(world.DialId(self._last_dial_id), self._target_address)
                 )
         elif self._is_reading_paused:
             self._is_reading_paused = False
-            self._orders.append(world.ResumeReading(self._connection))
+            self._actions.append(world.ResumeReading(self._connection))
             self._schedule_next_action(self._behaviour.think_us)
         elif self._has_sent_quit:
             self._abort_and_reconnect()  # the server's close has not arrived in time
@@ -252,13 +254,13 @@ class RedisClient:
             chunks.append(self._queue_quit())
         if not behaviour.sends_singly:
             chunks = [b"".join(chunks)]
-        self._orders += [world.Transmit(connection, chunk) for chunk in chunks]
+        self._actions += [world.Transmit(connection, chunk) for chunk in chunks]
         if self._rng.random() < behaviour.abandon_chance or requests[-1].is_last:
             self._next_action_at = None
             self._abort_and_reconnect()
         elif self._rng.random() < behaviour.doze_chance:
             self._is_reading_paused = True
-            self._orders.append(world.PauseReading(connection))
+            self._actions.append(world.PauseReading(connection))
             self._schedule_next_action(behaviour.retry_us)
         elif self._rng.random() < behaviour.hurry_chance and not self._has_sent_quit:
             self._schedule_next_action(behaviour.think_us)
@@ -278,7 +280,7 @@ class RedisClient:
     def _on_dialled(self, dial: world.DialId, connection: world.ConnectionId) -> None:
         """Start using a new connection, or close it if it belongs to an abandoned attempt."""
         if dial != self._last_dial_id or not self._is_dialling:
-            self._orders.append(world.Close(connection, abort=True))
+            self._actions.append(world.Close(connection, abort=True))
             return
         self._is_dialling = self._has_sent_quit = False
         self._connection = connection
@@ -354,7 +356,7 @@ class RedisClient:
         assert self._connection is not None, "a reply has just arrived on this connection"
         args = (b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", b"mymaster")
         self._outstanding.append((ClientRequest(args, on_reply), self._now))
-        self._orders.append(world.Transmit(self._connection, encode_request(args)))
+        self._actions.append(world.Transmit(self._connection, encode_request(args)))
 
     def _follow_redirect(self, address: str) -> None:
         """Check a redirect's address, and reconnect there once no replies are outstanding."""
@@ -376,7 +378,7 @@ class RedisClient:
     def _close_connection(self, *, abort: bool = False) -> None:
         """Close the connection, if there is one, and fail the outstanding requests."""
         if self._connection is not None:
-            self._orders.append(world.Close(self._connection, abort))
+            self._actions.append(world.Close(self._connection, abort))
             self._connection = None
         self._fail_outstanding()
 

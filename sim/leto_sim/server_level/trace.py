@@ -1,6 +1,6 @@
-"""Recording of a simulated run of servers, for its digest and its readable trace. Facts are a
-process's input events, and orders are the I/O actions that it returns. A turn is one iteration of
-its event loop.
+"""Recording of a simulated run of servers, for its digest and its readable trace.
+
+A turn is one iteration of a process's event loop.
 """
 
 from collections import Counter, deque
@@ -24,31 +24,31 @@ DIALS = "dials"
 
 
 class EventRecorder:
-    """An observer that combines the facts and orders of each turn into one journal event."""
+    """An observer that combines the input and output of each turn into one journal event."""
 
     def __init__(self, journal: Journal) -> None:
         self.frame_recorder: FrameRecorder | None = None  # only in recorded runs
         self._journal = journal
-        self._event_values: list[CanonicalValue] = []  # the facts and orders of the current event
+        self._event_values: list[CanonicalValue] = []  # the input and output of the current turn
         self._descriptions: list[str] = []  # their descriptions, in traced runs
         self._process_name = ""  # the process of the current event, in traced runs
 
-    def on_fact(self, process: Process, fact: world.Fact | world.Order) -> None:
-        """Add a fact or an order to the current event."""
-        self._event_values.append(canonical(fact))
+    def on_event(self, process: Process, event: world.ServerEvent | world.ServerAction) -> None:
+        """Add an event or an action to the record of the current turn."""
+        self._event_values.append(canonical(event))
         if self._journal.is_traced:
             if self.frame_recorder is not None:
-                self.frame_recorder.record(process, fact)
+                self.frame_recorder.record(process, event)
             self._process_name = process.name
-            text = describe_fact(fact)
+            text = describe_event(event)
             self._descriptions.append(text)
-            if isinstance(fact, world.LogLine):
+            if isinstance(event, world.LogLine):
                 self._journal.trace(f"{process.name} {text}")
 
-    on_order = on_fact
+    on_action = on_event
 
     def after_turn(self, process: Process) -> None:
-        """Record the facts and orders of the finished turn as one event, and maybe trace it."""
+        """Record the finished turn as one journal event, and maybe trace it."""
         parts, self._event_values = self._event_values, []
         self._journal.record_event(process.name, tuple(parts))
         if self._journal.is_traced:
@@ -73,7 +73,7 @@ class EventRecorder:
         self._journal.trace(text)
 
 
-def describe_fact(value: world.Fact | world.Order) -> str:
+def describe_event(value: world.ServerEvent | world.ServerAction) -> str:
     """Describe a process's input event or I/O action in words, for the trace."""
     return _FORMATTERS[type(value)](value)
 
@@ -133,7 +133,7 @@ _DISK_OP_NAMES: Final[Mapping[type[disk_ops.Step], str]] = {
     disk_ops.Delete: "delete",
 }
 
-_FORMATTERS: Final[Mapping[type[world.Fact | world.Order], Callable[..., str]]] = {
+_FORMATTERS: Final[Mapping[type[world.ServerEvent | world.ServerAction], Callable[..., str]]] = {
     world.Started: lambda e: f"starts with {pluralize(len(e.files), 'file')}",
     world.ClockTicked: lambda _: "timer",
     world.FilesDeleted: lambda e: f"detects the deletion of {pluralize(len(e.names), 'file')}",
@@ -187,10 +187,12 @@ class FrameRecorder:
         self._dials: dict[tuple[str, str], MessageFlight] = {}  # the last dial by source and target
         self._streams: dict[Pipe, _Stream] = {}
 
-    def record(self, process: Process, fact_or_order: world.Fact | world.Order) -> None:
-        """Record the departure or arrival of the dial or the frames in a fact or order."""
+    def record(
+        self, process: Process, event_or_action: world.ServerEvent | world.ServerAction
+    ) -> None:
+        """Record the departure or arrival of the dial or the frames in an event or action."""
         event_number = self._journal.events + 1  # the current event is only counted when it ends
-        match fact_or_order:
+        match event_or_action:
             case world.Dial(address=address):
                 endpoints = (process.name, self._name_at(address))
                 if flight := self._record_departure(*endpoints, DIALS, event_number):

@@ -247,15 +247,15 @@ class Machine:
         self.tell(StopRequested("SIGTERM"))
         self.world.settle()
 
-    def tell(self, fact):
-        self.world.queue.append((self, self.server, fact))
+    def tell(self, event):
+        self.world.queue.append((self, self.server, event))
 
-    def handle(self, fact):
+    def handle(self, event):
         if self.server is None or self.is_frozen:
             return
         world = self.world
         before = self._commands_applied()
-        for order in self.server.handle(fact, world.now_us, world.unix_ms + self.clock_ahead_ms):
+        for order in self.server.handle(event, world.now_us, world.unix_ms + self.clock_ahead_ms):
             self.orders.append(order)
             self._perform(order)
         self.largest_slice = max(self.largest_slice, self._commands_applied() - before)
@@ -437,9 +437,9 @@ class World:
         """Until nothing happens any more unless time passes."""
         for _ in range(1_000_000):
             while self.queue:
-                machine, server, fact = self.queue.popleft()
+                machine, server, event = self.queue.popleft()
                 if server is machine.server:  # not for a process that is gone
-                    machine.handle(fact)
+                    machine.handle(event)
             due = [m for m in self.machines if self._is_due(m)]
             if not due:
                 return
@@ -467,16 +467,16 @@ class World:
                 return
 
     def step_until(self, is_so):
-        """Pass one fact after the other, so that a test can stop the world between any two."""
+        """Pass one event after the other, so that a test can stop the world between any two."""
         for _ in range(100_000):
             if is_so():
                 return
             if not self.queue:
                 self._advance()
                 continue
-            machine, server, fact = self.queue.popleft()
+            machine, server, event = self.queue.popleft()
             if server is machine.server:
-                machine.handle(fact)
+                machine.handle(event)
         raise AssertionError("it has not come to that")
 
     def _advance(self):

@@ -35,7 +35,7 @@ def test_a_node_that_is_refused_as_too_old_is_upgraded():
     old, leader = cluster.machines[1], cluster.machine_of(cluster.leader)
     old.command_level = 1
 
-    leader.incarnation.on_order(leader.process, LogLine(LogLevel.WARNING, "peer refused", TOO_OLD))
+    leader.incarnation.on_action(leader.process, LogLine(LogLevel.WARNING, "peer refused", TOO_OLD))
     while old.incarnation_count == 1:
         assert cluster.scheduler.now < 30 * SECOND
         cluster.scheduler.step()

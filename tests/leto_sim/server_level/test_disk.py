@@ -82,12 +82,12 @@ class Bench:
     def __init__(self, seed=1):
         self.scheduler = Scheduler()
         self.directory = SimulatedDirectory()
-        self.facts = []
+        self.events = []
         timing = DiskTiming(step_us=10, sync_least_us=100, sync_tail_us=50)
         self.lane = DiskQueue(self.directory, self.scheduler, Random(seed), timing, self.tell)
 
-    def tell(self, fact):
-        self.facts.append((self.scheduler.now, fact))
+    def tell(self, event):
+        self.events.append((self.scheduler.now, event))
 
     def submit(self, *jobs):
         for number, steps in enumerate(jobs, 1):
@@ -96,7 +96,7 @@ class Bench:
     def run(self, until=10**9):
         while self.scheduler.queue and self.scheduler.queue[0][0] <= until:
             self.scheduler.step()
-        return [fact for _, fact in self.facts]
+        return [event for _, event in self.events]
 
 
 def test_jobs_end_in_order_also_on_a_disk_that_stalls():
@@ -106,7 +106,7 @@ def test_jobs_end_in_order_also_on_a_disk_that_stalls():
     bench.lane.stall(5_000)
 
     assert [DiskJobDone(1), DiskJobDone(2, (b"ab", b"c")), DiskJobDone(3)] == bench.run()
-    assert [5_010, 5_030, 5_030] == [time for time, _ in bench.facts]
+    assert [5_010, 5_030, 5_030] == [time for time, _ in bench.events]
 
 
 def test_a_stall_also_delays_a_job_that_comes_during_it():
@@ -116,7 +116,7 @@ def test_a_stall_also_delays_a_job_that_comes_during_it():
     bench.submit([WriteAt("f", 0, b"abc")])
 
     assert [DiskJobDone(1)] == bench.run()
-    assert [5_010] == [time for time, _ in bench.facts]
+    assert [5_010] == [time for time, _ in bench.events]
 
 
 def test_a_crash_leaves_the_finished_steps_and_part_of_one():

@@ -27,8 +27,8 @@ class Side:
     """A process that only remembers what it was told."""
 
     def __init__(self, host):
-        self.facts = []
-        self.sockets = Sockets(host, self.facts.append)
+        self.events = []
+        self.sockets = Sockets(host, self.events.append)
 
     @property
     def connection(self):
@@ -36,11 +36,11 @@ class Side:
 
     @property
     def received(self):
-        return b"".join(fact.data for fact in self.facts if isinstance(fact, BytesReceived))
+        return b"".join(event.data for event in self.events if isinstance(event, BytesReceived))
 
     @property
     def closings(self):
-        return [fact.reason for fact in self.facts if isinstance(fact, ConnectionClosed)]
+        return [event.reason for event in self.events if isinstance(event, ConnectionClosed)]
 
 
 class Wire:
@@ -75,11 +75,11 @@ def wire():
 
 
 def test_a_dial_tells_both_ends(wire):
-    (dialled,) = wire.one.facts
+    (dialled,) = wire.one.events
 
     assert ConnectionDialled(DialId(7), ConnectionId(1), dialled.local, ADDRESS) == dialled
     accepted = ConnectionAccepted(ConnectionId(1), Port.CLIENT, ADDRESS, dialled.local)
-    assert [accepted] == wire.other.facts
+    assert [accepted] == wire.other.events
 
 
 @pytest.mark.parametrize("link", [FORTH, BACK])
@@ -94,7 +94,7 @@ def test_a_dial_times_out_when_either_way_is_cut_or_takes_too_long(link, fault, 
 
     wire.dial(address)
 
-    assert [DialFailed(DialId(7), "timed out", refused=False)] == wire.one.facts
+    assert [DialFailed(DialId(7), "timed out", refused=False)] == wire.one.events
     assert wire.scheduler.now >= DIAL_TIMEOUT_US
     assert not wire.one.sockets.ends
 
@@ -121,12 +121,12 @@ def test_a_slow_reader_is_told_as_backlog_and_its_end_too():
 
     wire.send(b"x" * 25)
     wire.run()
-    while_paused = (wire.one.facts[-1], wire.other.received)
+    while_paused = (wire.one.events[-1], wire.other.received)
     wire.network.resume(wire.other.sockets, wire.other.connection)
     wire.run()
 
     assert (OutputBacklog(ConnectionId(1), 15), b"") == while_paused
-    assert OutputBacklog(ConnectionId(1), 0) == wire.one.facts[-1]
+    assert OutputBacklog(ConnectionId(1), 0) == wire.one.events[-1]
     assert b"x" * 25 == wire.other.received
 
 

@@ -43,7 +43,7 @@ def test_what_a_server_says_is_held_against_its_disk():
     with pytest.raises(
         PropertyViolated, match="a node persists its state before it sends messages"
     ):
-        follower.incarnation.on_order(follower.process, Transmit(link, encode(lie)))
+        follower.incarnation.on_action(follower.process, Transmit(link, encode(lie)))
 
 
 def test_what_is_not_committed_must_not_be_applied(alone):

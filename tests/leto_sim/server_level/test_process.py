@@ -1,4 +1,4 @@
-"""A process carries facts to a program and performs its orders, whatever happens to it."""
+"""A process carries events to a program and performs its actions, whatever happens to it."""
 
 from random import Random
 
@@ -32,20 +32,20 @@ LINK = ConnectionId(1)
 
 
 class Scripted:
-    """A program that does what it was told to do for each kind of fact."""
+    """A program that does what it was told to do for each kind of event."""
 
     def __init__(self, orders):
         self.deadline = None
         self.orders = orders
-        self.facts = []
+        self.events = []
         self.times = []
 
-    def handle(self, fact, now, unix_ms):
-        self.facts.append(fact)
+    def handle(self, event, now, unix_ms):
+        self.events.append(event)
         self.times.append((now, unix_ms))
-        if isinstance(fact, ClockTicked):
+        if isinstance(event, ClockTicked):
             self.deadline = None
-        return self.orders.get(type(fact), [])
+        return self.orders.get(type(event), [])
 
 
 class House:
@@ -79,9 +79,9 @@ def test_bytes_travel_between_two_processes(house):
     client.start()
     house.run()
 
-    assert BytesReceived(LINK, b"HELLO") == asking.facts[-2]
+    assert BytesReceived(LINK, b"HELLO") == asking.events[-2]
     told = [ConnectionAccepted, BytesReceived, ConnectionClosed]
-    assert told == [type(fact) for fact in serving.facts]
+    assert told == [type(event) for event in serving.events]
     text = "10.0.0.1 received 5 bytes on 1; transmits 5 bytes on 1; closes 1"
     assert text in [line.text for line in house.journal.last_events]
 
@@ -96,7 +96,7 @@ def test_the_clock_ticks_at_the_deadline_also_after_a_change_of_its_rate(house, 
     process.on_clock_changed()
     house.run()
 
-    assert [Started(()), ClockTicked()] == program.facts
+    assert [Started(()), ClockTicked()] == program.events
     assert (1_000_000, FIRST_UNIX_MS) == program.times[0]
     assert 1_050_000 <= program.times[1][0] <= 1_050_005
 
@@ -115,7 +115,7 @@ def test_a_process_that_has_ended_hears_nothing(house, end):
     house.run()
 
     assert process.has_ended
-    assert (2 if end == "stop" else 1) == len(program.facts)
+    assert (2 if end == "stop" else 1) == len(program.events)
 
 
 def test_a_bug_of_the_program_is_a_violation_that_says_where(house):
@@ -129,7 +129,7 @@ def test_a_bug_of_the_program_is_a_violation_that_says_where(house):
 def test_facts_of_one_round_reach_a_server_together(house):
     process, program = house.process()
     process.round_us = 1_000
-    process.handle_all = lambda facts, now, _unix_ms: program.facts.append((now, facts)) or []
+    process.handle_all = lambda events, now, _unix_ms: program.events.append((now, events)) or []
     early, soon, late = map(StopRequested, ("early", "soon", "late"))
 
     house.scheduler.at(100, process.deliver, early)
@@ -137,21 +137,21 @@ def test_facts_of_one_round_reach_a_server_together(house):
     house.scheduler.at(1_200, process.deliver, late)
     house.run()
 
-    assert [(1_100, [early, soon]), (2_200, [late])] == program.facts
+    assert [(1_100, [early, soon]), (2_200, [late])] == program.events
 
 
 def test_a_round_that_a_pause_interrupts_ends_after_it(house):
     process, program = house.process()
     process.round_us = 1_000
-    process.handle_all = lambda facts, _now, _unix_ms: program.facts.append(facts) or []
+    process.handle_all = lambda events, _now, _unix_ms: program.events.append(events) or []
     before, meanwhile = StopRequested("before"), StopRequested("meanwhile")
 
     process.deliver(before)
     process.pause()
     process.deliver(meanwhile)
     house.run()
-    assert [] == program.facts
+    assert [] == program.events
     process.resume()
     house.run()
 
-    assert [[before, meanwhile]] == program.facts
+    assert [[before, meanwhile]] == program.events

@@ -47,8 +47,8 @@ class FakeServer:
         count, self._left = self._left, 0
         return [ClientRequest((b"PING",), self.heard.append) for _ in range(count)]
 
-    def tell(self, fact):
-        for order in self.client.handle(fact, self.now, 0):
+    def tell(self, event):
+        for order in self.client.handle(event, self.now, 0):
             match order:
                 case Dial(dial=dial, address=address):
                     self.dialled.append((dial, address))

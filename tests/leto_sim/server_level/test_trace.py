@@ -1,4 +1,4 @@
-"""Every fact and order has a form and words; a recording shows what travels between servers."""
+"""Every event and action has a form and words; a recording shows what travels between servers."""
 
 from typing import get_args
 
@@ -6,24 +6,24 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from leto.server.world import DiskJob, Fact, Order
+from leto.server.world import DiskJob, ServerAction, ServerEvent
 from leto.wal import SyncFile, WriteAt
 from leto_sim.reports.trace import canonical
 from leto_sim.server_level.key_value_run import KeyValueRun
 from leto_sim.server_level.scenario import draw_server_scenario
-from leto_sim.server_level.trace import DIALS, describe_fact
+from leto_sim.server_level.trace import DIALS, describe_event
 
 JOB = DiskJob(7, (WriteAt("f", 3, b"ab"), WriteAt("f", 5, b"ab"), SyncFile("f")))
 
 
 @given(st.data())
 @settings(max_examples=5)
-@pytest.mark.parametrize("kind", [*get_args(Fact), *get_args(Order)])
+@pytest.mark.parametrize("kind", [*get_args(ServerEvent), *get_args(ServerAction)])
 def test_every_fact_and_order_has_a_form_and_words(kind, data):
     value = data.draw(st.from_type(kind))
 
     assert kind.__name__ == canonical(value)[0]
-    assert describe_fact(value)
+    assert describe_event(value)
 
 
 def test_a_recording_shows_dials_and_messages_between_servers_and_changes_nothing():

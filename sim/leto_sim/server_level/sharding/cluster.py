@@ -120,11 +120,11 @@ class _ShardIncarnation(ServerIncarnation):
         if self._shard is not self._cluster.shard_of(self._host_machine):
             self._checkers.coverage.record(CoveragePoint.MOVE_INTERRUPTED)
 
-    def on_order(self, process: Process, order: world.Order) -> None:
+    def on_action(self, process: Process, action: world.ServerAction) -> None:
         """Observe one of the server's actions; fail the run if it logs seeing two clusters."""
-        if type(order) is world.LogLine and order.event.startswith("TWO CLUSTERS"):
-            raise node_violation(SHARDS_SHARE_CLUSTER, self, f"logs {order.event}")
-        super().on_order(process, order)
+        if type(action) is world.LogLine and action.event.startswith("TWO CLUSTERS"):
+            raise node_violation(SHARDS_SHARE_CLUSTER, self, f"logs {action.event}")
+        super().on_action(process, action)
 
     def _switch_shard(self, shard: Shard) -> None:
         """Report this server's events to the checkers of `shard` from now on."""

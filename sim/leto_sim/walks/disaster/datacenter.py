@@ -212,17 +212,19 @@ class Datacenter(EventRecorder):
         """Send a command over a new connection, and wait for its reply; or return `NO_REPLY`."""
         parser, replies, network = ReplyParser(), list[Reply](), self._network
 
-        def on_fact(fact: world.Fact) -> None:
+        def on_event(event: world.ServerEvent) -> None:
             """Send the command once connected, and collect its reply or the connection's end."""
-            if isinstance(fact, world.ConnectionDialled):
-                network.transmit(sockets, fact.connection, encode_request(command.encode().split()))
-            elif isinstance(fact, world.BytesReceived):
-                parser.feed(fact.data)
+            if isinstance(event, world.ConnectionDialled):
+                network.transmit(
+                    sockets, event.connection, encode_request(command.encode().split())
+                )
+            elif isinstance(event, world.BytesReceived):
+                parser.feed(event.data)
                 replies.extend(parser.take(1))
-            elif isinstance(fact, world.DialFailed | world.ConnectionClosed):
+            elif isinstance(event, world.DialFailed | world.ConnectionClosed):
                 replies.append(NO_REPLY)
 
-        sockets = Sockets(_CLIENT_HOST, on_fact)
+        sockets = Sockets(_CLIENT_HOST, on_event)
         network.dial(sockets, world.DialId(1), address)
         self.run_until(lambda: replies or give_up_if(), _REPLY_TIMEOUT_US)
         reply = replies[0] if replies else NO_REPLY

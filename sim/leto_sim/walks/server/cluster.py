@@ -51,24 +51,26 @@ class TurnRecorder(EventRecorder):
         self.last_signature: frozenset[object] = frozenset()
         self._signature: set[object] = set()
 
-    def on_order(self, process: Process, order: world.Fact | world.Order) -> None:
+    def on_action(self, process: Process, action: world.ServerEvent | world.ServerAction) -> None:
         """Record an I/O request (`order`) of a server, and add its kind to the turn's signature.
 
         The kind is the type of each operation of a disk job, the event name of a log line, or else
-        the request's type. `on_fact` is the base class's way to record any input or output.
+        the request's type. `on_event` is the base class's way to record any input or output.
 
         Raises:
             PropertyViolated: The server logs an error that no injected fault explains.
         """
-        self.on_fact(process, order)
-        if type(order) is world.DiskJob:
-            self._signature.update(map(type, order.steps))
-        elif type(order) is world.LogLine:
-            self._signature.add(order.event)
-            if order.level is world.LogLevel.ERROR and not order.event.startswith(_EXPECTED_ERRORS):
-                raise PropertyViolated(NO_ERROR_LOGGED, f"{order}", node=process.name)
+        self.on_event(process, action)
+        if type(action) is world.DiskJob:
+            self._signature.update(map(type, action.steps))
+        elif type(action) is world.LogLine:
+            self._signature.add(action.event)
+            if action.level is world.LogLevel.ERROR and not action.event.startswith(
+                _EXPECTED_ERRORS
+            ):
+                raise PropertyViolated(NO_ERROR_LOGGED, f"{action}", node=process.name)
         else:
-            self._signature.add(type(order))
+            self._signature.add(type(action))
 
     def after_turn(self, process: Process) -> None:
         """Publish the finished turn's process and signature, and start an empty signature."""

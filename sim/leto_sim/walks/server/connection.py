@@ -47,7 +47,7 @@ class RawConnection:
         self.machine = machine
         self._network, self._scheduler = cluster.network, cluster.scheduler
         self._on_output = on_output
-        self._sockets = Sockets(_HOST, self._on_fact)
+        self._sockets = Sockets(_HOST, self._on_event)
         self._socket: ConnectionEnd | None = None  # this side's socket; None while connecting
         self._is_closed = False
         self._parser = ReplyParser()
@@ -80,7 +80,7 @@ class RawConnection:
         if self._socket is not None:
             self._network.close(self._sockets, self._socket.connection, abort=abort)
 
-    def _on_fact(self, event: world.Fact) -> None:
+    def _on_event(self, event: world.ServerEvent) -> None:
         """Handle a network event: received bytes, or the connection's start or end.
 
         Fail the run if the server sends a malformed reply.

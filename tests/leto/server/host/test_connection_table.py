@@ -34,7 +34,7 @@ def test_facts_of_a_connection_that_was_closed_are_dropped():
     board.on_closed(ConnectionClosed(ONE, "gone"))
 
     assert [] == endpoint.method_calls
-    assert [Close(ONE)] == turn.take_orders()
+    assert [Close(ONE)] == turn.take_actions()
 
 
 def test_the_answer_to_an_unknown_dial_is_closed():
@@ -44,7 +44,7 @@ def test_the_answer_to_an_unknown_dial_is_closed():
     board.on_connected(ConnectionDialled(DialId(9), ONE, "here:1", "a:1"))
     board.on_dial_failed(DialFailed(DialId(9), "no", refused=True))
 
-    assert [Close(ONE, abort=True)] == turn.take_orders()
+    assert [Close(ONE, abort=True)] == turn.take_actions()
 
 
 @pytest.mark.parametrize(
@@ -57,21 +57,21 @@ def test_orders_for_a_closed_connection_are_dropped(end):
     board.listen(Port.CLIENT, lambda _: Mock(**{"on_closed.return_value": None}))
     board.on_accepted(ConnectionAccepted(ONE, Port.CLIENT, "here:1", "there:2"))
     end(board)
-    turn.take_orders()
+    turn.take_actions()
 
     board.transmit(ONE, b"late")
     board.pause_reading(ONE)
     board.resume_reading(ONE)
     board.close(ONE)
 
-    assert [] == turn.take_orders()
+    assert [] == turn.take_actions()
 
 
 def test_an_endpoint_may_send_and_close_while_it_is_created():
     turn, endpoint = Turn(), Mock()
     board = ConnectionTable(turn)
 
-    def reject(_fact):
+    def reject(_event):
         board.transmit(ONE, b"no")
         board.close(ONE)
         return endpoint
@@ -80,5 +80,5 @@ def test_an_endpoint_may_send_and_close_while_it_is_created():
     board.on_accepted(ConnectionAccepted(ONE, Port.CLIENT, "here:1", "there:2"))
     board.on_data(ONE, b"x")
 
-    assert [Transmit(ONE, b"no"), Close(ONE)] == turn.take_orders()
+    assert [Transmit(ONE, b"no"), Close(ONE)] == turn.take_actions()
     assert [] == endpoint.method_calls

@@ -42,7 +42,7 @@ class Bench:
 
     def complaints(self):
         logged = [
-            dict(order.fields) for order in self.turn.take_orders() if isinstance(order, LogLine)
+            dict(order.fields) for order in self.turn.take_actions() if isinstance(order, LogLine)
         ]
         return [str(fields["reason"]) for fields in logged]
 

@@ -15,11 +15,11 @@ def turn():
 def test_after_a_failure_nothing_is_ordered_any_more(turn):
     lane = DiskQueue(turn)
     lane.submit((), lambda _: None)
-    turn.take_orders()
+    turn.take_actions()
 
     lane.on_job_failed()
     lane.submit((), lambda _: None)
 
-    assert [] == turn.take_orders()
+    assert [] == turn.take_actions()
     with pytest.raises(EventOutOfOrder):
         lane.on_job_done(1, ())

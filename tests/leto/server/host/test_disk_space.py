@@ -45,7 +45,7 @@ def test_the_operator_is_told_of_each_change_once():
             "enough disk space is free again: writes are accepted",
             (("free_bytes", 200),),
         ),
-    ] == turn.take_orders()
+    ] == turn.take_actions()
 
 
 MIB = 1 << 20

@@ -12,8 +12,8 @@ class Endpoints:
     def __init__(self):
         self.heard = []
 
-    def accept(self, fact):
-        assert ACCEPTED == fact
+    def accept(self, event):
+        assert ACCEPTED == event
         return self
 
     def on_data(self, data):

@@ -236,8 +236,8 @@ def test_large_writes_that_meet_are_entries_of_their_own(world):
     clients = [world.client(machines[0]) for _ in range(5)]
     data = encode_requests([(b"SET", b"a", b"x" * 900), (b"GET", b"a")])
 
-    facts = [BytesReceived(client.connection, data) for client in clients]
-    for order in machines[0].server.handle_all(facts, world.now_us, world.unix_ms):
+    events = [BytesReceived(client.connection, data) for client in clients]
+    for order in machines[0].server.handle_all(events, world.now_us, world.unix_ms):
         machines[0]._perform(order)
     world.run(1_000)
 

@@ -340,7 +340,7 @@ class Alone:
         """The orders of a turn that begins then."""
         self.turn.begin(now, 0)
         self.timers.run()
-        return self.turn.take_orders()
+        return self.turn.take_actions()
 
 
 class Restoring(Alone):
@@ -424,7 +424,7 @@ def test_a_snapshot_that_was_damaged_anywhere_is_called_damaged(place, noise):
 
     alone.storage.restore_snapshot(RestoreSnapshot(mark))
     while not alone.corrupt:
-        for order in alone.turn.take_orders():
+        for order in alone.turn.take_actions():
             (read,) = order.steps
             piece = content[read.offset : read.offset + read.size_bytes]
             alone.lane.on_job_done(order.job, (piece,))

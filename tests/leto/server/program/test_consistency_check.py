@@ -52,9 +52,9 @@ class Host:
         self.told = []
         handle = self.machine.handle
 
-        def handle_or_die(fact):
+        def handle_or_die(event):
             try:
-                handle(fact)
+                handle(event)
             except OutcomesDiffer as error:
                 self.error = error
                 self.machine.kill()

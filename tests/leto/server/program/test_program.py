@@ -188,9 +188,9 @@ def test_a_command_is_told_its_result_though_the_disk_fails_in_the_same_turn(wor
     office.machine.holds_disk = True
     office.propose(b"one")
     (write,) = office.machine.jobs
-    facts = [DiskJobDone(write.job), DiskJobFailed(write.job + 1, "input/output error")]
+    events = [DiskJobDone(write.job), DiskJobFailed(write.job + 1, "input/output error")]
 
-    office.machine.server.handle_all(facts, world.now_us, world.unix_ms)
+    office.machine.server.handle_all(events, world.now_us, world.unix_ms)
 
     assert [b"1"] == office.told
 

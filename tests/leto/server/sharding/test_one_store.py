@@ -139,7 +139,7 @@ def start_pop_of_a_job(store, lower, upper, pop="BLPOP d 0", push="RPUSH d job")
     world.client(upper).end.other.receive(push.encode() + b"\r\n")
     world.step_until(
         lambda: any(
-            to is lower and b"job" in getattr(fact, "data", b"") for to, _, fact in world.queue
+            to is lower and b"job" in getattr(event, "data", b"") for to, _, event in world.queue
         )
     )
     on_their_way = list(world.queue)

@@ -1,6 +1,5 @@
 """Tests of the replies to Redis Cluster clients during and after a split."""
 
-
 from leto.kv.sharding.shard_map import CROSS_SLOT
 from leto.resp import OK, ErrorReply, Push, Simple, Verbatim
 
