@@ -69,8 +69,9 @@ def main(arguments: Sequence[str]) -> int:
         "--format",
         choices=[rdb_format.value for rdb_format in RdbDialect],
         default=RdbDialect.REDIS.value,
-        help="the server that will load the file: redis (the default, which keeps everything),"
-        " redis-8.8 (or newer), redis-7 (also for Valkey 8), or valkey (Valkey 9)",
+        help="the file's format. Choose redis for Redis up to 8.6, redis-8.8 for Redis 8.8 or"
+        " newer, redis-7 for Redis 7 or Valkey 8, and valkey for Valkey 9. The default is redis."
+        " The formats redis-7 and valkey leave out some details of streams",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)

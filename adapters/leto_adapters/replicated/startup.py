@@ -320,7 +320,7 @@ def _lock_directory(path: Path, *, is_shareable: bool) -> DataDirectory:
     except DirectoryUnusable as error:
         message = replace_flags_with_arguments(str(error))
         if isinstance(error, DirectoryInUse) and is_shareable:
-            message += "; workers of one web server share a node with shared_by_workers=True"
+            message += "; to let a web server's workers share one node, pass shared_by_workers=True"
         error.args = (message,)
         raise
 

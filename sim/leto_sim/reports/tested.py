@@ -23,7 +23,7 @@ MAIN_CHECKS: Final[Mapping[str, Sequence[str]]] = {
     "wal-walk": ("the recovered log matches a plain list of entries",),
     "kv-walk": ("replies match a reference model", "replicas agree"),
     "session-walk": ("sessions match a reference model", "each command is applied at most once"),
-    "object-walk": ("the object matches plain dicts, lists and sets",),
+    "object-walk": ("the replicated object's fields behave like plain dicts, lists and sets",),
     "server-walk": _SERVER_WALK_CHECKS,
     "connection-walk": ("a connection receives what one plain Redis server would send",),
     "shard-walk": _SERVER_WALK_CHECKS,

@@ -54,8 +54,8 @@ def check_statement(sql: str, *, enforces_foreign_keys: bool) -> None:
         )
     if enforces_foreign_keys and _DEFERRED_CLAUSE.search(keywords):
         raise not_replicable_error(
-            "a deferred foreign key would fail the commit that all callers share: remove INITIALLY"
-            " DEFERRED, or do without foreign_keys=True"
+            "several calls are committed together, so one violation of a deferred foreign key would"
+            " make them all fail: remove INITIALLY DEFERRED, or do not pass foreign_keys=True"
         )
 
 
