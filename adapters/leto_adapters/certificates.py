@@ -220,7 +220,8 @@ def _verify_by_self_handshake(
         reason = describe_ssl_error(error)
         remedy = _REMEDIES.get(reason, f"it must be signed by -tls-ca {files.authority}")
         raise TlsUnusable(
-            f"-tls-cert {files.certificate}: {reason}, so other nodes would refuse it: {remedy}"
+            f"-tls-cert {files.certificate}: other nodes would refuse this certificate ({reason}):"
+            f" {remedy}"
         ) from error
     # The public `get_verified_chain` needs Python 3.13, and does not decode the certificates.
     chain = client._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # noqa: SLF001

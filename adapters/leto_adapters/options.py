@@ -65,7 +65,11 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         Flag("unixsocket", "path of a Unix socket on which clients can also connect, without TLS"),
         Flag("unixsocketperm", "permissions of the Unix socket, in octal", "700"),
         Flag("http", "address of a web page about the node, and of /metrics for Prometheus"),
-        Flag("archive", "directory that keeps backups and the log, for point-in-time recovery"),
+        Flag(
+            "archive",
+            "directory in which the node keeps backups and a copy of its log, for point-in-time"
+            " recovery",
+        ),
         Flag("archive-keep", "retention period of the archive, such as 12h or 30d", "7d"),
         Flag("pass-over", "indexes of log entries to skip, if no node can apply them"),
     ),
@@ -77,7 +81,7 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         ),
         Flag(
             "standalone",
-            "yes: look like one standalone Redis primary to clients; implies -writes forward",
+            "yes: appear to clients as one standalone Redis primary; implies -writes forward",
             "no",
         ),
         Flag(
@@ -91,8 +95,8 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         ),
         Flag(
             "hand-back",
-            "transfer leadership to a node with a higher priority once it has been up to date for"
-            " this long, such as 10s; 0: never",
+            "transfer leadership to a node with a higher priority once that node has been up to"
+            " date for this long, such as 10s; 0: never",
             "0",
         ),
         Flag("leader-wait", "how long a write waits while there is no leader, at most 4s", "3s"),
@@ -107,7 +111,8 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         ),
         Flag(
             "maxmemory-clients",
-            "memory for the buffers, transactions and subscriptions of all clients: a size, or a share of the memory",
+            "limit for the buffers, transactions and subscriptions of all clients, as a size or a"
+            " percentage of the memory",
             "25%",
         ),
         Flag("diskreserve", "disk space that writes must leave free, such as 512mb", "64mb"),
@@ -132,12 +137,14 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         Flag("protected-mode", "yes: refuse remote clients while no password is set", "no"),
         Flag(
             "secret",
-            "shared secret with which the nodes authenticate each other, or file:/path",
+            "shared secret with which the nodes authenticate each other; file:/path reads it from"
+            " a file",
             is_secret=True,
         ),
         Flag(
             "secret-optional",
-            "yes: also accept nodes without the secret, during a rolling change to -secret",
+            "yes: also accept nodes without the secret; use this while you add -secret to one"
+            " node after another",
             "no",
         ),
         Flag("tls-cert", "certificate of this node; with -tls-key and -tls-ca, both ports use TLS"),
@@ -146,7 +153,8 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
         Flag("tls-auth-clients", "whether clients need a certificate: yes, no or optional", "no"),
         Flag(
             "tls-optional",
-            "yes: also accept connections without TLS, during a rolling change to TLS",
+            "yes: also accept connections without TLS; use this while you turn on TLS for one"
+            " node after another",
             "no",
         ),
     ),
@@ -165,7 +173,7 @@ have in the original Go program.
 FLAGS: Final = tuple(sorted(chain(*FLAG_GROUPS.values()), key=attrgetter("name")))
 
 SWITCHES: Final = {
-    "show-settings": "print all settings and where each comes from, as a file for -config, and exit",
+    "show-settings": "print all settings in the format of a -config file, with the source of each, and exit",
     "version": "print the version and exit",
 }
 """The flags that take no value, with their help texts."""

@@ -63,8 +63,8 @@ def _check_applied(restored: Restored, log: Log) -> None:
     if snapshot is not None and applied.index < snapshot.last_included.index:
         if snapshot.is_checkpoint:
             raise InvalidRestored(
-                f"the state machine has applied the log only up to entry {applied}, but was synced"
-                f" at entry {snapshot.last_included}"
+                f"the state machine has applied the log only up to entry {applied}, but its"
+                f" checkpoint is at entry {snapshot.last_included}"
             )
     elif not log.contains(applied):
         raise InvalidRestored(

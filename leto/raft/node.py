@@ -221,7 +221,8 @@ class Node:
         """
         if isinstance(event, CompletionEvent) and event != ReadFailed(0):
             raise EventOutOfOrder(
-                f"this event answers an action, but the node has not issued any yet: {event}"
+                "this event reports the completion of an action, but the node has not issued any"
+                f" action yet: {event}"
             )
         state, role = self._state, self._state.role
         assert isinstance(role, Follower), "§3.4: a node starts as a follower"
@@ -327,8 +328,9 @@ class Node:
             self._applied_warning_at = now + _APPLIED_WARNING_DELAY_US
         elif now >= self._applied_warning_at:
             warnings.warn(
-                "the driver has not reported Applied for the first Apply, so the node applies and"
-                " answers nothing: after each Apply, call handle(Applied(entries[-1].id.index), now)",
+                "the driver has not reported Applied for the first Apply, so the node cannot"
+                " apply more entries or answer requests. After each Apply, call"
+                " handle(Applied(entries[-1].id.index), now)",
                 RuntimeWarning,
                 stacklevel=2,
             )

@@ -259,9 +259,9 @@ class CommandTable:
         if entry is None:
             raise UnknownCommand(
                 f"the log has the command {command_name!r}, which {self._class_name} does not"
-                " know: start a version of the program that has it. To avoid this, mark new"
-                " commands with @command(since=...), so that they are accepted only when every"
-                " node has them"
+                " know: start a version of the program that has this command. To prevent this"
+                " error, mark new commands with @command(since=...), so that they are accepted"
+                " only when every node has them"
             )
         codecs = entry.codecs[self._context.level]
         arguments = [

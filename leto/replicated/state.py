@@ -75,9 +75,9 @@ class StateReader:
                 return
             class_name = type(self._machine).__name__
             raise UnknownField(
-                f"{class_name} has no field {path!r}, but the stored state has data in it: run a"
-                " version of the program that has this field, and empty the field with a command"
-                " before you remove it"
+                f"{class_name} has no field {path!r}, but the stored state has data for that"
+                " field. Run a version of the program that has the field. To remove the field,"
+                " first empty it with a command"
             )
         _, field = self._fields[path]
         if path not in self._contents:

@@ -87,7 +87,8 @@ def merge_logs(scans: Sequence[LogScan], intact_snapshots: Sequence[SnapshotMark
     """
     if len({scan.cluster_id for scan in scans} - {NO_CLUSTER}) > 1:
         raise CannotSalvage(
-            "the directories belong to different clusters or shards: name only those of one shard"
+            "the directories belong to different clusters or shards: pass only the directories of"
+            " one shard"
         )
     pool = _EntryPool(scans, intact_snapshots)
     snapshot_ids = [snapshot.last_included for scan in scans for snapshot in scan.snapshots]

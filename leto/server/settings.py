@@ -247,8 +247,9 @@ class Settings:
             )
         if self.standalone and self.numsub_per_node:
             raise InvalidSettings(
-                "-numsub-per-node conflicts with -standalone yes, because it is for Redis Cluster"
-                " clients, which cannot use a standalone node: remove one of them"
+                "-numsub-per-node conflicts with -standalone yes: remove one of the two flags."
+                " -numsub-per-node is for Redis Cluster clients, which cannot use a standalone"
+                " node"
             )
         _check_name("-id", self.name, "give every node its own short name, such as -id id1")
         _check_name(

@@ -88,7 +88,7 @@ def test_inspect_finds_the_moment_and_restore_reports_expired_keys(
 
     assert "5 1 2026-01-31T14:05:00.000Z flushall\n" == line
     assert 3 == restored_counter(folder.path, "--before", line.split()[2])
-    assert "1 of its 2 keys have expired in the meantime" in capsys.readouterr().out
+    assert "1 of the 2 restored keys have expired in the meantime" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

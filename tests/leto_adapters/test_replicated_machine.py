@@ -283,7 +283,7 @@ async def test_a_machine_is_replicated_once(alone):
 async def test_a_cluster_that_nobody_founds_says_what_is_missing(tmp_path):
     mine, *others = [f"127.0.0.1:{port}" for port in free_ports(3)]
     where = {"directory": tmp_path, "address": mine, "join": others, "patience_s": 0.1}
-    with pytest.raises(TimeoutError, match=f"must list all nodes, including {mine}"):
+    with pytest.raises(TimeoutError, match=f"join= argument of each node, including {mine}"):
         async with replicate(Shop(), name="a", **where):
             pass
 

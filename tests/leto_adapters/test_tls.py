@@ -281,7 +281,7 @@ async def test_handshakes_leave_time_for_others():
         (lambda d: shutil.copy(d / "node.crt", d / "ca.crt"), "it must be signed by -tls-ca"),
         (
             lambda d: certs.create_certificates(d, []),
-            "node.crt: certificate has expired, so other nodes would",
+            "node.crt: other nodes would refuse this certificate .certificate has expired",
         ),
     ],
 )

@@ -134,7 +134,7 @@ def test_an_append_only_file_is_read_with_all_writes_behind_its_base(
     redis.Redis(port=node.port).rpush("list", "of somebody else")
     assert 0 == leto_import(monkeypatch, node, folder, "--replace"), capsys.readouterr()
 
-    assert "ends in the middle of a write, which was skipped" in capsys.readouterr().err
+    assert "ends in the middle of a write; that write was skipped" in capsys.readouterr().err
     target = redis.Redis(port=node.port)
     assert expected_count == target.pfcount("counted")
     actual = contents(target)

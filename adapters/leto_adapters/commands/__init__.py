@@ -24,7 +24,7 @@ from typing import Final
 COMMANDS: Final[Mapping[str, str]] = {
     "status": "Show the members of a cluster and their problems.",
     "backup": "Write all data of a running cluster to a file.",
-    "restore": "Create the first node of a new cluster from a backup, or as of a point in time.",
+    "restore": "Create the first node of a new cluster from a backup, or by point-in-time recovery.",
     "repair": "Create the first node of a new cluster from the damaged directories of all voters.",
     "split": "Turn some members into a new shard, which owns half of the data.",
     "move": "Replace a member of a shard with a new node.",

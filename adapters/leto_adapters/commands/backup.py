@@ -160,7 +160,8 @@ class _BackupAttempt:
         info = subcommand.fetch_info(seed)
         if info.get("slots") == "":
             raise Failed(
-                f"the node at {seed.address} owns no slots: see leto status, or add --local"
+                f"the node at {seed.address} owns no slots: run leto status to see why, or add"
+                " --local to back up only that node"
             )
         nodes = [seed]
         for shard in parse_other_shards(info):

@@ -28,6 +28,7 @@ def restore_disk_machine(backup: Backup, path: Path) -> str:
         with atomic_write(path / RESTORED_FILE) as (file, _):
             file.writelines(backup.read_chunks())
     return (
-        f"{path}: the data as of entry {backup.description['index']}. Start your program with this"
-        " directory, and with empty ones on the other hosts: they form a new cluster"
+        f"{path}: restored the data as of entry {backup.description['index']}. Start your program"
+        " with this directory on this host, and with empty directories on the other hosts. The"
+        " nodes then form a new cluster"
     )

@@ -47,14 +47,18 @@ def main(arguments: Sequence[str]) -> int:
         "origin",
         type=_parse_origin,
         metavar="FILE|URL",
-        help="a dump.rdb, an append-only file or its directory, or a running server:"
-        " redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// with TLS;"
-        " the password can also be set in REDISCLI_AUTH",
+        help=(
+            "what to import: a dump.rdb, an append-only file or its directory, or the URL of a"
+            " running server. A URL has the form"
+            " redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]; use rediss:// for TLS. The"
+            " password can also be set in REDISCLI_AUTH"
+        ),
     )
     parser.add_switch(
         "--replace",
-        "import into a cluster that has keys, and replace keys of the same name; with an"
-        " append-only file or --follow, first delete all keys of the cluster",
+        "allow an import into a cluster that already has keys, and overwrite keys of the same"
+        " name. With an append-only file or --follow, the import first deletes all keys of the"
+        " cluster",
     )
     parser.add_switch(
         "--skip-unknown",
@@ -78,7 +82,9 @@ def main(arguments: Sequence[str]) -> int:
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
     if options.follow and (isinstance(options.origin, Path) or options.origin.database is not None):
-        parser.error("--follow needs the URL of a server, without a database: redis://10.0.0.1")
+        parser.error(
+            "--follow needs the URL of a server without a database number, such as redis://10.0.0.1"
+        )
     if options.pause < 0:
         parser.error("--pause must not be negative")
 

@@ -47,8 +47,10 @@ def main(arguments: Sequence[str]) -> int:
         type=lambda text: os.fsencode(text).lower(),
         default=b"",
         metavar="TEXT",
-        help="print only requests that contain this text, in upper or lower case; it is also found"
-        " in transactions, and in the writes of scripts",
+        help=(
+            "print only requests that contain this text, ignoring case; transactions and the"
+            " writes of scripts are searched too"
+        ),
     )
     parser.add_switch("--json", "print a line of JSON for each entry")
     options = parser.parse_args(arguments)

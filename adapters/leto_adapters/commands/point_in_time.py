@@ -245,7 +245,8 @@ def _load_snapshot(directory_descriptor: int, snapshot: SnapshotMark) -> KeyValu
         raise Failed(f"{machine.file}: {machine.reason}")
     if machine is None:
         raise Failed(
-            "it holds a replicated Python object, whose log only its own program can replay"
+            "the data belongs to a replicated Python object, and only the program that defines"
+            " that object can replay the log"
         )
     return machine
 
@@ -318,7 +319,7 @@ def _owns_slot(history: _History, cutoff: Cutoff, slot: int) -> bool:
 
 def _load_newest_base(history: _History, cutoff: Cutoff) -> tuple[Index, KeyValueMachine]:
     """Load the newest intact base that lies before the cutoff; return its index and its state."""
-    failure = Failed("its snapshot is newer than the restore point: also pass an older backup file")
+    failure = Failed("the snapshot is newer than the restore point: also pass an older backup file")
     for base in history.bases_before(cutoff):
         try:
             machine = base.load()
@@ -357,6 +358,6 @@ def _report_expired_keys(machine: KeyValueMachine) -> None:
     run_to_end(machine.advance_time(time.time_ns() // 1_000_000 - machine.correction_ms))
     if expired_count := key_count - machine.key_count:
         print(
-            f"{expired_count} of its {key_count} keys have expired in the meantime, and will be"
-            " deleted"
+            f"{expired_count} of the {key_count} restored keys have expired in the meantime, and"
+            " will be deleted"
         )

@@ -178,13 +178,16 @@ def _check_for_loss(
         losses.append(f"the directory of {names} is missing, and may contain acknowledged writes")
     if merged_log.gap is not None:
         losses.append(
-            f"entry {merged_log.gap.index}, or the frame that links it to the next, is damaged in every"
-            f" directory, so the entries {last_index + 1} to {merged_log.gap.last_index} are lost"
+            f"the log is damaged in every directory at or just after entry {merged_log.gap.index},"
+            f" so the entries {last_index + 1} to {merged_log.gap.last_index} are lost"
         )
     if losses and not is_loss_accepted:
         raise Failed(f"{'; '.join(losses)}. Add --accept-loss to continue without them")
     if 2 * sum([scan.is_end_damaged for scan in scans]) > len(merged_log.configuration.voters):
-        losses.append(f"most logs end with damage, so writes after entry {last_index} may be lost")
+        losses.append(
+            "the end of the log is damaged in most directories, so writes after entry"
+            f" {last_index} may be lost"
+        )
     for loss in losses:
         print(f"warning: {loss}")
 

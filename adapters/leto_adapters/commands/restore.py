@@ -40,8 +40,8 @@ def main(arguments: Sequence[str]) -> int:
         nargs="*",
         metavar="PATH",
         help=(
-            "a file from `leto backup`. For point-in-time recovery: an archive or a stopped node's"
-            " data directory, optionally with backup files to start from"
+            "a file from `leto backup`. For point-in-time recovery, pass an archive or the data"
+            " directory of a stopped node; you can add backup files from which the replay starts"
         ),
     )
     add_cutoff_flags(parser)
@@ -138,8 +138,9 @@ def _restore_backup(options: Namespace, backups: Sequence[Backup]) -> int:
     if missing_ranges := list(filter(None, (range(slots.start), range(slots.stop, SLOT_COUNT)))):
         print(
             f"This shard has the slots {description['slots']}. The slots"
-            f" {' and '.join(map(format_slot_range, missing_ranges))} are missing until you send"
-            " RAFT MEET to this node, with the address of a node of another shard"
+            f" {' and '.join(map(format_slot_range, missing_ranges))} are missing. To connect this"
+            " shard to the others, send RAFT MEET to this node, with the address of a node of"
+            " another shard"
         )
     return 0
 
@@ -155,8 +156,8 @@ def _print_held_instructions(options: Namespace, held_slots: HeldSlots, source_t
         f"{options.raftdir}: {slots_text}, from {source_text}.\nStart the node {options.id.name}"
         " with its usual settings, including -secret. It serves no keys until you send it RAFT"
         " MEET, with the address of a node of another shard. If no other shard is left, send RAFT"
-        " SERVE.\nUntil then, the node uses the passwords in the backup (with --empty, the"
-        " password in its settings)"
+        " SERVE.\nUntil you send one of these commands, log in with a password from the backup."
+        " If you used --empty, log in with the password in the node's settings"
     )
 
 

@@ -31,8 +31,9 @@ CROSSSLOT_WINDOW_S: Final = 86_400  # older cross-slot commands do not prevent a
 
 _CROSSSLOT_FIELD_PREFIX: Final = "crossslot_"
 _CROSSSLOT_CAVEAT: Final = (
-    "note: no command has used keys of several slots in the last day, or since the nodes started."
-    " Check jobs that run less often yourself: after the split, such commands get CROSSSLOT"
+    "note: no command has used keys of several slots in the last day (or since the nodes started,"
+    " if that was later). After the split, such commands fail with CROSSSLOT, so check any jobs"
+    " that run less often"
 )
 _STANDALONE_NOTE: Final = (
     "note: after the split, DBSIZE, KEYS, SCAN, FLUSHALL, PUBSUB and keyspace events concern only"
@@ -132,8 +133,8 @@ class _Split:
         """
         if "slots" not in leader.info:
             raise Failed(
-                f"{leader.info['name']} cannot be split: only a key-value server with Leto 0.3 or"
-                " newer can"
+                f"{leader.info['name']} cannot be split: a split needs a key-value server with"
+                " Leto 0.3 or newer"
             )
         non_members = [name for name in self.names if name not in leader.members]
         if non_members:
@@ -153,17 +154,19 @@ class _Split:
         crossslot_commands = _describe_crossslot_commands(infos)
         if crossslot_commands:
             raise Failed(
-                f"applications have used keys of several slots in one command in the last day: {crossslot_commands}."
-                " After a split, these commands get CROSSSLOT. Give their keys a common {hash tag}, or"
-                " repeat with --anyway. For MGET, DEL, UNLINK, EXISTS and TOUCH, CONFIG SET"
-                " cross-shard-commands yes is enough"
+                "in the last day, applications have sent commands with keys of several slots:"
+                f" {crossslot_commands}. After a split, these commands get CROSSSLOT. Give their"
+                " keys a common {hash tag}, or repeat with --anyway. To allow MGET, DEL,"
+                " UNLINK, EXISTS and TOUCH across shards, send CONFIG SET cross-shard-commands"
+                " yes"
             )
         self.skips_crossslot_check = True
         print(_CROSSSLOT_CAVEAT, file=sys.stderr)
         if any(info.get("writes") in {"refuse", "readonly"} for info in infos):
             print(
-                "note: only Redis Cluster clients follow MOVED redirects. For such clients, start"
-                " the nodes with -writes moved; for all other clients, with -writes forward",
+                "note: only Redis Cluster clients follow MOVED redirects. If you use such"
+                " clients, start the nodes with -writes moved. If you use other clients, start"
+                " the nodes with -writes forward",
                 file=sys.stderr,
             )
         if any(info.get("cluster_enabled") == "1" for info in infos):
@@ -231,7 +234,8 @@ class _Split:
         percent = min([int(leader.info["swept_percent"]) for leader in both_leaders])
         if percent < 100:  # noqa: PLR2004 - 100 % means done
             raise RetryLater(
-                f"both shards are serving; deleting the keys that each no longer owns: {percent} %"
+                "both shards are serving; each is deleting the keys that now belong to the other:"
+                f" {percent} %"
             )
         if pending_nodes := old_leaders[0].info["division_waits_for"]:
             raise RetryLater(

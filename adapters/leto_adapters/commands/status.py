@@ -197,7 +197,7 @@ def _find_seed(addresses: Sequence[Address], fetcher: _InfoFetcher) -> tuple[Add
 
 def _collect_shard_report(shard: Shard, credentials: Credentials) -> Report:
     """Build the report of another shard; if it is unreachable, report that as its problem."""
-    problem = "no node is known, so these slots are not served"
+    problem = "no node of this shard is known, so its slots are not served"
     try:
         if shard.nodes:
             report = collect_report(list(shard.nodes.values()), credentials)

@@ -134,7 +134,7 @@ def describe_damage(path: Path, damage: Corrupt) -> str:
     if damage.remedy != REJOIN_REMEDY:
         return f"{path} is damaged: {damage}"
     return (
-        f"{path} is damaged: {damage.finding}. Check the disk, and start the node with -join: it"
-        " repairs itself, or exits and says what to do. If most nodes are damaged, change nothing,"
-        " and use `leto repair`."
+        f"{path} is damaged: {damage.finding}. Check the disk, and start the node with -join. The"
+        " node then repairs itself, or exits and says what to do. If most nodes are damaged,"
+        " change nothing, and use `leto repair`."
     )

@@ -92,8 +92,10 @@ def add_client_flags(parser: Parser) -> None:
     parser.add_argument(
         "--config",
         metavar="FILE",
-        help="settings of a node, from which addresses, password and certificates are read; flags"
-        " and LETO_* variables override this file",
+        help=(
+            "read the addresses, password and certificates from this settings file of a node;"
+            " flags and LETO_* variables override this file"
+        ),
     )
     parser.add_argument(
         *("-a", "--address"),

@@ -157,8 +157,10 @@ class DataFiles:
             parser.feed(chunk)
         if parser.buffered_bytes or transaction is not None:
             if not is_last:
-                raise MalformedRdb("its last write is incomplete, although another file follows")
-            self.notes.append(f"{file.path} ends in the middle of a write, which was skipped")
+                raise MalformedRdb(
+                    "it ends in the middle of a write, but is not the last file in the manifest"
+                )
+            self.notes.append(f"{file.path} ends in the middle of a write; that write was skipped")
 
 
 def _open(path: Path, exit_stack: ExitStack) -> _File:

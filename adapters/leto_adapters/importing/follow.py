@@ -283,8 +283,8 @@ class LiveImport:
             return True
         self._reported_remedies.update(remedies)
         self._report.print_message(
-            "not switched: Sentinel would promote a replica while the old server pauses writes, and"
-            " writes to that replica would be lost. Run these commands first:"
+            "not switched: while the old server pauses writes, Sentinel would promote a replica,"
+            " and writes to that replica would be lost. Run these commands first:"
         )
         for remedy in remedies:
             self._report.print_message(f"  {remedy}")
@@ -338,7 +338,7 @@ class LiveImport:
         afterwards = (
             "and then rejects them"
             if all_reject_writes
-            else "and then accepts them again, so stop it within that time"
+            else "and then accepts them again. Stop the old server before the pause ends"
         )
         self._report.print_message(
             f"switched in {duration_s:.2f} s: point your applications at the cluster now. The old"

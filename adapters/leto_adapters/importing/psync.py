@@ -169,7 +169,8 @@ class ReplicationLink:
         elif tokens[0] == "+FULLRESYNC":
             if self._replication_id:
                 self._spool.reset(
-                    f"{client.address} no longer has the next writes in its backlog"
+                    f"{client.address} has dropped writes from its replication backlog that the"
+                    " import still needs"
                     if self._has_received_snapshot
                     else f"{client.address} did not finish sending its snapshot"
                 )

@@ -18,9 +18,9 @@ _KEYSPACE_EVENTS: Final = "notify-keyspace-events"
 _EVICTION_POLICY: Final = "maxmemory-policy"
 _NO_EVICTION: Final = "noeviction"
 _PASSWORD_SETTING: Final = "requirepass"  # noqa: S105 - the name of a setting
-_PER_NODE: Final = "CONFIG SET changes it for one node"
+_PER_NODE: Final = "to change it, send CONFIG SET to each node"
 _FIXED: Final = "Leto cannot change it"
-_PER_STREAM: Final = "XCFGSET changes it for one stream"
+_PER_STREAM: Final = "to change it, use XCFGSET on each stream"
 
 # For each setting that is not copied: its default in Redis, and advice for the operator.
 _UNCOPIED_SETTINGS: Final = {
@@ -108,7 +108,7 @@ def _recommend_standalone(sentence_start: str, target: Target, report: Report) -
     """
     if not target.looks_standalone:
         report.print_message(
-            f"{sentence_start} start every node with -standalone yes. Without that flag,"
-            " applications may detect a cluster, switch to different key names, and miss their"
-            " data"
+            f"{sentence_start} start every node with -standalone yes. Without that flag, an"
+            " application may take Leto for a Redis Cluster, and look for its data under"
+            " different key names"
         )

@@ -153,14 +153,14 @@ def _check_initial(initial: object, join_addresses: str | None, *, is_on_disk: b
         raise _invalid_argument("initial", initial, "the path of a file with existing data")
     if not is_on_disk:
         raise InvalidSettings(
-            "initial= is only for a state machine on disk: pass the initial data of other machines"
-            " to their constructor"
+            "initial= is only for a state machine on disk: for any other state machine, pass the"
+            " initial data to its constructor"
         )
     if join_addresses is not None and "," not in join_addresses:
         raise InvalidSettings(
-            "initial= is only for a new cluster, but a join= with one address joins an existing"
-            " cluster and copies its data. Leave out join=, or set it to the addresses of all"
-            " nodes of the new cluster"
+            "initial= is only for a new cluster, but join= has only one address, so this node"
+            " would join an existing cluster and copy its data. Leave out join=, or set it to the"
+            " addresses of all nodes of the new cluster"
         )
 
 
@@ -170,7 +170,9 @@ def _parse_join(join: object) -> str | None:
         return None
     addresses = join.split(",") if isinstance(join, str) else join
     if not isinstance(addresses, Sequence) or not addresses:
-        raise _invalid_argument("join", join, "the address of a member, or those of all nodes")
+        raise _invalid_argument(
+            "join", join, "the address of one member, or the addresses of all nodes"
+        )
     parsed = [
         _parse_address_argument("join", address.strip() if isinstance(address, str) else address)
         for address in addresses

@@ -300,9 +300,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
             self._notes.load(rows)
             if self.applied != snapshot.last_included:
                 raise SnapshotUnreadable(
-                    f"{file} holds the state as of entry {self.applied}, which is not the entry of"
-                    " its snapshot: the machine's `freeze` must capture the state at the moment"
-                    " when it is called"
+                    f"{file} holds the state as of entry {self.applied}, but the snapshot was"
+                    " taken at a different entry: the machine's `freeze` must capture the state"
+                    " at the moment when it is called"
                 )
             self.stamp_ms = self._sessions.stamp_ms
             self.change_log.restart_after((self.applied.index, END_OF_ENTRY))

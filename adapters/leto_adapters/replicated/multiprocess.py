@@ -275,7 +275,7 @@ class RemoteNode(NodeHandle[Any]):
     def __getattr__(self, name: str) -> object:
         """Reject the attributes of `ReplicatedNode` that a worker's handle does not offer."""
         raise AttributeError(
-            f"{name}: with shared_by_workers=True a node supports only name, is_running,"
+            f"{name}: with shared_by_workers=True, a node supports only name, is_running,"
             " is_leader, leader_address and members"
         )
 

@@ -455,8 +455,8 @@ def _describe_join_timeout(server: Server, join_timeout_s: float) -> str:
     own_address = str(settings.advertised or settings.listen_address)
     if len(settings.join_addresses) > 1 and own_address not in settings.join_addresses:
         text += (
-            "; to bootstrap a cluster, each node's join must list all nodes, including"
-            f" {own_address}"
+            "; to bootstrap a cluster, list all nodes in the join= argument of each node,"
+            f" including {own_address}"
         )
     return text
 

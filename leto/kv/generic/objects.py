@@ -35,7 +35,10 @@ command(
     "OBJECT",
     "readonly; 2.2.3",
     "Inspect the internals of a value",
-    differs="Refuses IDLETIME with the policy `noeviction`, under which Leto does not record reads. IDLETIME and FREQ are approximate, and may differ between nodes.",
+    differs=(
+        "With the policy `noeviction`, Leto does not record reads, and so refuses IDLETIME."
+        " IDLETIME and FREQ are approximate, and may differ between nodes."
+    ),
 )
 
 

@@ -77,8 +77,8 @@ def _check_repair(server: ServerStatus) -> Iterator[Condition]:
         yield Condition(
             "repair_waits",
             Severity.NOT_SERVING,
-            f"{node_name} has lost data{reason}, and waits for a healthy majority to replace it:"
-            f" {repair_state.wait_reason}",
+            f"{node_name} has lost data{reason}, and waits for a healthy majority to replace that"
+            f" data: {repair_state.wait_reason}",
         )
     elif repair_state.damaged_files or repair_state.is_rewriting:
         yield Condition(
@@ -299,13 +299,14 @@ def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterato
             yield Condition(
                 "member_lost_data",
                 Severity.PROBLEM,
-                f"{member.name} has lost log entries that it had acknowledged. If it does not repair"
-                f" itself, send LEAVE {member.name}, and start it with an empty data directory",
+                f"{member.name} has lost log entries that it had acknowledged. If it does not"
+                f" repair itself, send LEAVE {member.name}, and start that node with an empty data"
+                " directory",
                 member.name,
             )
         elif silence_us >= STALL_US:
             cause = (
-                f"check the disk and the process of {member.name}, and the link between them"
+                f"check the disk and the process of {member.name}, and its link to the leader"
                 if is_linked
                 else "the link between them is down"
             )
@@ -346,7 +347,7 @@ def _check_divergence(server: ServerStatus, _cluster_view: ClusterView) -> Itera
     check_result = server.last_check_result
     if check_result is not None and check_result.diverged_nodes:
         remedy = (
-            "it is replacing its data with a copy from the majority"
+            "the differing data is being replaced with a copy from the majority"
             if check_result.has_majority
             else "find out which node has the wrong data, remove it with LEAVE, and start it with an empty data directory"
         )
@@ -369,7 +370,7 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
         yield Condition(
             "survives_no_loss",
             Severity.WARNING,
-            f"{node_name} has the only copy of the data, which would be lost with its disk: start"
+            f"{node_name} has the only copy of the data, so a disk failure would lose it: start"
             f" new nodes with -join {cluster_view.identity.client_address}",
         )
     elif spare_voters == 0:
@@ -396,8 +397,8 @@ def _check_priorities(_server: ServerStatus, cluster_view: ClusterView) -> Itera
                 "priority_zero",
                 Severity.WARNING,
                 f"{member.name} has priority 0, so the cluster may be unable to elect a leader"
-                f" even when a majority is up: send RAFT PRIORITY {member.name} 1. To keep"
-                " the leadership on the other members, give them a higher priority and use"
+                f" even when a majority is up: send RAFT PRIORITY {member.name} 1. If you prefer"
+                " other members as leaders, give them a higher priority, and start the nodes with"
                 " -hand-back 10s",
                 member.name,
             )

@@ -40,7 +40,10 @@ generic_command(
     "WAIT numreplicas timeout",
     "no_multi @connection; 3.0.0",
     "Return how many replicas have stored this connection's writes",
-    differs="Answers at once, because a majority of the nodes has every acknowledged write. In a script, the answer is 0.",
+    differs=(
+        "Answers at once, because every acknowledged write is already on a majority of the nodes."
+        " In a script, the answer is 0."
+    ),
 )
 generic_command(
     "WAITAOF numlocal numreplicas timeout",

@@ -51,7 +51,10 @@ command(
     "SAVE",
     "admin noscript no_multi; 1.0.0",
     "Take a snapshot and wait for it",
-    differs="Takes a snapshot, like SNAPSHOT, while other clients are served. The answer is OK even if nothing has changed.",
+    differs=(
+        "Takes a snapshot, like SNAPSHOT, and does not block other clients. The answer is OK even"
+        " if nothing has changed."
+    ),
 )
 command("BGSAVE [SCHEDULE]", "admin noscript; 1.0.0", "Take a snapshot in the background")
 command("BGREWRITEAOF", "admin noscript; 1.0.0", "Compact the log in the background")

@@ -30,7 +30,8 @@ command(
     "RAFT PRIORITY name priority",
     "0.1.0",
     "Prefer members with a higher priority as leaders. A member with priority 0 does not start"
-    " elections. The current leader stays until RAFT TRANSFER, unless it runs with -hand-back",
+    " elections. To replace the current leader, send RAFT TRANSFER, or run the nodes with"
+    " -hand-back",
 )
 command(
     "RAFT ROLE name (VOTER | LEARNER)",
@@ -62,8 +63,8 @@ command(
     "RAFT SPLIT (CANCEL | first-slot name ...)",
     "0.3.0",
     "Turn these learners into a new shard, which owns the slots from first-slot upwards; `leto"
-    " split` does this for you. CANCEL returns the slots to this shard if all those nodes are lost"
-    " before the new shard starts",
+    " split` does this for you. If all those nodes are lost before the new shard starts, use"
+    " CANCEL to return the slots to this shard",
 )
 command(
     "RAFT DIVIDE (CANCEL | first-slot name ...)",
@@ -93,8 +94,8 @@ command(
 command(
     "RAFT RECOVER LOST name ...",
     "0.1.0",
-    "Force the removal of these members after a majority is permanently lost. Writes that only"
-    " they stored are lost. Send this to the survivor with the longest log",
+    "Force the removal of these members after a majority is permanently lost. Writes that were"
+    " stored only on these members are lost. Send this to the survivor with the longest log",
 )
 command(
     "RAFT REPLACE old-id new-id",
@@ -297,8 +298,9 @@ def _force_recovery(
         # has taken.
         on_reply(
             ErrorReply(
-                f"ERR {unreachable_names[0]} may have moved to a new shard, and does not answer; nothing was changed."
-                " Start that node; if it is lost too, add its name"
+                f"ERR {unreachable_names[0]} may have moved to a new shard, and does not answer;"
+                " nothing was changed. Start that node. If it is lost too, add its name to the"
+                " command"
             )
         )
         return
@@ -329,8 +331,9 @@ _RECOVERY_REFUSAL_TEXTS: Final = {
         " changed. Send the command to a survivor that stays in the old shard"
     ),
     Refusal.SURVIVOR_SILENT: (
-        "a survivor has not voted for this node; nothing was changed. If its log is longer, send the"
-        " command to that survivor; if it is lost too, add its name; otherwise repeat the command"
+        "a survivor has not voted for this node; nothing was changed. If that survivor has a"
+        " longer log, send the command to it. If it is lost too, add its name to the command."
+        " Otherwise, repeat the command"
     ),
 }
 _RECOVERY_UNDECIDED: Final = ErrorReply(

@@ -60,8 +60,9 @@ WRONG_PASSWORD: Final = ErrorReply("WRONGPASS invalid username-password pair or 
 
 _NO_AUTH: Final = ErrorReply("NOAUTH Authentication required.")
 _PROTECTED_MODE_DENIED: Final = ErrorReply(
-    "DENIED this node runs in protected mode, and the default user has no password: set one with CONFIG"
-    " SET requirepass from the machine that the node runs on, or start it with -protected-mode no"
+    "DENIED this node runs in protected mode, and the default user has no password. Send CONFIG"
+    " SET requirepass from the machine that the node runs on, or start the node with"
+    " -protected-mode no"
 )
 _BOOT_COMMANDS: Final = frozenset({"hello", "info", "quit", "reset", "role"})
 # Rejecting one of these would change the meaning of the commands that follow it in a pipeline.

@@ -616,8 +616,8 @@ class Links(LinkOwner):
         elif not self._dialer.accept_incarnation(peer_hello.node_id, peer_hello.incarnation):
             # Both copies would vote under one node id, and would keep replacing each other's links.
             rejection = (
-                "another node was started later from a copy of its data directory; stop one of"
-                " them, and restart the other"
+                "a second node was started later from a copy of its data directory; stop one of"
+                " the two nodes, and restart the other"
             )
         elif (is_member or not is_joining) and (
             peer_hello.command_level < self._listener.command_level

@@ -300,7 +300,7 @@ class ConsistencyCheck:
         """
         machine, status = self._machine, self._raft_driver.status
         self._host.turn.log_warning(
-            "replacing this node's data with a copy from the majority, because it differs"
+            "replacing this node's data with a copy from the majority, because the two differ"
         )
         peer_ids = [node.node_id for node in status.configuration.members]
         peer_ids.remove(self._identity.node_id)

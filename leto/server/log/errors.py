@@ -111,8 +111,8 @@ def peer_versions_unknown(names: list[str]) -> ErrorReply:
 def needs_raft_upgrade(command: str) -> ErrorReply:
     """Return the error for a command that prevents a downgrade, and so needs RAFT UPGRADE."""
     return ErrorReply(
-        f"ERR '{command}' is new in this release: send RAFT UPGRADE first, after which no node can"
-        " be downgraded"
+        f"ERR '{command}' is new in this release: send RAFT UPGRADE first. After RAFT UPGRADE, no"
+        " node can be downgraded"
     )
 
 

@@ -100,8 +100,8 @@ def resume_after_applied(files: MachineFiles, opened: Opened) -> Opened | Corrup
     if files.cluster_id not in (NO_CLUSTER, opened.log.cluster_id):
         return (
             f"the files in the subdirectory {MACHINE_DIRECTORY!r} belong to another cluster"
-            f" ({files.cluster_id:016x}), or this node's log was deleted: put back the right files,"
-            " or move the whole data directory away"
+            f" ({files.cluster_id:016x}), or this node's log was deleted: put back the files that"
+            " belong together, or move the whole data directory away"
         )
     restored = attrs.evolve(opened.restored, applied=files.applied)
     try:

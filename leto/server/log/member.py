@@ -188,7 +188,8 @@ class LocalMember(LinkListener):
             on_role_change=self._on_role_change,
             on_fail_stop=lambda reason: host.stop(
                 EXIT_FAILED,
-                f"the disk has failed, so this node stops: {reason}; check it, then restart",
+                f"the disk has failed, so this node stops: {reason}; check the disk, then restart"
+                " the node",
             ),
         )
         self.cluster_view = ClusterView(

@@ -64,10 +64,10 @@ class OutcomesDiffer(LetoError):
 def _divergence_error(compared_to: str, reference_nodes: str) -> OutcomesDiffer:
     """Build the divergence error. The arguments are phrases that name the other nodes."""
     return OutcomesDiffer(
-        f"commands returned different results on this node than {compared_to}. Either the nodes"
-        " run different versions of the program: start this node with the program that"
-        f" {reference_nodes}. Or a command uses a clock (instead of self.now_ms), random numbers,"
-        " or something else that differs between nodes"
+        f"commands returned different results on this node than {compared_to}. If the nodes run"
+        " different versions of the program, start this node with the program that"
+        f" {reference_nodes}. If they run the same version, look for a command that uses a clock"
+        " (instead of self.now_ms), random numbers, or something else that differs between nodes"
     )
 
 

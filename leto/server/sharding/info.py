@@ -179,7 +179,8 @@ class ShardInfo:
             "shard_held",
             Severity.NOT_SERVING,
             f"{self._status.settings.name} was restored for {slots_text}, and serves no keys yet:"
-            " send it RAFT MEET with the address of another shard, or RAFT SERVE if none is left",
+            " send it RAFT MEET with the address of another shard. If no other shard is left,"
+            " send RAFT SERVE",
         )
 
     def _describe_stalled_split(self, node_names: list[str]) -> str:
@@ -189,17 +190,22 @@ class ShardInfo:
         """
         name_list = " and ".join(node_names)
         problem = (
-            f"the split is waiting for {name_list}, and the log grows until then: start"
-            f" {name_list}."
+            f"the split is waiting for {name_list}, and the log keeps growing in the meantime:"
+            f" start {name_list}."
         )
         if self._machine.stored_shard_map.pending_split_slot is None:
             return f"{problem} If {node_names[0]} is permanently lost, send LEAVE {node_names[0]} to the new shard"
-        return f"{problem} The slots of the new shard are not served until a majority of its nodes runs. Only if all of them are permanently lost, send RAFT SPLIT CANCEL"
+        return (
+            f"{problem} The slots of the new shard are not served until a majority of its nodes"
+            " runs. Only if all its nodes are permanently lost, send RAFT SPLIT CANCEL"
+        )
 
     def _check_shard(self, shard: Shard, slots_text: str) -> Iterator[Condition]:
         """Yield a condition if another shard does not serve, or differs in shared state."""
         remote = self._gossip.remote_shards.get(shard.shard_id)
-        restore_remedy = f"run leto restore --slots {slots_text}, and send RAFT MEET to that node"
+        restore_remedy = (
+            f"run leto restore --slots {slots_text}, and send RAFT MEET to the restored node"
+        )
         if remote is None:
             text = (
                 f"no node is known for the slots {slots_text}: send RAFT MEET with the address of"
@@ -213,8 +219,8 @@ class ShardInfo:
                 Severity.PROBLEM,
                 f"the shard of the slots {slots_text} is expected at {addresses}, but a restored"
                 " node or another cluster answers there, so no clients are sent there. If you"
-                " have restored that node, send it RAFT MEET. Otherwise stop it; if the shard's"
-                f" data is lost, {restore_remedy}",
+                " have restored the node that answers, send it RAFT MEET. If you have not, stop"
+                f" that node. If the shard's data is lost, {restore_remedy}",
                 slots_text,
             )
         elif remote.is_silent:
@@ -222,8 +228,8 @@ class ShardInfo:
                 "shard_unresponsive",
                 Severity.PROBLEM,
                 f"the shard of the slots {slots_text} does not answer ({remote.last_error}): start"
-                " its nodes. If they have new addresses, send RAFT MEET with one of them. If their"
-                f" data is lost, {restore_remedy}",
+                " its nodes. If they have new addresses, send RAFT MEET with one of the new"
+                f" addresses. If their data is lost, {restore_remedy}",
                 slots_text,
             )
         elif remote.is_down:
@@ -234,9 +240,10 @@ class ShardInfo:
                 "shard_differs",
                 Severity.WARNING,
                 (
-                    f"the {' and '.join(differences)} of the slots {slots_text} differ from those of the slots"
-                    f" {format_slot_range(self.own_slots)}: compare ACL LIST, FUNCTION LIST and CONFIG GET in both shards."
-                    " Then set or delete what differs, through any node"
+                    f"the {' and '.join(differences)} of the slots {slots_text} differ from those"
+                    f" of the slots {format_slot_range(self.own_slots)}: compare ACL LIST,"
+                    " FUNCTION LIST and CONFIG GET in both shards. Then connect to any node, and"
+                    " set or delete what differs"
                 ),
                 slots_text,
             )

@@ -48,8 +48,8 @@ _SHARD_STILL_STARTING: Final = ErrorReply(
     "BUSY the shard at that address is still starting: try again; nothing was changed"
 )
 _SHARD_REPLACED_REASON: Final = (
-    "a restored shard has replaced this one. To use its data, save it with leto backup --local,"
-    " and restore that file with --slots"
+    "a restored shard has replaced this one. To use the data of this shard, save it with leto"
+    " backup --local, and pass that file to leto restore --slots"
 )
 
 
@@ -215,7 +215,10 @@ class MeetCommands:
         if self._machine.shard_map is None or theirs.is_alone:
             reason += ". To replace a lost shard, restore the backup with --slots FIRST-LAST"
         elif ours.is_alone:
-            reason += f". To add this backup to that cluster anyway, append INTO {their_id}"
+            reason += (
+                ". To add this backup to that cluster anyway, repeat the command with INTO"
+                f" {their_id}"
+            )
         raise MeetRejected(reason)
 
     def _join_sides(self, request: _MeetRequest, ours: MeetSide, theirs: MeetSide) -> None:

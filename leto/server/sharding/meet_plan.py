@@ -127,8 +127,8 @@ def check_other_slots_unchanged(before: ShardMap, after: ShardMap, replaced_slot
             raise MeetRejected(
                 "this node and the node at that address disagree about the slots"
                 f" {format_slot_range(slots)} of {_node_names([shard])}. Check the address. To"
-                " replace a lost shard, restore only that shard, with leto restore --slots, and"
-                " send RAFT MEET to it"
+                " replace a lost shard, restore only that shard with leto restore --slots, and"
+                " send RAFT MEET to the restored node"
             )
 
 
@@ -153,23 +153,26 @@ def _check_replaceable(
                 "If it has lost its majority, send RAFT RECOVER to a survivor. To replace it with"
                 " the backup, stop its nodes first, and wait ten seconds"
                 if is_exact_match
-                else f"The restored shard has the slots {format_slot_range(slots)}: restore only"
-                " the lost ones, with leto restore --slots FIRST-LAST"
+                else (
+                    f"The restored shard has the slots {format_slot_range(slots)}: restore only"
+                    " the lost slots, with leto restore --slots FIRST-LAST"
+                )
             )
             raise MeetRejected(f"{shard_description} is still running. {remedy}")
         if shard.first_slot in survey.pending_split_slots:
             raise MeetRejected(
-                f"{shard_description} has never served, so the shard that it was split from still has all"
-                " its keys: send RAFT SPLIT CANCEL to that shard"
+                f"{shard_description} has never served, so its keys are still in the shard that it"
+                " was split from: send RAFT SPLIT CANCEL to that older shard"
             )
     lost_slots = range(owned_slots[0].start, owned_slots[-1].stop)
     if not is_exact_match and confirmed_slots != lost_slots:
         ranges_text = " and ".join([format_slot_range(slot_range) for slot_range in owned_slots])
         raise MeetRejected(
-            f"the restored shard has the slots {format_slot_range(slots)}, but {_node_names(owners)}"
-            f" had {ranges_text}. Restore each lost shard with leto restore --slots FIRST-LAST. Or,"
-            " to give up all these nodes and their data, send RAFT MEET to the restored shard with"
-            f" REPLACE {format_slot_range(lost_slots)} after the address"
+            f"the restored shard has the slots {format_slot_range(slots)}, but"
+            f" {_node_names(owners)} had {ranges_text}. Restore each lost shard with leto restore"
+            " --slots FIRST-LAST. To give up all these nodes and their data instead, send RAFT"
+            f" MEET to the restored shard, and add REPLACE {format_slot_range(lost_slots)} after"
+            " the address"
         )
 
 

@@ -50,7 +50,7 @@ _SCATTERED_KEYS_MAX: Final = 10_000  # they are divided in one step
 _ONE_SHARD_COMMANDS: Final = frozenset({"client", "psubscribe", "subscribe", "swapdb", "sync"})
 _KEYLESS_COMMANDS: Final = WHOLE_CLUSTER_COMMANDS | _ONE_SHARD_COMMANDS | {*SHARED_SUBCOMMANDS}
 _KEYSPACE_CHANNEL_PREFIX: Final = b"__key"
-_PER_SHARD_REMEDY: Final = "connect to a node without -standalone in each shard"
+_PER_SHARD_REMEDY: Final = "connect to each shard through a node that runs without -standalone"
 _NO_SWAPDB: Final = ErrorReply(
     "ERR SWAPDB cannot be atomic across shards: let the application SELECT the other database, or"
     f" {_PER_SHARD_REMEDY}"

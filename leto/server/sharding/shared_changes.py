@@ -52,8 +52,9 @@ NOT_WITH_DATA: Final = ErrorReply(
     " it cannot also use keys, scripts, PUBLISH or WATCH: send these changes separately"
 )
 NEEDS_SECRET: Final = ErrorReply(
-    "ERR without a -secret, the shards reach each other as the default user, who must therefore"
-    f" keep all permissions and need no password: {SECRET_REMEDY} first; nothing was changed"
+    "ERR without a -secret, the shards connect to each other as the default user. That user must"
+    f" therefore keep all permissions, and must not have a password: {SECRET_REMEDY} first;"
+    " nothing was changed"
 )
 _LIBRARY_NOT_FOUND: Final = ErrorReply("ERR Library not found")
 _OUTAGE_PREFIXES: Final = ("CLUSTERDOWN ", "LOADING ", "UNKNOWN ")

@@ -229,7 +229,10 @@ class ConfigurationChecker:
             added_index = member_indexes[0] if has_adding_entry else 0
             durable_state = durable_states.get(member.node_id)
             if durable_state is not None and durable_state.last.index < added_index:
-                explanation = f"promotes {member.name}, whose log ends at {durable_state.last} and so lacks entry {added_index}, which added that member"
+                explanation = (
+                    f"promotes {member.name}, although that member was added in entry"
+                    f" {added_index}, and its log ends at {durable_state.last}"
+                )
                 raise node_violation(PROMOTED_WHEN_CAUGHT_UP, node, explanation)
 
     def _check_one_change_at_a_time(

@@ -208,7 +208,8 @@ def check_commits_own_term(node: ObservedNode) -> None:
         raise node_violation(
             COMMITS_OWN_TERM,
             node,
-            f"is the leader of term {term}, but advances its commit index to {committed_id} from an earlier term",
+            f"is the leader of term {term}, but advances its commit index to {committed_id}, which"
+            " is an entry of an earlier term",
         )
 
 

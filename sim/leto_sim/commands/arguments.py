@@ -44,14 +44,20 @@ def add_size_flags(parser: ArgumentParser) -> None:
         choices=[*LEVELS, *WALKS],
         metavar="LEVEL",
         default=DEFAULT_LEVEL,
-        help=f"node: simulate the consensus core; server: whole servers; {', '.join(WALKS)}: a"
-        f" short random walk over one layer (default {DEFAULT_LEVEL})",
+        help=(
+            f"what to simulate (default {DEFAULT_LEVEL}). The level node simulates the consensus"
+            " core, and server simulates whole servers. The other levels are short random tests"
+            f" (walks) of one layer: {', '.join(WALKS)}"
+        ),
     )
     parser.add_argument(
         "--nodes",
         type=partial(parse_positive, most=9),
         metavar="N",
-        help="the initial number of nodes (by default the seed chooses 1 to 9, or 1 to 5 at server level)",
+        help=(
+            "the initial number of nodes (by default, the seed chooses 1 to 9, or 1 to 5 at"
+            " server level)"
+        ),
     )
     add_count_flag(
         parser, "--events", "stop injecting faults after this many events", DEFAULT_EVENTS
@@ -97,7 +103,9 @@ def add_time_flag(parser: ArgumentParser) -> None:
 
 def add_budget_flag(parser: ArgumentParser) -> None:
     """Add `--for`, a budget of processor time for randomized test runs (walks)."""
-    description = "use this much processor time, shared among all walks unless --level is given"
+    description = (
+        "use this much processor time; without --level, the time is shared among all walks"
+    )
     parser.add_argument("--for", type=parse_duration, dest="budget", metavar="T", help=description)
 
 

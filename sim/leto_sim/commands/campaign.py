@@ -63,7 +63,10 @@ def add_flags(parser: ArgumentParser) -> None:
     add(
         "--enforce-sometimes",
         action="store_true",
-        help="fail if a rare situation never occurred, or a command was never executed",
+        help=(
+            "fail if the runs missed one of the rare situations that the simulator counts, or"
+            " never executed one of the commands"
+        ),
     )
 
 

@@ -28,7 +28,10 @@ def add_flags(parser: ArgumentParser) -> None:
         help="the seed that chooses the commands at which connections break (default 0)",
     )
     shared.add_count_flag(
-        parser, "--every", "break the connections once per this many commands, on average", 100
+        parser,
+        "--every",
+        "the average number of commands between two breaks of the connections",
+        100,
     )
 
 

@@ -25,7 +25,10 @@ def add_flags(parser: ArgumentParser) -> None:
     """Add the flags of `leto-sim shrink` to its parser."""
     shared.add_scenario_flags(parser)
     shared.add_time_flag(parser)
-    defaults = f"default {_DEFAULT_ATTEMPTS}; with neither --attempts nor --time, shrinking also stops after {_DEFAULT_TIME_S}s"
+    defaults = (
+        f"default {_DEFAULT_ATTEMPTS}; if you pass neither --attempts nor --time, shrinking also"
+        f" stops after {_DEFAULT_TIME_S}s"
+    )
     shared.add_count_flag(parser, "--attempts", f"stop after this many runs ({defaults})")
     shared.add_path_flag(parser, "--output", "write the scenario to this file")
     shared.add_path_flag(parser, "--pytest", "write a failing test to this file")

@@ -196,7 +196,7 @@ class WatchedNode:
             )
         elif missing:
             loss_description = (
-                f"without entry {missing[0]}, but had written its log up to {written.last}"
+                f"without entry {missing[0]}, although it had written its log up to {written.last}"
             )
         if loss_description:
             hint = " (a node that has lost its disk needs a new id)" * previous.has_lost_disk

@@ -231,8 +231,8 @@ class HostWorld:
     def _time_out(self) -> None:
         """Fail the run, because the test has exceeded its limit of simulated time."""
         raise TookTooLong(
-            f"the test has not ended after {self._time_limit_s:g} s of simulated time: it waits for"
-            " something that does not happen, or needs a larger time_limit_s"
+            f"the test has not ended after {self._time_limit_s:g} s of simulated time: check"
+            " whether it waits for something that never happens, or raise time_limit_s"
         )
 
 

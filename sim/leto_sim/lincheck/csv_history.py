@@ -52,8 +52,8 @@ def records_in_table(text: str) -> Iterator[tuple[int, Record]] | None:
                 for column in _COLUMNS:
                     if columns.count(column) > 1:
                         raise HistoryError(
-                            f"line {line_number}: more than one column has the name {column!r}, or"
-                            " a synonym of it"
+                            f"line {line_number}: more than one column is named {column!r} or a"
+                            " synonym of that name"
                         )
                 return _parse_rows(lines[line_number:], line_number, columns, delimiter)
     return None

@@ -142,7 +142,7 @@ class Cluster:
         if host.live_process is not None or host.is_gone:
             return
         if host.is_corrupt:
-            self.log_event(f"{host.name} refuses to start: what was synced is damaged")
+            self.log_event(f"{host.name} refuses to start: its synced data is damaged")
             self.checker_set.coverage.record(CoveragePoint.DAMAGE_NOTICED)
             self.on_start_refused(host)
         elif host.failing_startup_count:

@@ -32,8 +32,8 @@ _UNIQUE_ID: Final = re.compile(r"[0-9a-f]{8}-[0-9a-f-]{27}|[0-9a-f]{12,}|\d{5,}"
 class CallPhase(Enum):
     """The point in a call at which a fault is injected."""
 
-    BEFORE = "before the log had it"
-    COMMITTED = "when it was committed, before its reply"
+    BEFORE = "before it was in the log"
+    COMMITTED = "after its commit, but before its reply"
     REPLIED = "after its reply"
 
 

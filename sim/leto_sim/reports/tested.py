@@ -20,7 +20,7 @@ MAIN_CHECKS: Final[Mapping[str, Sequence[str]]] = {
     "node": _CLUSTER_CHECKS,
     "server": _CLUSTER_CHECKS,
     "raft-walk": (*_RAFT_SAFETY, _PROGRESS),
-    "wal-walk": ("the recovered log matches a plain list of entries",),
+    "wal-walk": ("the log that is recovered from disk matches a reference model",),
     "kv-walk": ("replies match a reference model", "replicas agree"),
     "session-walk": ("sessions match a reference model", "each command is applied at most once"),
     "object-walk": ("the replicated object's fields behave like plain dicts, lists and sets",),

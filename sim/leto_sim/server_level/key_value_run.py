@@ -238,7 +238,9 @@ class KeyValueRun(ServerLevelRun):
             and (slow_machine.entries_behind or 0) > 3 * _SLOW_ENTRIES
         ):
             message = f"{slow_machine.name} is elected with {slow_machine.entries_behind} committed entries to apply"
-            raise PropertyViolated(READY_NODE_ELECTED, f"{message}, although other nodes have none")
+            raise PropertyViolated(
+                READY_NODE_ELECTED, f"{message}, although other nodes have applied all of theirs"
+            )
         slow_machine.entry_us = 0
         nemesis.heal_all()
 

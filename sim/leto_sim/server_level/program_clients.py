@@ -123,7 +123,7 @@ class ProgramClient(Client[ServerMachine, str]):
             incarnation.user_state_machine is not None
             and incarnation.user_state_machine.returns_wrong_results
         ):
-            result = Unknown("the program around this node is another one")
+            result = Unknown("this node deliberately computes wrong results")
         self._pool.cluster.reply_checker.on_outcome(command, outcome_of_result(result))
         on_result(result)
 

@@ -148,7 +148,9 @@ class DurableLog:
         """Return a snapshot file's synced bytes, and fail the run if the file is not durable."""
         file = self.directory.durable_files.get(wal.snapshot_name(last_included))
         if file is None:
-            raise self._violation(f"snapshot {last_included} is named, and its file is not durable")
+            raise self._violation(
+                f"snapshot {last_included} is named in the log, but its file is not durable"
+            )
         return file.synced_content()
 
     def _violation(self, message: str) -> PropertyViolated:

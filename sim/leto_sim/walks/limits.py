@@ -43,8 +43,9 @@ def replaced_constants(values: Mapping[str, int]) -> Generator[None]:
     if places and is_compiled():
         # Replacing them only in the interpreted modules would make the modules disagree.
         warnings.warn(
-            "Leto is compiled, so walks cannot shrink its constants: they reach less code, and a"
-            " seed gives a different walk than in the pure Python build",
+            "Leto is compiled, so walks cannot lower its size and time limits. The walks"
+            " therefore reach less code, and a seed gives a different walk than in the pure"
+            " Python build",
             ConstantsAreCompiled,
             stacklevel=1,
         )

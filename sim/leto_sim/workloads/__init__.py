@@ -438,7 +438,7 @@ def _evidence_of_first_mismatch(
     explained = tuple(search.longest_order[2 - _ROWS_MAX :])
     rows = (*explained, *next_command, *next_read)
     witness = Witness(rows, explained, len(search.operations) - len(rows))
-    title = "the last operations that are valid in log order, followed by the first that are not:"
+    title = "the last operations that are valid in log order, followed by the first invalid ones:"
     return _as_evidence(title, witness, RequestEncoder())
 
 
@@ -472,7 +472,10 @@ def _search_for_linearization(
 
     def evidence() -> Evidence:
         witness = find_witness(finding.operations, model)
-        title = f"{len(witness.operations)} of them suffice to show this; the numbers give the longest valid order:"
+        title = (
+            f"{len(witness.operations)} operations suffice to show the violation; the numbers give"
+            " their longest valid order:"
+        )
         return _as_evidence(title, witness, encoder)
 
     explanation = (

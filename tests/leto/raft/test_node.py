@@ -133,7 +133,7 @@ def test_a_driver_that_forgets_to_report_applied_is_reminded():
 def test_a_node_that_has_ordered_nothing_is_answered_nothing(make):
     node = Node(Config(), make.host().on_restored, random.Random(0))
 
-    with pytest.raises(EventOutOfOrder, match="has not issued any yet"):
+    with pytest.raises(EventOutOfOrder, match="has not issued any action yet"):
         node.handle(events.Written(1), 5_000_000)
 
     assert 0 == node.deadline

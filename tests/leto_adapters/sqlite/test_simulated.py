@@ -135,7 +135,7 @@ async def test_each_write_takes_effect_once_in_many_storms(w):
 def test_a_missing_sync_in_the_machine_is_found(monkeypatch):
     monkeypatch.setattr(SqliteMachine, "sync", lambda _machine: None)
 
-    with pytest.raises(Exception, match=r"but was synced at entry|no Leto metadata"):  # noqa: PT012
+    with pytest.raises(Exception, match=r"but its checkpoint is at entry|no Leto metadata"):  # noqa: PT012
         for seed in range(20):
             HostWorld(seed=seed).run(lambda w: order_in_a_storm(w, 10, faults=FAULTS))
 

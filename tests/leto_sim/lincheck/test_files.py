@@ -156,7 +156,7 @@ def test_keys_may_hold_something_at_first(text, initial):
         ),
         (
             "op,f,start,end\nread,1,2",
-            "line 1: more than one column has the name 'op', or a synonym of it",
+            "line 1: more than one column is named 'op' or a synonym of that name",
         ),
         ("op,start,end\n,1,2", "line 2: field 'op' is missing"),
         ("op,start,end\nread,1,2,3", "line 2: has more cells than there are columns"),

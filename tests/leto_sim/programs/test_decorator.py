@@ -52,7 +52,7 @@ def test_the_call_at_which_a_kill_does_harm_is_named_and_repeated(run, pytester)
     for result in (found, again):
         result.stdout.fnmatch_lines(
             [
-                "*run 2: the leader was killed at worker-1's RPOP jobs, when it was committed, before*",
+                "*run 2: the leader was killed at worker-1's RPOP jobs, after its commit, but before*",
                 "*worker-1  RPOP jobs * …",
                 "*id1 * is killed, and restarts after a second",
                 "*worker-1  RPOP jobs  *no reply: *",

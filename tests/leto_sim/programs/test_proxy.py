@@ -76,7 +76,7 @@ def test_the_decorator_finds_the_call_that_loses_a_job(server):
         test_done_once()
 
     (note,) = failure.value.__notes__
-    assert "run 2: its server was killed at a client's RPOP jobs, when it was committed" in note
+    assert "run 2: its server was killed at a client's RPOP jobs, after its commit" in note
 
 
 def test_a_database_with_somebodys_keys_is_left_alone(server):

@@ -78,7 +78,7 @@ NAMED = SnapshotMark(
     "record, complaint",
     [
         (attrs.evolve(BEGUN, previous=Position(1, 5)), "says that the log ended at 1[+]5"),
-        (Write(seq=1, snapshot=NAMED), "is named, and its file is not durable"),
+        (Write(seq=1, snapshot=NAMED), "is named in the log, but its file is not durable"),
     ],
 )
 def test_what_one_life_leaves_the_next_one_finds(record, complaint):

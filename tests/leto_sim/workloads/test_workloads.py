@@ -133,7 +133,7 @@ def test_what_has_no_order_is_a_violation_with_the_few_operations_that_show_it()
     evidence = caught.value.evidence()
     title, *rows = evidence.lines
     assert "the 20 operations on key 1 have no valid order" == caught.value.explanation
-    assert title.startswith(f"{len(rows)} of them suffice")
+    assert title.startswith(f"{len(rows)} operations suffice")
     assert len(evidence.operations) == len(rows) < 5
     assert ("c2", 300, "read 1") in evidence.operations
     assert rows[-1].lstrip().startswith("-  c2  read -> 3")

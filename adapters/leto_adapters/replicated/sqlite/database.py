@@ -105,7 +105,9 @@ class Sqlite(DiskObject):
             NotDone: See `ReplicatedNode.propose`.
         """
         if isinstance(statements, str):
-            raise TypeError("transaction() takes a list of statements: use executescript()")
+            raise TypeError(
+                "transaction() takes a list of statements: for a single string, use executescript()"
+            )
         pairs = (
             (statement, ()) if isinstance(statement, str) else statement for statement in statements
         )

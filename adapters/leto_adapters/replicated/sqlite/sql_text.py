@@ -26,10 +26,10 @@ _GENERATED_COLUMN: Final = re.compile(r"\bas\s*\(")
 _CALLED_FUNCTION: Final = re.compile(r"(\w+)\s*\(")
 _REASON_BY_STATEMENT: Final = {
     "vacuum": "VACUUM may renumber rows, and cannot run in a transaction",
-    "explain": "EXPLAIN has different results on each node: pass it to query()",
+    "explain": "EXPLAIN has different results on each node: run it with query()",
     "pragma": (
-        "only the pragmas user_version and application_id can be set; read others with query(), and"
-        " enforce foreign keys with Sqlite(foreign_keys=True)"
+        "only the pragmas user_version and application_id can be set. To read other pragmas, use"
+        " query(). To enforce foreign keys, use Sqlite(foreign_keys=True)"
     ),
 }
 
@@ -50,7 +50,8 @@ def check_statement(sql: str, *, enforces_foreign_keys: bool) -> None:
         raise not_replicable_error(_REASON_BY_STATEMENT[local_statement[1]])
     if _ROLLBACK_CLAUSE.search(keywords):
         raise not_replicable_error(
-            "ROLLBACK as a conflict resolution would also undo other callers' statements: use ABORT"
+            "several calls are committed together, so ROLLBACK as a conflict resolution would"
+            " also undo the statements of other calls: use ABORT"
         )
     if enforces_foreign_keys and _DEFERRED_CLAUSE.search(keywords):
         raise not_replicable_error(

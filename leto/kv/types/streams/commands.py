@@ -424,7 +424,7 @@ def xsetid(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command(
     "XCFGSET key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize]",
     "write fast; update; 8.6.0",
-    "Set how long a stream keeps the idempotent ids of XADD IDMP, and how many",
+    "Set how many idempotent ids of XADD IDMP a stream keeps, and for how long",
     level=4,
 )
 def xcfgset(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:

@@ -167,7 +167,7 @@ class Bootstrap:
         if remaining_count * 2 <= len(self._targets):
             return (
                 f"a majority of the nodes in -join must be running: {self._targets_text}. To"
-                " bootstrap with fewer nodes, change -join, or start one node without it"
+                " bootstrap with fewer nodes, change -join, or start one node without -join"
             )
         return None
 

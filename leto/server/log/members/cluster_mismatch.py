@@ -85,9 +85,9 @@ class ClusterMismatch:
         writes_notice = f" {name} refuses writes until then." if rejects_writes else ""
         return (
             f"TWO CLUSTERS: which one holds your data? {our_summary}, {other_summary}. Keep the"
-            " one with your data. Stop each node of the other one and move its data directory"
-            " away; if it is still a member of the cluster that you keep, remove it with LEAVE;"
-            f" then start the node with -join.{writes_notice}"
+            " one with your data. Stop each node of the other cluster, and move its data"
+            " directory away. If the cluster that you keep still lists that node as a member,"
+            f" remove it with LEAVE. Then start the node with -join.{writes_notice}"
         )
 
     # --- helpers -----------------------------------------------------------------------------

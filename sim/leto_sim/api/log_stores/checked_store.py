@@ -180,8 +180,8 @@ class CheckedStore:
             or restored.incarnation not in _VALID_INCARNATIONS
         ):
             raise self._make_error(
-                f"Restored.incarnation is {restored.incarnation}, but must have at most 32 bits and"
-                f" differ from those of the earlier starts: {self._incarnations}"
+                f"Restored.incarnation is {restored.incarnation}, but must fit in 32 bits, and"
+                f" must differ from the incarnations of the earlier starts: {self._incarnations}"
             )
         self._expect("Restored.hard_state", restored.hard_state, model.hard_state)
         is_initial = snapshot.last_included == BEFORE_LOG

@@ -41,7 +41,9 @@ def check_split(machine: KeyValueMachine, contents: Contents, rng: Random) -> No
         }
         for buckets in (range(bucket), range(bucket, BUCKET_COUNT)):
             if (actual := read_checked_contents(half, now_ms)) != expected:
-                explanation = f"after a split at slot {first_slot}, {actual} are not {expected}"
+                explanation = (
+                    f"after a split at slot {first_slot}, the result is {actual}, not {expected}"
+                )
                 raise PropertyViolated(SPLIT_KEEPS_KEYS, explanation)
             half = restored_copy_of(half) if rng.randrange(2) else half
             half.apply(sweep_command(buckets), now_ms)

@@ -198,7 +198,7 @@ def test_the_backup_of_another_cluster_needs_the_id_of_this_one(operator, lower,
     operator.lose(upper)
     store_id = store(lower).stored_shard_map.store_id
 
-    assert f"append INTO {store_id:016x}" in operator.meet(restored, lower).message
+    assert f"repeat the command with INTO {store_id:016x}" in operator.meet(restored, lower).message
     assert OK == operator.meet(restored, lower, f"INTO {store_id:016x}")
 
     assert store_id == store(restored).stored_shard_map.store_id
@@ -248,7 +248,7 @@ def test_a_backup_of_two_shards_replaces_them_only_on_order_and_keeps_all_keys(
     third = operator.split(upper, 12288)
     operator.lose(upper)
     restored = operator.restore(backup)
-    assert "restore only the lost ones" in operator.meet(restored, lower).message
+    assert "restore only the lost slots" in operator.meet(restored, lower).message
     operator.lose(third)
     assert "REPLACE 8192-16383" in operator.meet(restored, lower).message
 
