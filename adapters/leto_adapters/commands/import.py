@@ -73,8 +73,8 @@ def main(arguments: Sequence[str]) -> int:
         type=int,
         default=DEFAULT_PAUSE_S,
         metavar="SECONDS",
-        help="with --follow: how long the old server pauses writes after the switch, before"
-        f" it rejects them (at least {PAUSE_MIN_S}; default {DEFAULT_PAUSE_S})",
+        help="with --follow: once Leto has taken over, the old server holds writes for this"
+        f" long, and then rejects them (at least {PAUSE_MIN_S}; default {DEFAULT_PAUSE_S})",
     )
     parser.add_path("--from-cacert", "CA certificates for the old server (default: --cacert)")
     parser.add_path("--from-cert", "client certificate for the old server")

@@ -53,9 +53,9 @@ def main(arguments: Sequence[str]) -> int:
         "--slots",
         type=_parse_slots_flag,
         metavar="FIRST-LAST",
-        help="restore only these slots, to replace a lost shard; the backup may be older than the"
-        " split that created the shard. The new node serves the slots once you send it RAFT MEET"
-        " or RAFT SERVE",
+        help="restore only these slots, to replace a lost shard. A backup from before the split"
+        " that created the shard works too. The new node serves the slots once you send it"
+        " RAFT MEET or RAFT SERVE",
     )
     parser.add_switch(
         "--empty", "create the shard for --slots without any data, instead of restoring a file"

@@ -30,7 +30,8 @@ _CONFIRMATION_TIMEOUT_US: Final = 2_000_000
 _CONFIRMATION_POLL_US: Final = 2_000
 _UNCONFIRMED: Final = ErrorReply("LOADING this node is asking the other shards for its slots")
 _LOST_SHARD: Final = ErrorReply(
-    "CLUSTERDOWN this node has the name and address of a lost shard's node: see leto status"
+    "CLUSTERDOWN this node serves no keys, because it reuses the name and address of a node whose"
+    " shard was lost: run leto status"
 )
 
 

@@ -286,7 +286,7 @@ def new_socket(
         raise os_error(errno.EAFNOSUPPORT)  # as on a host without IPv6
     socket_type = socket.SOCK_STREAM if type == -1 else type & _SOCKET_TYPE_MASK
     if fileno is not None:
-        process.reject("a socket from a descriptor; pass the socket itself")
+        process.reject("creating a socket from a file descriptor; use the original socket object")
     if family not in {-1, socket.AF_INET} or socket_type not in {
         socket.SOCK_STREAM,
         socket.SOCK_DGRAM,

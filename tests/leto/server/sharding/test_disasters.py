@@ -324,7 +324,7 @@ def test_no_client_is_sent_to_nodes_that_have_returned_empty(operator, world, lo
     assert SLOT_NOT_SERVED == client.execute("GET a")
     assert ["shard_foreign_nodes"] == list(conditions(lower))
     for machine in uppers:
-        assert "a lost shard's node" in operator.send(machine, "SET b twice").message
+        assert "whose shard was lost" in operator.send(machine, "SET b twice").message
         assert () == operator.send(machine, "CLUSTER SLOTS")
         assert "restore --slots 8192-16383" in conditions(machine)["shard_lost_here"]
 
