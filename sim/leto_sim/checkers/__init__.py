@@ -72,6 +72,8 @@ SendListener: TypeAlias = Callable[[ObservedNode, Send], None]
 # Cached, because looking up an enum member is slower than the comparisons that use it.
 _CANDIDATE: Final = RoleName.CANDIDATE
 _LEADER: Final = RoleName.LEADER
+_VOTING_TYPES: Final = (PreVote, RequestVote, TimeoutNow)
+_ACKNOWLEDGEMENT_TYPES: Final = (AppendEntriesResponse, InstallSnapshotResponse)
 
 
 @attrs.define
@@ -243,7 +245,8 @@ class Checkers:
                     continue
                 if entry.payload.is_forced:
                     self._on_forced_entry(node, entry.id, entry.payload)
-                elif node.status.role is _LEADER:
+                # An operator may promote a member that lags; the leader by itself must not.
+                elif node.status.role is _LEADER and not self.requests.is_voter_requested(node):
                     self.configurations.check_promoted(node, entry.payload, self._durable_states)
         if truncates or has_snapshot or write.entries:
             self._previous[node.node_id].has_log_changed = True
@@ -330,7 +333,7 @@ class Checkers:
         if type(message) is AppendEntries:
             if message.lease_us or self.leases.has_seen_lease:
                 self.leases.before_message(node, event.sender, message)
-        elif isinstance(message, PreVote | RequestVote | TimeoutNow):
+        elif type(message) in _VOTING_TYPES:
             self.leases.before_message(node, event.sender, message)
 
     def after_event(self, node: "ObservedCore", event: Event, node_time: Micros) -> None:
@@ -347,11 +350,11 @@ class Checkers:
             is_normal_pre_vote = type(message) is PreVote and not message.needs_space
             if is_normal_pre_vote and self._elections.has_granted_pre_vote:
                 self._terms.on_vote_granted(node, event.sender, node_time)
-            if isinstance(event.message, AppendEntriesResponse | InstallSnapshotResponse):
+            if isinstance(message, _ACKNOWLEDGEMENT_TYPES):
                 self._durability.check_match_index(node, event.sender)
         elif type(event) is TimerFired and node.status.role is _LEADER:
             self._terms.on_leader_timer(node, node_time)
-            self.leases.on_leader_timer(node)
+            self.leases.on_leader_timer(node, node_time)
         elif type(event) is PeerGone:
             self._terms.forget_leader_contact(node)
         elif type(event) is ConfigurationForced:

@@ -255,6 +255,7 @@ _RESPONSE_TYPES: Final = (
     ReadIndexResponse,
     RequestVoteResponse,
 )
+_ACKNOWLEDGEMENT_TYPES: Final = (AppendEntriesResponse, InstallSnapshotResponse)
 
 
 def _capture_state(node: "ObservedCore") -> dict[object, object]:
@@ -267,6 +268,12 @@ def _capture_state(node: "ObservedCore") -> dict[object, object]:
         for container in core_container_sizes(node)
         if container.field != "Leader.progress"
     }
+
+
+def _has_state_changed(node: "ObservedCore", before: dict[object, object]) -> bool:
+    """Return whether any value that `_capture_state` returned `before` is different now."""
+    after = _capture_state(node)
+    return any(after.get(key, value) != value for key, value in before.items())
 
 
 class TermChecker:
@@ -302,11 +309,10 @@ class TermChecker:
         The term and leader are always saved. The full state is saved only for a response from an
         earlier term, which must change nothing.
         """
-        is_stale_response = message.term < node.status.current_term and isinstance(
-            message, _RESPONSE_TYPES
-        )
+        term = node.status.current_term
+        is_stale_response = message.term < term and isinstance(message, _RESPONSE_TYPES)
         self._state_before = _capture_state(node) if is_stale_response else {}
-        self._term_and_leader_before = node.status.current_term, node.status.leader
+        self._term_and_leader_before = term, node.status.leader
 
     def forget_leader_contact(self, node: ObservedNode) -> None:
         """Forget a node's last contact with its leader, so that it may vote again at once.
@@ -338,19 +344,16 @@ class TermChecker:
         contact times serve the checks of leader stickiness and check quorum.
         """
         role, term, _, _ = node.status.summary
-        state_after = _capture_state(node) if self._state_before else {}
-        if any(
-            state_after.get(key, value_before) != value_before
-            for key, value_before in self._state_before.items()
-        ):
+        if self._state_before and _has_state_changed(node, self._state_before):
             raise node_violation(
                 STALE_TERM_IGNORED,
                 node,
                 f"is in term {term}, but acts on the stale message {message}",
             )
         # Candidates must not disrupt a leader (§4.2.3), and a hung disk cannot store a term.
-        may_keep_term = isinstance(message, PreVote | RequestVote) or node.status.disk_has_hung
-        if message.term > term and not may_keep_term:
+        if message.term > term and not (
+            isinstance(message, PreVote | RequestVote) or node.status.disk_has_hung
+        ):
             raise node_violation(
                 ADOPTS_LATEST_TERM, node, f"stays in term {term} after receiving {message}"
             )
@@ -363,8 +366,7 @@ class TermChecker:
             and term > self._term_and_leader_before[0]
         ):
             self.on_vote_granted(node, sender, now)
-        is_response = isinstance(message, AppendEntriesResponse | InstallSnapshotResponse)
-        if role is _LEADER and is_response and message.term == term:
+        if role is _LEADER and message.term == term and isinstance(message, _ACKNOWLEDGEMENT_TYPES):
             self._response_times(node)[sender] = now
 
     def on_leader_timer(self, node: ObservedNode, now: "Micros") -> None:

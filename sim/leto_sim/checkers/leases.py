@@ -35,7 +35,7 @@ PROMISES_KEPT: Final = "a node does not vote while a lease that it granted is va
 LEASES_PROMISED: Final = "a lease is granted by a quorum"
 
 
-@attrs.frozen
+@attrs.define  # never changed, but a frozen class is slow to create
 class _LeasePromise:
     """A promise to the leader of `term` not to vote before `until`, by the voter's own clock."""
 
@@ -185,10 +185,15 @@ class LeaseChecker:
             raise node_violation(LEASES_PROMISED, node, "serves a read with an expired lease")
         self._check_lease(node, read.valid_until)
 
-    def on_leader_timer(self, node: ObservedNode) -> None:
-        """Check the lease that a leader has just recomputed on its timer."""
-        if self.has_seen_lease and node.status.is_ready:
-            self._check_lease(node, node.status.leased_until)
+    def on_leader_timer(self, node: ObservedNode, node_time: Micros) -> None:
+        """Check the lease that a leader has just recomputed, at `node_time` by its own clock."""
+        if not (self.has_seen_lease and node.status.is_ready):
+            return
+        valid_until, lease_us = node.status.leased_until, node.status.configuration.lease_us
+        if valid_until is not None and valid_until > node_time + lease_us:
+            explanation = f"holds a lease that outlasts the configured {format_duration(lease_us)}"
+            raise node_violation(LEASES_PROMISED, node, explanation)
+        self._check_lease(node, valid_until)
 
     def _check_lease(self, node: ObservedNode, valid_until: Micros | None) -> None:
         """Check that a quorum's promises last until `valid_until`, by the leader's clock.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import attrs
 
 from leto.raft.actions import Answer, Committed, Outcome, Readable, Refused, Send
+from leto.raft.configuration import AddMember, ChangeRole, MemberRole
 from leto.raft.entries import Command, Entry
 from leto.raft.events import (
     ChangeRequested,
@@ -113,6 +114,16 @@ class RequestChecker:
                 event,
                 node.status.leader,
             )
+
+    def is_voter_requested(self, node: ObservedNode) -> bool:
+        """Return whether a pending request to `node` explicitly makes some member a voter."""
+        return any(
+            (change.member if isinstance(change, AddMember) else change).role is MemberRole.VOTER
+            for request in self.open_requests.values()
+            if request.node_id == node.node_id and isinstance(request.event, ChangeRequested)
+            for change in request.event.changes
+            if isinstance(change, AddMember | ChangeRole)
+        )
 
     def on_append_response(self, node: ObservedNode, send: Send) -> None:
         """Record that a follower has acknowledged its leader after all requests made so far."""

@@ -38,7 +38,7 @@ from leto_sim.checkers.state_machine import call_checked, content_checked, resto
 from leto_sim.node_level.disk import Disk, DiskSpeed
 from leto_sim.node_level.network import DatagramNetwork
 from leto_sim.node_level.scenario import Scenario
-from leto_sim.reports.trace import Journal, canonical, describe_event
+from leto_sim.reports.trace import Journal, describe_event
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.world.durable_log import DurableState, LogImage
 from leto_sim.world.randomness import Draws, exponential_us, stream
@@ -227,7 +227,7 @@ class Process:
         `last_turn` keeps the event and its actions for inspection.
         """
         now, node = self._scheduler.now, self.node
-        self._journal.record_event(self._digest_key, canonical(event))
+        self._journal.record_event(self._digest_key, self._journal.digest_form(event))
         local_now = self.clock.reading_at(now)
         if type(event) is MessageReceived or type(event) is ConfigurationForced:
             self._checkers.before_event(self, event)
@@ -319,7 +319,7 @@ class Process:
     def _on_durable(self, write: act.Write) -> None:
         """Report a newly durable write to the checkers, and add it to the run's digest."""
         self._checkers.on_write_durable(self, write)
-        self._journal.record_event(self._digest_key, canonical(write))
+        self._journal.record_event(self._digest_key, self._journal.digest_form(write))
 
 
 class MachineRunner:

@@ -65,6 +65,8 @@ class Journal:
         self.fault_lines: list[TraceLine] = []  # their trace lines, if the run is traced
         self.is_traced = traced
         self.halt_at: int | None = None
+        # Returns what the digest includes of a Raft node's event or write.
+        self.digest_form: Callable[[object], CanonicalValue] = canonical
         self.listener: Callable[[TraceLine], None] | None = None  # called for each trace line
         # For each node, the event at which its current incarnation last restored a snapshot.
         self.restored_at_event: dict[str, int] = {}

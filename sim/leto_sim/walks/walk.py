@@ -7,6 +7,7 @@ Leto or from the walk, counts as a violation.
 
 from abc import ABC
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache
 from random import Random
 from typing import Any, ClassVar, Final, Self, TypeVar
 
@@ -89,6 +90,7 @@ class Walk(ABC):
         self.journal = Journal(self.scheduler, tuple, traced=traced)
 
     @classmethod
+    @cache
     def actions(cls) -> Mapping[str, _Frequency]:
         """Return the frequency of each action by name, in the order of their definitions."""
         return {

@@ -34,7 +34,7 @@ _HOSTS_MAX: Final = 6
 def request_changes(
     cluster: Cluster, process: Process, choose_host: Callable[[], Host], rng: Random
 ) -> None:
-    """Request up to three random membership changes, possibly invalid ones, from a node.
+    """Request a few random membership changes, possibly invalid ones, from a node.
 
     Skip the request if no live node could lead afterwards. Fail the test if the node accepts it,
     but ends up with another configuration than the model predicts.
@@ -43,8 +43,9 @@ def request_changes(
     change concerns. A configuration without any electable voter is requested all the same, because
     the node must reject it.
     """
-    before, changes = process.status.configuration, list[ConfigurationChange]()
-    for _ in range(rng.choice((1, 1, 2, 3))):
+    before = process.status.configuration
+    changes = [] if rng.randrange(4) else _draw_other_voters(before, rng)
+    for _ in range(rng.choice((0, 0, 1) if changes else (1, 1, 2, 3))):
         uses_new_host = len(cluster.hosts) < _HOSTS_MAX and not rng.randrange(6)
         host = cluster.add_blank_host() if uses_new_host else choose_host()
         changes.append(_draw_change(host, before, cluster, rng))
@@ -60,6 +61,15 @@ def request_changes(
         raise node_violation(
             CHANGED_AS_REQUESTED, process, f"has the wrong configuration after {changes}: {after}"
         )
+
+
+def _draw_other_voters(configuration: Configuration, rng: Random) -> list[ConfigurationChange]:
+    """Draw changes that give or take the vote of about half of the members."""
+    return [
+        ChangeRole(member.node_id, MemberRole.LEARNER if member.is_voter else MemberRole.VOTER)
+        for member in configuration.members
+        if rng.randrange(2)
+    ]
 
 
 def _draw_change(
@@ -78,7 +88,7 @@ def _draw_change(
         ChangeAddress(node_id, f"address {rng.randrange(3)}"),
         addition,
     )
-    return rng.choices(candidates, (6, 6, 3, 2, 2, 1))[0]
+    return rng.choices(candidates, (6, 5, 3, 3, 3, 1))[0]
 
 
 def _expected_configuration(

@@ -5,10 +5,10 @@ stops after an event of a kind that this walk has seldom seen, and the next step
 the node that handled that event. So faults strike in the short windows where the bugs are.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
+from operator import attrgetter
 from random import Random
 from typing import Final
 
@@ -94,10 +94,10 @@ class RaftWalk(Walk):
         "disk.completes_separately": (None, 1),
         "machine_us": (None, MS, 5 * MS),
         "snapshot_us": (None, 5 * MS, 100 * MS),
-        "lease_us": (None, None, 2 * HEARTBEAT_US, 8 * HEARTBEAT_US),
+        "lease_us": (None, None, HEARTBEAT_US // 2, 2 * HEARTBEAT_US, 8 * HEARTBEAT_US),
         "has_bad_clocks": (None, None, None, 1),
         "reports_crashes": (None, 1),
-        "learners": (None, None, None, 1),
+        "learners": (None, None, None, None, 1, 2),
         "heals_quorum_first": (None, None, 1),
         "watches_healthy_cluster": (*[None] * 30, 1),
         "DELAYED_MESSAGES_MAX": (None, None, 4),
@@ -112,12 +112,10 @@ class RaftWalk(Walk):
         self._run = WalkedCluster(_node_scenario(scenario), system, traced=traced)
         self._cluster, self._nemesis = self._run.cluster, self._run.view
         self.scheduler, self.journal = self._run.scheduler, self._run.journal
-        self._signature_counts = Counter[
-            tuple[object, ...]
-        ]()  # how often each kind of event has happened
-        self._sent_by_message_type: dict[
-            type, list[tuple[NodeId, Send]]
-        ] = {}  # by the type of message
+        # Every delay is random, so runs that diverge soon differ in the times of their events.
+        self.journal.digest_form = attrgetter("__class__.__name__")
+        self._signature_counts: dict[tuple[object, ...], int] = {}
+        self._sent_by_message_type: dict[type, list[tuple[NodeId, Send]]] = {}
 
     def start(self) -> None:
         """In most walks, let a leader be elected first."""
@@ -138,8 +136,8 @@ class RaftWalk(Walk):
             return
         for _ in range(_EVENTS_PER_STEP_MAX):
             signature = self._run_next_event()
-            self._signature_counts[signature] += 1
-            if rng.random() < stop_factor * (0.05 + 0.4 / self._signature_counts[signature]):
+            count = self._signature_counts[signature] = self._signature_counts.get(signature, 0) + 1
+            if rng.random() < stop_factor * (0.05 + 0.4 / count):
                 return
 
     def _run_next_event(self) -> tuple[object, ...]:
@@ -154,16 +152,17 @@ class RaftWalk(Walk):
             self.scheduler.step()
             if (turn := cluster.last_turn) is not previous_turn and turn is not None:
                 process, event, actions = turn
-                for send in actions:
-                    if type(send) is Send:
-                        self._sent_by_message_type.setdefault(type(send.message), []).append(
-                            (process.node_id, send)
-                        )
-                cause = event.message if type(event) is ev.MessageReceived else event
-                # Tracing must not change the walk.
-                return type(cause), *[
-                    action_type for action_type in map(type, actions) if action_type is not Trace
+                signature: list[type] = [
+                    type(event.message if type(event) is ev.MessageReceived else event)
                 ]
+                for effect in actions:
+                    if type(effect) is not Trace:  # tracing must not change the walk
+                        signature.append(type(effect))
+                    if type(effect) is Send:
+                        self._sent_by_message_type.setdefault(type(effect.message), []).append(
+                            (process.node_id, effect)
+                        )
+                return tuple(signature)
         return ()
 
     def finish(self) -> None:
