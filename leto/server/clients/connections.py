@@ -153,6 +153,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         )
 
     @property
+    def has_deferred_requests(self) -> bool:
+        """True if parsed requests have been put back with `defer`, to be served later."""
+        return bool(self._deferred_requests)
+
+    @property
     def input_buffer_bytes(self) -> int:
         """The number of received bytes that have not been parsed into requests yet."""
         return self._parser.buffered_bytes
@@ -337,6 +342,18 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def suspend_requests(self) -> None:
         """Stop serving requests until `resume_requests` is called."""
         self.is_serving = False
+
+    def suspend_until_answered(self) -> None:
+        """Stop serving requests until all earlier ones have their replies."""
+        placeholder = PendingReply(self, [], self._turn.now)
+
+        def resume() -> None:
+            placeholder.resolve(())
+            self.resume_requests()
+
+        self.suspend_requests()
+        self.add_pending(placeholder)
+        self.replies.call_at_head(placeholder, resume)
 
     def defer(self, requests: list[Request]) -> None:
         """Keep already parsed requests, to serve them after `resume_requests`."""

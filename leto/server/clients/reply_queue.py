@@ -25,6 +25,7 @@ from leto.server.log.pending import (
 )
 
 _LARGE_REPLY_BYTES: Final = 16 * 1024  # smaller replies need no memory reservation
+_SEARCHED_ITEMS_MAX: Final = 64  # searching more for each request would take quadratic time
 _UNLIMITED_BYTES: Final = 1 << 62  # larger than any reply
 
 
@@ -101,6 +102,10 @@ class ReplyQueue:
         if isinstance(head, bytes):
             return not self._is_waiting_for_exec()
         return head.encoded_reply is not None or (isinstance(head, PendingRead) and head.is_ready)
+
+    def may_have_unresolved(self) -> bool:
+        """Return whether a request may still lack its result. A long queue is not searched."""
+        return len(self.items) > _SEARCHED_ITEMS_MAX or any(map(_is_unresolved, self.items))
 
     def _is_waiting_for_exec(self) -> bool:
         """Return whether the first placeholder is that of a transaction, and is unresolved."""

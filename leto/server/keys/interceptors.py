@@ -149,7 +149,7 @@ class Interceptors:
             )
             rejected_before = rejected_calls.get(command.name, 0) if command is not None else 0
             self.router.serve(connection, [request])
-            if connection.barrier_request is not None:  # it is retried after a read barrier
+            if connection.has_deferred_requests:  # this request comes through here again
                 connection.defer(requests[position + 1 :])
                 return
             if self._monitors:  # RESET may have just removed the last monitor

@@ -4,7 +4,8 @@ A *run* is a list of one client's consecutive reads or writes, which share one p
 
 The router has each request checked (`admission`), and splits a pipeline into *runs*: consecutive
 requests of one kind (read or write), which share one pending reply. It passes the runs on to
-`submission`, in order.
+`submission`, in order. A command that this node executes outside the log, such as SUBSCRIBE, would
+overtake the runs before it. If the client could notice that, the command waits for their replies.
 """
 
 from collections.abc import Iterator
@@ -47,6 +48,15 @@ _COMMAND_NAME_OF: Final = itemgetter(0)
 _DUMP_COMMANDS: Final = frozenset({"restore", "session"})
 _SERVED_SINGLY: Final = frozenset({"forwarded", "restore"})
 _AUTH_COMMANDS: Final = frozenset({"auth", "hello"})
+_WAIT_FOR_EARLIER_REPLIES: Final = frozenset(
+    [
+        # These decide which messages a client gets, or in which protocol.
+        *["subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe"],
+        *["client|tracking", "hello", "monitor", "reset"],
+        # These describe or save this node's data.
+        *["bgrewriteaof", "bgsave", "info", "save", "snapshot", "sync"],
+    ]
+)
 
 
 class _RunBuilder:
@@ -184,7 +194,9 @@ class Router(CommandDispatcher):
                 continue
             else:
                 run.submit()
-                if not self._try_serve_outside_run(connection, verdict, request):
+                if self._try_postpone(connection, verdict, request):
+                    connection.defer([original])
+                elif not self._try_serve_outside_run(connection, verdict, request):
                     self._checks.retry_after_barrier(connection, [original, *remaining])
                     return
             if connection.close_after_reply:
@@ -229,6 +241,23 @@ class Router(CommandDispatcher):
             if verdict is not Detour.PROXY:
                 return
             yield request
+
+    def _try_postpone(
+        self, connection: ClientConnection, command: Command, request: Request
+    ) -> bool:
+        """Suspend the client if this request must wait for earlier ones; return whether it must."""
+        if not connection.pending:
+            return False
+        inner_request = unwrap_envelope(request)
+        command = command.subcommand_of(inner_request)
+        if not (
+            _depends_on_earlier_requests(command, inner_request)
+            and connection.replies.may_have_unresolved()
+        ):
+            return False
+        self.statistics.calls[command.name] -= 1  # it is counted again when it is served
+        connection.suspend_until_answered()
+        return True
 
     def _try_serve_outside_run(
         self, connection: ClientConnection, command: Command, request: Request
@@ -306,6 +335,17 @@ class Router(CommandDispatcher):
 def _can_join_run(command: Command, request: Request) -> bool:
     """Return whether a request is a read or write that neither blocks nor is very long."""
     return command.runs_in_machine and not command.is_blocking and len(request) <= ELEMENTS_AT_ONCE
+
+
+def _depends_on_earlier_requests(command: Command, request: Request) -> bool:
+    """Return whether a request may start only when the earlier ones of its client are done.
+
+    A blocking command starts by inspecting this node's keys. XREADGROUP does not: its first attempt
+    always follows the client's writes into the log, so it can share an entry with an XACK.
+    """
+    if command.is_blocking:
+        return command.name != "xreadgroup" and may_block(request)
+    return command.name in _WAIT_FOR_EARLIER_REPLIES
 
 
 def _shared_fast_path_command(requests: list[Request]) -> Command | None:

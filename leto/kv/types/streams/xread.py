@@ -39,7 +39,7 @@ command = CommandGroup("stream")
     "XREAD [COUNT count] [BLOCK milliseconds] STREAMS key ... id ...",
     "readonly blocking; 5.0.0",
     "Return the entries after an id, or wait for new ones",
-    differs="With `BLOCK`, a follower needs `-writes forward` or `-writes readonly`. `$` stands for the last stream entry that this node has when the command arrives. So the reply may include an entry that was added just before the XREAD, even by an earlier command of the same pipeline.",
+    differs="With `BLOCK`, a follower needs `-writes forward` or `-writes readonly`. `$` stands for the last stream entry that this node has when the command arrives. So the reply may include an entry that was added through another node just before the XREAD.",
 )
 def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     """Return each stream's entries after the given id, without blocking.

@@ -1,5 +1,8 @@
 """Where each request of a client goes."""
 
+import pytest
+
+from leto.kv.errors import WRONG_TYPE
 from leto.resp import OK, ErrorReply, Simple
 from leto.server import Limits
 from leto.server.log.errors import OUT_OF_MEMORY as OOM
@@ -24,6 +27,43 @@ def test_the_same_command_with_other_arguments_is_looked_at_again(world):
 
     arity = ErrorReply("ERR wrong number of arguments for 'set' command")
     assert [OK, arity, OK, OK, b"3"] == client.received()
+
+
+@pytest.mark.parametrize(
+    "pipeline, last_replies",
+    [
+        (["XADD x 1 f v", "XREAD BLOCK 1 STREAMS x $"], [b"1-0", None]),
+        (["PUBLISH c early", "SUBSCRIBE c"], [0, (b"subscribe", b"c", 1)]),
+        (["SET k v", "BLPOP k 0"], [OK, WRONG_TYPE]),
+        (["RPUSH b 1", "RPUSH a 2", "BLPOP a b 0"], [1, (b"a", b"2")]),
+        (["HELLO 3", "SUBSCRIBE c", "PUBLISH c m", "RESET"], [1, Simple("RESET")]),
+        (["HELLO 3", "SET k v", "CLIENT TRACKING ON BCAST"], [OK, OK]),
+    ],
+)
+@pytest.mark.parametrize("slowlog_threshold", [-1, 0])
+def test_a_command_does_not_overtake_a_write_of_its_pipeline(
+    world, pipeline, last_replies, slowlog_threshold
+):
+    client = world.client(world.founded())
+    client.execute(f"CONFIG SET slowlog-log-slower-than {slowlog_threshold}")
+
+    client.send(*pipeline)
+    world.run(10)
+
+    assert last_replies == client.received()[-2:]
+
+
+def test_a_command_that_waits_for_a_write_is_counted_and_monitored_once(world):
+    machine = world.founded()
+    client, monitor = world.client(machine), world.client(machine)
+    monitor.execute("MONITOR")
+
+    client.send("SET k v", "INFO keyspace commandstats", "PING")
+
+    _, info, _ = client.received()
+    assert b"db0:keys=1," in info
+    assert b"cmdstat_info:calls=1," in info
+    assert ['"SET"', '"INFO"', '"PING"'] == [line.text.split()[3] for line in monitor.received()]
 
 
 def test_nothing_behind_quit_is_served(world):
