@@ -83,11 +83,23 @@ class Modes:
         return self.protocol == RESP2 and self.is_subscribed
 
 
+@attrs.frozen
+class _DueReply:
+    """A reply that has yet to arrive, with the connection's state after its request."""
+
+    request: Request
+    expected: Expected
+    protocol: Protocol
+    tracking: Tracking | None
+    earliest_us: Micros
+
+
 class ModelledClient:
     """A connection, together with its state in the model.
 
     Attributes:
         client_id: The reply to CLIENT ID, once it has arrived.
+        session_id: Likewise, the last reply to SESSION REGISTER.
         blocked_on: The blocking command in which the client waits, if any.
         must_close: Whether the server has to close the connection after the expected replies.
         redirected: The clients whose invalidations this connection receives.
@@ -98,12 +110,14 @@ class ModelledClient:
         self.connection = RawConnection(cluster, machine, self._on_output)
         self.machine = machine
         self.modes = Modes(user=user)
-        self.client_id = 0
+        self.client_id = self.session_id = 0
         self.blocked_on: Request | None = None
         self.must_close = False
         self.redirected: list[ModelledClient] = []
         self._scheduler = cluster.scheduler
-        self._replies: deque[tuple[Request, Expected, Protocol, Micros]] = deque()
+        self._replies: deque[_DueReply] = deque()
+        # Invalidations for it may still arrive, though a later request has ended it in the model.
+        self._tracking_at_last_reply: Tracking | None = None
         self._messages: list[tuple[Reply, ...]] = []
         self._received_count = 0
 
@@ -120,7 +134,9 @@ class ModelledClient:
         """Expect a reply to `request`, after `after_us` at the earliest, unless replies are off."""
         modes = self.modes
         if isinstance(reply, Push) or not (modes.are_replies_off or modes.replies_to_skip):
-            self._replies.append((request, reply, modes.protocol, self._scheduler.now + after_us))
+            earliest_us = self._scheduler.now + after_us
+            due = _DueReply(request, reply, modes.protocol, modes.tracking, earliest_us)
+            self._replies.append(due)
 
     def expect_message(self, message: tuple[bytes, ...]) -> None:
         """Expect a Pub/Sub message."""
@@ -130,7 +146,7 @@ class ModelledClient:
         """Describe something that the server has yet to send or do. Return "" if all is done."""
         tracking = self.modes.tracking
         if self._replies:
-            return f"does not answer {self._replies[0][0]} with {self._replies[0][1]!r}"
+            return f"does not answer {self._replies[0].request} with {self._replies[0].expected!r}"
         if self.must_close:
             return "does not close a connection" if self.connection.is_open else ""
         if not self.connection.is_open:
@@ -158,14 +174,18 @@ class ModelledClient:
         """Fail the run unless this is the next expected reply, and its time has come."""
         if not self._replies:
             raise self.violation(f"sends {reply!r}, although no reply is due")
-        request, expected, protocol, earliest_us = self._replies.popleft()
+        due = self._replies.popleft()
         self._received_count += 1
-        if not _matches(reply, expected, protocol):
-            raise self.violation(f"answers {request} with {reply!r}, not {expected!r}")
-        if self._scheduler.now < earliest_us:
-            raise self.violation(f"answers {request} before its timeout")
-        if request == (b"CLIENT", b"ID") and isinstance(reply, int):
-            self.client_id = reply
+        self._tracking_at_last_reply = due.tracking
+        if not _matches(reply, due.expected, due.protocol):
+            raise self.violation(f"answers {due.request} with {reply!r}, not {due.expected!r}")
+        if self._scheduler.now < due.earliest_us:
+            raise self.violation(f"answers {due.request} before its timeout")
+        match due.request, reply:
+            case (b"CLIENT", b"ID"), int(client_id):
+                self.client_id = client_id
+            case (b"SESSION", b"REGISTER"), int(session_id):
+                self.session_id = session_id
 
     def _on_message(self, message: tuple[Reply, ...]) -> None:
         """Fail the run unless this is the next message of its subscription.
@@ -183,7 +203,7 @@ class ModelledClient:
             client.drop_cached(keys, client.reply_count)
         if self.redirected:
             return
-        tracking = self.modes.tracking
+        tracking = self._tracking_at_last_reply
         if tracking is None or (isinstance(keys, tuple) and not _covers_all(tracking, keys)):
             raise self.violation(f"invalidates {keys!r}, which the client does not track")
         self.drop_cached(keys, self._received_count)

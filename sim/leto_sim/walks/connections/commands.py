@@ -118,12 +118,12 @@ def draw_arbitrary(rng: Random, names: Sequence[bytes]) -> Request:
     return (*name.split(b"|"), *rng.choices(candidates, k=rng.randrange(5)))
 
 
-def in_script(request: Request) -> Request:
+def in_script(request: Request, *, is_read_only: bool) -> Request:
     """Return a request that executes `request` in a script, which declares the keys in it."""
     keys = [arg for arg in dict.fromkeys(request) if arg in KEYS]
-    return (b"EVAL", SCRIPT, b"%d" % len(keys), *keys, *request)
+    return (b"EVAL_RO" if is_read_only else b"EVAL", SCRIPT, b"%d" % len(keys), *keys, *request)
 
 
 def without_script(request: Request) -> Request:
     """Return the command inside a request from `in_script`, or any other request unchanged."""
-    return request[3 + int(request[2]) :] if request[0] == b"EVAL" else request
+    return request[3 + int(request[2]) :] if request[0].startswith(b"EVAL") else request

@@ -45,7 +45,6 @@ ANY_ERROR: Final = Unpredicted("an error", lambda reply: isinstance(reply, Error
 ANY_SUCCESS: Final = Unpredicted("no error", lambda reply: not isinstance(reply, ErrorReply))
 _NO_PERMISSION: Final = ErrorReply("NOPERM")
 _PROTOCOLS: Final[Mapping[bytes, Protocol]] = {b"2": RESP2, b"3": RESP3}
-_TYPE_BY_INITIAL: Final = {b"l": "list", b"z": "zset", b"x": "stream"}
 _NEVER_QUEUED: Final = (b"MULTI", b"EXEC", b"DISCARD", b"WATCH", b"RESET", b"QUIT")
 _ALLOWED_FOR_SUBSCRIBERS: Final = (b"PING", b"RESET", b"QUIT")
 _ALLOWED_BEFORE_LOGIN: Final = (b"RESET", b"QUIT")
@@ -108,14 +107,6 @@ class ServerModel:
         is_unchanged = [self.database.states[key] == state for key, state in modes.watched.items()]
         return modes.is_watched_key_written and bool(is_unchanged) and all(is_unchanged)
 
-    def blocks_on_wrong_type(self, db_index: int, request: Request) -> bool:
-        """Return whether a blocking command names a key that holds another type than its own."""
-        return is_blocking(request) and any(
-            self.database.execute(db_index, (b"TYPE", key))
-            not in (Simple("none"), Simple(_TYPE_BY_INITIAL[key[:1]]))
-            for key in keys_in(request)
-        )
-
     def remove(self, client: ModelledClient) -> None:
         """Forget a client whose connection ends."""
         self.clients.remove(client)
@@ -167,10 +158,10 @@ class ServerModel:
             return ERROR
         if modes.user is None and name not in _ALLOWED_BEFORE_LOGIN and b"AUTH" not in request:
             return ANY_ERROR if name == b"HELLO" else ErrorReply("NOAUTH")
-        if (is_subscription or name == b"ACL") and modes.queued is not None:
-            return ERROR
         if not self.is_allowed(modes, request):
             return _NO_PERMISSION
+        if (is_subscription or name == b"ACL") and modes.queued is not None:
+            return ERROR
         is_restricted = modes.can_only_subscribe and name not in _ALLOWED_FOR_SUBSCRIBERS
         return ERROR if is_restricted and not is_subscription else None
 
@@ -257,12 +248,13 @@ class ServerModel:
     def _execute_key_command(self, client: ModelledClient, request: Request) -> Expected:
         """Execute a command, a script or PUBLISH in the database, and update the caches."""
         modes, command = client.modes, without_script(request)
-        if not self.is_allowed(modes, command):
+        if modes.tracking and command is not request:
+            modes.tracking.ever_tracked.update(keys_in(request))  # it may count as a read
+        may_write = request[0] != b"EVAL_RO"
+        if not (self.is_allowed(modes, command) and (may_write or is_read(command))):
             return ANY_ERROR
         self._publishing_machine = client.machine
         reply = self.database.execute(modes.db_index, request)
-        if modes.tracking and command is not request:
-            modes.tracking.ever_tracked.update(keys_in(request))  # it may count as a read
         if not is_read(command):
             for other in self.clients:
                 other.modes.is_watched_key_written |= any(

@@ -3,6 +3,7 @@ then runs until every client has received all that the model expects.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import count
 from random import Random
 from typing import Final
 
@@ -17,9 +18,13 @@ from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.workloads import Workload
 from leto_sim.walks.connections import commands
-from leto_sim.walks.connections.client import INVALIDATION_CHANNEL, Expected, ModelledClient
+from leto_sim.walks.connections.client import (
+    INVALIDATION_CHANNEL,
+    Expected,
+    ModelledClient,
+    Unpredicted,
+)
 from leto_sim.walks.connections.commands import PASSWORD, RequestGenerator, in_script
-from leto_sim.walks.connections.database import is_read
 from leto_sim.walks.connections.model import (
     ANY_ERROR,
     ANY_SUCCESS,
@@ -47,7 +52,8 @@ _QUIT: Final = b"QUIT\r\n"
 _MALFORMED_REQUESTS: Final = (b"*1\r\n$-2\r\n", b"*x\r\n", b"*1\r\n:1\r\n", b'GET "s\r\n')
 _CLOCK_LAG_US: Final = 15 * MS  # by which each new leader may fall behind the true time
 _DISK_STALL_MAX_US: Final = 80 * MS
-_ARBITRARY_REQUEST_COUNT: Final = 12
+_ARBITRARY_REQUEST_COUNT: Final = 24
+_LOGIN_ATTEMPT_COUNT: Final = 8  # at a node that is starting
 _DISRUPTIVE_COMMANDS: Final = (
     "shutdown",
     "leave",
@@ -65,7 +71,7 @@ class ConnectionWalk(Walk):
 
     level = "connection-walk"
     limit_choices = CONNECTION_LIMITS
-    node_counts = (1, 1, 1, 2, 2, 3)
+    node_counts = (1, 1, 1, 2, 3, 3)
     step_counts = (40, 80)
     favourite_counts = (0, 0, 1, 2)
 
@@ -80,8 +86,9 @@ class ConnectionWalk(Walk):
         self._requests = RequestGenerator(rng)
         self._client_count = rng.randint(2, 5)
         self._guest_share = rng.choice((0, 0.8))
-        self._script_share = rng.choice((0, 0, 0.3))
+        self._script_share = rng.choice((0, 0, 0.3, 0.9))
         self._model = ServerModel()
+        self._notification_classes = b""
         self._observed_clients: list[ModelledClient] = []  # including those that are closing
         self._listeners: dict[str, ModelledClient] = {}  # for redirected invalidations, by node
 
@@ -238,27 +245,25 @@ class ConnectionWalk(Walk):
 
     # --- Pipelines ---
 
-    def _send(self, rng: Random, client: ModelledClient, requests: Iterable[Request]) -> None:
+    def _send(
+        self,
+        rng: Random,
+        client: ModelledClient,
+        requests: Iterable[Request],
+        wrap: Callable[[Request], Request] = lambda request: request,
+    ) -> None:
         """Send those requests whose results the model can predict, in one pipeline.
 
-        The pipeline ends where it would race with a blocked client. Before a request that a node
-        serves ahead of earlier writes, the client waits for their replies itself.
+        The pipeline ends where it would race with a blocked client. The server gets each request
+        as `wrap` returns it, which must make no difference.
         """
-        model, encoded, has_written = self._model, b"", False
+        model, encoded = self._model, b""
         for request in filter(lambda request: self._is_predictable(client, request), requests):
-            if has_written and (
-                _overtakes_writes(request)
-                or model.blocks_on_wrong_type(client.modes.db_index, request)
-            ):
-                self._write(rng, client, encoded)
-                self._await_output()
-                encoded, has_written = b"", False
-            has_written |= not (_overtakes_writes(request) or is_read(request))
             self._cluster.log_event(
                 f"client {client.client_id} of {client.machine.name}: {request}"
             )
             model.serve(client, request)
-            encoded += _encode(rng, request)
+            encoded += _encode(rng, wrap(request))
             if client.blocked_on or model.may_wake_client:
                 break
         model.serve_blocked_clients()
@@ -323,8 +328,9 @@ class ConnectionWalk(Walk):
             topic = rng.choice(topics)
             request = self._requests.draw(rng, topic)
             is_scriptable = topic in (commands.READS, commands.WRITES, commands.PUBLICATIONS)
-            is_scripted = is_scriptable and rng.random() < self._script_share
-            requests.append(in_script(request) if is_scripted else request)
+            if is_scriptable and rng.random() < self._script_share:
+                request = in_script(request, is_read_only=not rng.randrange(4))
+            requests.append(request)
         return requests
 
     def _send_drawn(self, rng: Random, *topics: Sequence[str]) -> None:
@@ -343,6 +349,25 @@ class ConnectionWalk(Walk):
         if first is not second and not self._model.database.sends_notifications:
             self._send(rng, first, self._draw(rng, commands.ON_STRING))
             self._send(rng, second, self._draw(rng, commands.ON_SORTED_SET))
+
+    @action(share=0.3, weight=2)
+    def write_in_session(self, rng: Random) -> None:
+        """Open a session, and send writes inside SESSION PERFORM."""
+        client = self._choose_client(rng)
+        modes = client.modes
+        if modes.user is None or modes.queued is not None or modes.can_only_subscribe:
+            return
+        self._send_unmodelled(client, words("SESSION REGISTER"), ANY_SUCCESS)
+        self._await_output()
+        sequence_numbers = count(1)
+
+        def in_session(request: Request) -> Request:
+            """Give a request the next sequence number, and acknowledge all earlier ones."""
+            number = b"%d" % next(sequence_numbers)
+            return (b"SESSION", b"PERFORM", b"%d" % client.session_id, number, number, *request)
+
+        writes = [self._requests.draw(rng, commands.WRITES) for _ in range(rng.randint(1, 6))]
+        self._send(rng, client, writes, in_session)
 
     @action(share=0.5, weight=1)
     def flush_or_swap(self, rng: Random) -> None:
@@ -465,10 +490,23 @@ class ConnectionWalk(Walk):
     @action(share=0.3)
     def configure_notifications(self, rng: Random) -> None:
         """Turn keyspace notifications on or off."""
-        classes = rng.choice(("KEA", "KEA", "Elx", "K"))
-        command = b"CONFIG SET notify-keyspace-events " + classes.encode()
+        command = self._configure_model_notifications(rng)
         self._administer(rng.choice(self._cluster.machines), command)
-        self._model.database.configure_notifications(classes.replace("A", "g$lshzxet"))
+
+    def _configure_model_notifications(self, rng: Random) -> bytes:
+        """Let the model publish other notifications, and return the command for the servers."""
+        classes = self._notification_classes = rng.choice((b"KEA", b"KEA", b"Elx", b"K"))
+        self._model.database.configure_notifications(classes.decode().replace("A", "g$lshzxet"))
+        return b"CONFIG SET notify-keyspace-events " + classes
+
+    def _check_settings(self, machine: ServerMachine) -> None:
+        """Fail the run unless a node uses the classes of notifications that were last set."""
+        classes = sorted(self._notification_classes)
+        expected = Unpredicted(
+            f"{self._notification_classes!r} in any order",
+            lambda reply: isinstance(reply, bytes) and sorted(reply) == classes,
+        )
+        self._administer(machine, b"CONFIG GET notify-keyspace-events", (ANY_SUCCESS, expected))
 
     @action(share=0.5, weight=6)
     def cache(self, rng: Random) -> None:
@@ -575,23 +613,28 @@ class ConnectionWalk(Walk):
         machine = rng.choice(self._cluster.machines)
         if rng.randrange(2):
             self._administer(machine, b"SNAPSHOT", ANY_SUCCESS)
+            self.change_guest(rng)
         for client in [client for client in self._model.clients if client.machine is machine]:
             self._disconnect(client)
         self._cluster.kill(machine)
         self._cluster.start(machine)
-        self._wait(rng.randrange(_ARRIVAL_US))
-        intruder = ModelledClient(self._cluster, machine, None)
-        if self._model.initial_user is None:
-            self._send_unmodelled(intruder, words("ACL WHOAMI"), ANY_ERROR)
-        if self._model.guest_rules is None:
-            self._send_unmodelled(intruder, (b"AUTH", b"guest", PASSWORD), ANY_ERROR)
+        intruders: list[ModelledClient] = []
+        for _ in range(_LOGIN_ATTEMPT_COUNT):
+            self._wait(rng.randrange(2 * _ARRIVAL_US // _LOGIN_ATTEMPT_COUNT))
+            intruders.append(intruder := ModelledClient(self._cluster, machine, None))
+            if self._model.initial_user is None:
+                self._send_unmodelled(intruder, words("ACL WHOAMI"), ANY_ERROR)
+            if self._model.guest_rules is None:
+                self._send_unmodelled(intruder, (b"AUTH", b"guest", PASSWORD), ANY_ERROR)
         self._run.settle()
         self._wait(_ARRIVAL_US)  # it replies LOADING until it has searched its log for users
-        intruder.connection.close()
+        for intruder in intruders:
+            intruder.connection.close()
+        self._check_settings(machine)
 
     @action(share=1, weight=1.5)
     def catch_up_by_snapshot(self, rng: Random) -> None:
-        """Cut a follower off while keys or users change, so that it learns that from a snapshot.
+        """Cut a follower off while keys, users or settings change, and let it get a snapshot.
 
         It would disconnect its subscribers, so they leave first.
         """
@@ -608,12 +651,16 @@ class ConnectionWalk(Walk):
         self._run.nemesis.log_and_inject(self._run.isolation_of(follower, _OUTPUT_TIMEOUT_US))
         self._run.nemesis.log_and_inject(faults.ResetConnections(cluster.machines.index(follower)))
         self._send_guest_change(rng, writer)
+        if not rng.randrange(3):
+            command = self._configure_model_notifications(rng)
+            self._send_unmodelled(writer, tuple(command.split()), OK)
         self._send(rng, writer, self._draw(rng, commands.PUSHES, commands.WRITES))
         self._send_unmodelled(writer, words("SNAPSHOT"), OK)
         self._run.run_until(lambda: writer.has_all_replies, "no snapshot is taken")
         self._run.nemesis.heal()
         self._await_output()
         self._disconnect(writer)
+        self._check_settings(follower)
 
     @action(share=0.3, weight=2)
     def write_to_slow_disk(self, rng: Random) -> None:
@@ -644,11 +691,6 @@ def _depends_on_messages(client: ModelledClient) -> bool:
     """Return whether a client subscribes, or gets its invalidations through a subscriber."""
     tracking = client.modes.tracking
     return client.modes.is_subscribed or (tracking is not None and b"REDIRECT" in tracking.options)
-
-
-def _overtakes_writes(request: Request) -> bool:
-    """Return whether a request decides at once which messages or stream entries a client gets."""
-    return request[0].endswith((b"SUBSCRIBE", b"RESET", b"HELLO")) or b"$" in request
 
 
 def _encode(rng: Random, request: Request) -> bytes:

@@ -11,7 +11,7 @@ from typing import Final
 import attrs
 
 from leto.control_commands import control_command
-from leto.kv import Kind
+from leto.kv import Kind, deny_growth
 from leto.kv.commands.categories import categories_of
 from leto.kv.commands.key_specs import keys_with_access
 from leto.kv.requests.envelope import CHANGE_USERS
@@ -106,16 +106,25 @@ class FreeSpace:
     Attributes:
         growth_error: The error for commands that add data, while memory or the disk is full.
         headroom: The memory that one log entry may use.
+        is_known_to_sender: Whether the client's node knows of `growth_error`, and marks scripts.
     """
 
     growth_error: ErrorReply | None = None
     headroom: Headroom = Headroom()  # noqa: RUF009 - immutable
+    is_known_to_sender: bool = False
 
     @classmethod
     def draw(cls, rng: Random) -> "FreeSpace":
         """Return plenty of space, full memory, a full disk, or memory that is nearly full."""
         tiny = Headroom(rng.choice((0, 200, 1_000)), rng.choice((100, 1_000, 1 << 20)))
-        return rng.choice((cls(), cls(OUT_OF_MEMORY), cls(_DISK_FULL), cls(headroom=tiny)))
+        full = cls(rng.choice((OUT_OF_MEMORY, _DISK_FULL)), is_known_to_sender=rng.random() < 1 / 2)
+        return rng.choice((cls(), full, full, cls(headroom=tiny)))
+
+    def as_sent(self, request: Request) -> Request:
+        """Return a request as the client's node sends it to the leader."""
+        if self.growth_error is None or not self.is_known_to_sender:
+            return request
+        return deny_growth(request, self.growth_error)
 
     def explains(self, reply: Reply) -> bool:
         """Return whether a reply rejects a whole request or transaction for this lack of space."""

@@ -1,14 +1,16 @@
 """A check that the split of a shard leaves each key in exactly the half that owns its slot."""
 
+from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from leto.kv import KeyValueMachine
+from leto.kv import KeyValueMachine, in_database
 from leto.kv.sharding.changes import begin_shard_command, split_command, sweep_command
 from leto.kv.sharding.shard_map import Shard
 from leto.kv.sharding.slots import SLOT_COUNT, slot_of
 from leto.kv.storage.keyspace import BUCKET_COUNT
-from leto_sim.walks.kv.reference import Contents, read_checked_contents
+from leto.resp import ErrorReply
+from leto_sim.walks.kv.reference import Contents, Key, read_checked_contents
 from leto_sim.walks.kv.replicas import restored_copy_of
 from leto_sim.world.result import PropertyViolated
 
@@ -39,6 +41,7 @@ def check_split(machine: KeyValueMachine, contents: Contents, rng: Random) -> No
             for key, content in contents.items()
             if (slot_of(key[1]) >= first_slot) == is_new
         }
+        _check_writes_rejected(half, [key for key in contents if key not in expected])
         for buckets in (range(bucket), range(bucket, BUCKET_COUNT)):
             if (actual := read_checked_contents(half, now_ms)) != expected:
                 explanation = (
@@ -49,4 +52,13 @@ def check_split(machine: KeyValueMachine, contents: Contents, rng: Random) -> No
             half.apply(sweep_command(buckets), now_ms)
         if half.key_count != len(expected) or read_checked_contents(half, now_ms) != expected:
             explanation = f"the sweep at slot {first_slot} leaves {half.key_count} of {[*expected]}"
+            raise PropertyViolated(SPLIT_KEEPS_KEYS, explanation)
+
+
+def _check_writes_rejected(half: KeyValueMachine, moved_keys: Sequence[Key]) -> None:
+    """Fail if a shard executes a write to a key that it has lost, as a late log entry may ask."""
+    for db_index, name in moved_keys:
+        reply = half.apply(in_database(db_index, (b"SET", name, b"late")), half.unix_ms)
+        if not isinstance(reply, ErrorReply):
+            explanation = f"a write to {name!r} returns {reply!r} in the shard that has lost it"
             raise PropertyViolated(SPLIT_KEEPS_KEYS, explanation)

@@ -132,7 +132,7 @@ class KeyValueWalk(Walk):
     def finish(self) -> None:
         """Send the rest of the transcript, finish the pending reads, and restore a snapshot.
 
-        The restored replica then leads, and must have all keys and all stored code.
+        The restored replica then leads, and must have all keys and stored code, also a day later.
         """
         rng = Random(self.scenario.seed)
         while self._commands.recorded:
@@ -141,8 +141,8 @@ class KeyValueWalk(Walk):
         self._replicas.compare()
         self._replicas.finish_snapshot(rng)
         self.fail_over(rng)
-        if rng.randrange(2):
-            self._advance_time(_DAY_MS)
+        self._commit_and_check(self._stored_code.calls_that_run_all())
+        self._advance_time(_DAY_MS)
         self._commit_and_check(self._stored_code.calls_that_run_all())
 
     # --- Commands ---
@@ -264,7 +264,7 @@ class KeyValueWalk(Walk):
         if not self._free_space.explains(reply):
             session.active_ms = self._model.now_ms
 
-    @action(share=0.2, weight=4)
+    @action(share=0.3, weight=4)
     def use_stored_code(self, rng: Random) -> None:
         """Store, run or remove a few scripts and libraries, sometimes in a transaction."""
         entry = [self._stored_code.draw_call(rng) for _ in range(rng.randint(1, 3))]
@@ -595,7 +595,7 @@ class KeyValueWalk(Walk):
             leader.state_machine.add_blocking_key(*key)
         leader.state_machine.pop_ready_keys()
         leader.dirty_keys.clear()
-        requests = [call.logged_request for call in entry]
+        requests = [space.as_sent(call.logged_request) for call in entry]
         replies = self._replicas.commit(
             requests, model.now_ms, bytes_max, space.growth_error, space.headroom
         )
