@@ -92,7 +92,7 @@ def test_a_subcommand_that_is_unknown_is_called_so(world):
 
     assert "unknown subcommand 'nonsense'" in bob.execute("CLIENT nonsense ON").message
     assert "no permissions" in bob.execute("CLIENT LIST").message
-    assert b"in order" in bob.execute("MEMORY DOCTOR")
+    assert b"no memory problems" in bob.execute("MEMORY DOCTOR")
     (refused,) = admin.execute("ACL LOG")
     log = dict(zip(refused[::2], refused[1::2], strict=True))
     assert (b"client|list", 0) == (log[b"object"], log[b"entry-id"])
