@@ -151,6 +151,21 @@ def test_sessions_of_command_level_6_keep_their_owner_and_their_exact_replies():
     assert (b"9007199254740993", b"9007199254740993") == client.execute(repeated)
 
 
+def test_data_of_command_level_7_keeps_its_small_values_and_its_eviction_settings():
+    client = client_of("command-level-7", 1_798_315_203_000, 38479)
+
+    expected = {
+        "MGET text scripts": (b"hello", b"1"),
+        "HGETALL hash": (b"a", b"1", b"b", b"2"),
+        "ZRANGE zset 0 -1 WITHSCORES": (b"one", b"1.5"),
+        "SMISMEMBER set a b c": (1, 1, 0),
+        "LRANGE list 0 -1": (b"x", b"y"),
+        "XRANGE stream - +": ((b"1-1", (b"k", b"v")),),
+        "CONFIG GET maxmemory-eviction-keys": (b"maxmemory-eviction-keys", b"cache:*"),
+    }
+    assert expected == {command: client.execute(command) for command in expected}
+
+
 TWO = Member(node_id=NodeId(2), name="id2", address="b:1", role=MemberRole.LEARNER, priority=0)
 MEMBERS = Configuration((Member(node_id=NodeId(1), name="id1", address="a:1"), TWO), lease_us=5)
 LAST = EntryId(2, 9)
