@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from leto_sim.workloads import CommandWorkload, HistoryEntry, Propose, Query, Seen, Workload
     from leto_sim.workloads.classes import encoded_calls
     from leto_sim.workloads.profile import ClientProfile, Habits
-    from leto_sim.world.result import RunResult, SimulationFailed, Violation
+    from leto_sim.world.result import PropertyViolated, RunResult, SimulationFailed, Violation
 
 _MODULES = {
     "api.log_stores.store": "LogStore LogStoreBroken",
@@ -37,7 +37,7 @@ _MODULES = {
     "api.machine_check.check": "MachineBroken MachineReport check_machine",
     "api.machine_check.trial": "Finding",
     "node_level.scenario": "Scenario draw_scenario",
-    "world.result": "RunResult SimulationFailed Violation",
+    "world.result": "PropertyViolated RunResult SimulationFailed Violation",
     "reports.text": "render",
     "api.simulated_cluster": "Attempt DidNotHappen Pending SimulatedCluster",
     "runs.answers": "MaybeApplied NotApplied",
@@ -70,6 +70,7 @@ __all__ = [
     "NodeView",
     "NotApplied",
     "Pending",
+    "PropertyViolated",
     "Propose",
     "Query",
     "RunResult",

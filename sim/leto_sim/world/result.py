@@ -23,9 +23,15 @@ class Evidence:
 
 
 class PropertyViolated(Exception):
-    """A checker's exception, which ends the run.
+    """The exception with which a check, such as `Workload.check`, fails the run.
 
-    `evidence` may be slow, so it is called only in traced runs.
+    Args:
+        property_name: The property that was violated, as a short statement.
+        explanation: What happened instead.
+        node: The name of the node that violated the property, if there is one.
+        evidence: A function that collects details for the report. It may be slow, because it is
+            called only in traced runs.
+        is_user_defined: Whether the property is one of the user's invariants.
     """
 
     def __init__(
