@@ -255,6 +255,7 @@ _RESPONSE_TYPES: Final = (
     ReadIndexResponse,
     RequestVoteResponse,
 )
+_VOTE_REQUEST_TYPES: Final = (PreVote, RequestVote)
 _ACKNOWLEDGEMENT_TYPES: Final = (AppendEntriesResponse, InstallSnapshotResponse)
 
 
@@ -290,7 +291,7 @@ class TermChecker:
         self._stickiness_us = config.election_timeout_min_us
         # For each follower: its term, its leader, and the time of that leader's last message.
         self._last_leader_contact: dict[NodeId, tuple[Term, NodeId | None, Micros]] = {}
-        # The receiver's term and leader just before the current message.
+        # The receiver's term and leader just before the latest request for a vote or pre-vote.
         self._term_and_leader_before: tuple[Term, NodeId | None] = (
             0,
             None,
@@ -306,13 +307,14 @@ class TermChecker:
     def before_message(self, node: "ObservedCore", message: Message) -> None:
         """Capture the node's state, to compare it after the message has been handled.
 
-        The term and leader are always saved. The full state is saved only for a response from an
-        earlier term, which must change nothing.
+        The term and leader are saved for a vote request. The full state is saved for a response
+        from an earlier term, which must change nothing.
         """
         term = node.status.current_term
         is_stale_response = message.term < term and isinstance(message, _RESPONSE_TYPES)
         self._state_before = _capture_state(node) if is_stale_response else {}
-        self._term_and_leader_before = term, node.status.leader
+        if isinstance(message, _VOTE_REQUEST_TYPES):
+            self._term_and_leader_before = term, node.status.leader
 
     def forget_leader_contact(self, node: ObservedNode) -> None:
         """Forget a node's last contact with its leader, so that it may vote again at once.
@@ -352,13 +354,17 @@ class TermChecker:
             )
         # Candidates must not disrupt a leader (§4.2.3), and a hung disk cannot store a term.
         if message.term > term and not (
-            isinstance(message, PreVote | RequestVote) or node.status.disk_has_hung
+            isinstance(message, _VOTE_REQUEST_TYPES) or node.status.disk_has_hung
         ):
             raise node_violation(
                 ADOPTS_LATEST_TERM, node, f"stays in term {term} after receiving {message}"
             )
-        if sender == node.status.leader and message.term == term and not node.status.disk_has_hung:
-            if isinstance(message, AppendEntries):
+        if isinstance(message, AppendEntries):
+            if (
+                sender == node.status.leader
+                and message.term == term
+                and not node.status.disk_has_hung
+            ):
                 self._last_leader_contact[node.node_id] = term, sender, now
         elif (
             isinstance(message, RequestVote)

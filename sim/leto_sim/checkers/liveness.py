@@ -72,10 +72,10 @@ def has_converged(leader: ObservedNode | None, nodes: Collection[ObservedNode]) 
     """Return whether all running members match the leader, with no change in progress."""
     if leader is None or leader.status.configuration.is_joint:
         return False
-    members = leader.status.configuration.members
-    running = [node for node in nodes if any(node.node_id == member.node_id for member in members)]
-    is_changing = any(member.role is MemberRole.JOINING for member in members)
-    return not is_changing and all(_matches_leader(node, leader) for node in running)
+    roles = {member.node_id: member.role for member in leader.status.configuration.members}
+    return MemberRole.JOINING not in roles.values() and all(
+        _matches_leader(node, leader) for node in nodes if node.node_id in roles
+    )
 
 
 def _matches_leader(node: ObservedNode, leader: ObservedNode) -> bool:

@@ -252,8 +252,7 @@ class NodeOperator(Operator[Host]):
     def _run_change_round(self) -> None:
         """Finish the oldest queued change if it is committed; otherwise request it again."""
         self._cluster.scheduler.after(self._round_us, self._run_change_round)
-        leader = self._cluster.leader
-        if not self._queue or leader is None or self.has_lost_quorum:
+        if not self._queue or (leader := self._cluster.leader) is None or self.has_lost_quorum:
             return
         changes, committed = self._queue[0], leader.status.committed_configuration
         # The members being removed still vote until the joint configuration ends (§4.3).

@@ -248,7 +248,7 @@ class Process:
         deadline, armed_for = node.deadline, self._timer_deadline
         # Most deadlines get postponed. Leave the timer alone then: it re-arms if it fires early.
         if deadline is not None and (armed_for is None or deadline < armed_for):
-            self._arm_timer()
+            self._arm_timer_for(deadline)
 
     def _trace(self, text: str) -> None:
         """Add the current event to the trace, with the decisions that the node made in it."""
@@ -261,7 +261,10 @@ class Process:
 
     def _arm_timer(self) -> None:
         """Schedule the timer for the node's deadline, unless it is already set to fire by then."""
-        deadline = self.node.deadline
+        self._arm_timer_for(self.node.deadline)
+
+    def _arm_timer_for(self, deadline: Micros | None) -> None:
+        """Do the work of `_arm_timer`, for a caller that has just computed the node's deadline."""
         if deadline is None or (
             self._timer_deadline is not None and deadline >= self._timer_deadline
         ):
@@ -284,7 +287,7 @@ class Process:
         if deadline is not None and deadline <= self.clock.reading_at(self._scheduler.now):
             self.deliver(TimerFired())
         else:  # the deadline was postponed
-            self._arm_timer()
+            self._arm_timer_for(deadline)
 
     def _write(self, write: act.Write) -> None:
         """Report a write to the checkers, apply it to the in-memory log, and queue it on disk."""

@@ -5,18 +5,19 @@ stops after an event of a kind that this walk has seldom seen, and the next step
 the node that handled that event. So faults strike in the short windows where the bugs are.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from operator import attrgetter
 from random import Random
-from typing import Final
+from typing import Final, TypeAlias
 
 import attrs
 
 from leto.raft import Config
 from leto.raft import events as ev
-from leto.raft.actions import RoleName, Send, Trace
+from leto.raft.actions import Action, RoleName, Send, Trace
 from leto.raft.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -63,6 +64,7 @@ _RESPONSE_TYPES: Final[Mapping[type, type]] = {
 }
 _EVENTS_PER_STEP_MAX: Final = 40
 _LEAKED_AGE_MESSAGES: Final = 6  # a leaked message is among this many last ones of its type
+_Turn: TypeAlias = tuple[Process, ev.Event, Sequence[Action]]  # a node, its event and its reaction
 
 
 class RaftWalk(Walk):
@@ -114,8 +116,8 @@ class RaftWalk(Walk):
         self.scheduler, self.journal = self._run.scheduler, self._run.journal
         # Every delay is random, so runs that diverge soon differ in the times of their events.
         self.journal.digest_form = attrgetter("__class__.__name__")
-        self._signature_counts: dict[tuple[object, ...], int] = {}
-        self._sent_by_message_type: dict[type, list[tuple[NodeId, Send]]] = {}
+        self._signature_counts: dict[tuple[type, ...], int] = {}
+        self._sent_by_message_type: dict[type, list[tuple[NodeId, Send]]] = defaultdict(list)
 
     def start(self) -> None:
         """In most walks, let a leader be elected first."""
@@ -127,43 +129,34 @@ class RaftWalk(Walk):
 
         The rarer an event's signature has been so far, the more likely the run stops right after
         it, so that the next action hits an unusual state.
-
-        An event's signature is its type, together with the types of the actions that it caused.
         """
         super().take(step, rng)
         stop_factor = rng.choice((0, 0.2, 0.5, 1, 1))
         if not stop_factor:
             return
         for _ in range(_EVENTS_PER_STEP_MAX):
-            signature = self._run_next_event()
+            signature = _signature_of(self._run_next_event())
             count = self._signature_counts[signature] = self._signature_counts.get(signature, 0) + 1
             if rng.random() < stop_factor * (0.05 + 0.4 / count):
                 return
 
-    def _run_next_event(self) -> tuple[object, ...]:
-        """Run until a node has handled an event, and return the event's signature.
+    def _run_next_event(self) -> _Turn | None:
+        """Run until a node has handled an event, and return that turn, or None if none comes.
 
-        The signature is the type of the event or message, followed by the types of the node's
-        actions; it is empty if no node handled one. Sent messages are saved, so that they can be
-        duplicated later.
+        Sent messages are saved, so that they can be duplicated later.
         """
         cluster, previous_turn = self._cluster, self._cluster.last_turn
         for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
             self.scheduler.step()
             if (turn := cluster.last_turn) is not previous_turn and turn is not None:
-                process, event, actions = turn
-                signature: list[type] = [
-                    type(event.message if type(event) is ev.MessageReceived else event)
-                ]
-                for effect in actions:
-                    if type(effect) is not Trace:  # tracing must not change the walk
-                        signature.append(type(effect))
-                    if type(effect) is Send:
-                        self._sent_by_message_type.setdefault(type(effect.message), []).append(
-                            (process.node_id, effect)
+                process, _event, actions = turn
+                for send in actions:
+                    if type(send) is Send:
+                        self._sent_by_message_type[type(send.message)].append(
+                            (process.node_id, send)
                         )
-                return tuple(signature)
-        return ()
+                return turn
+        return None
 
     def finish(self) -> None:
         """Heal all faults, and check that the cluster recovers."""
@@ -368,7 +361,7 @@ class RaftWalk(Walk):
         self._nemesis.after(8 * HEARTBEAT_US, self._nemesis.heal_links)
         self.write(rng)
         for _ in range(_EVENTS_PER_STEP_MAX):
-            if self._run_next_event() and (turn := self._cluster.last_turn) and turn[0] is leader:
+            if (turn := self._run_next_event()) and turn[0] is leader:
                 for response in chain.from_iterable(map(old_copy.responses_to, turn[2])):
                     self.scheduler.after(0, leader.receive, follower_id, response)
         # The real follower has lost nothing, so end the term in which the leader believes that.
@@ -464,7 +457,7 @@ class RaftWalk(Walk):
         if rng.randrange(2):
             self._inject(host, faults.StallMachine, _draw_duration_us(rng))
         for _ in range(_EVENTS_PER_STEP_MAX // 2):
-            if self._run_next_event()[:1] == (InstallSnapshot,):
+            if _signature_of(self._run_next_event())[:1] == (InstallSnapshot,):
                 return
 
     @action(share=0.6, weight=3)
@@ -530,6 +523,20 @@ class RaftWalk(Walk):
 
     def record(self) -> Recording:
         return self._run.record()
+
+
+def _signature_of(turn: _Turn | None) -> tuple[type, ...]:
+    """Return the type of a turn's event or message, followed by the types of the node's actions."""
+    if turn is None:
+        return ()
+    _, event, actions = turn
+    signature = (
+        type(event.message if type(event) is ev.MessageReceived else event),
+        *map(type, actions),
+    )
+    if Trace in signature:  # tracing must not change the walk
+        return tuple(part for part in signature if part is not Trace)
+    return signature
 
 
 def _draw_duration_us(rng: Random) -> Micros:
