@@ -381,11 +381,11 @@ class ConfigurationHistory:
 
     def as_of(self, index: Index) -> Configuration:
         """Return the configuration that was effective at `index`. O(configurations kept)."""
-        return next(
-            configuration
-            for config_index, configuration in reversed(self._history)
-            if config_index <= index
-        )
+        position = len(self._history) - 1
+        while self._history[position][0] > index:
+            position -= 1
+            assert position >= 0, "the index is not older than the oldest configuration kept"
+        return self._history[position][1]
 
     def since(self, index: Index) -> tuple[Configuration, ...]:
         """Return the configuration that was effective at `index`, and all later ones."""

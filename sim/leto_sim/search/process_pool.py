@@ -4,6 +4,7 @@ It adds three things to `ProcessPoolExecutor`: workers ignore Ctrl-C from their 
 be terminated in the middle of a task, and they exit if the parent dies.
 """
 
+import gc
 import os
 import signal
 from collections.abc import Callable, Generator
@@ -16,6 +17,7 @@ from typing import Final, TypeVar
 
 EXIT_ORPHANED: Final = 128 + 1  # the shell's convention for SIGHUP
 _SHUTDOWN_WAIT_SECONDS: Final = 10
+_ALLOCATIONS_PER_COLLECTION: Final = 100_000
 ResultT = TypeVar("ResultT")
 
 
@@ -95,7 +97,16 @@ def _defer_interrupts() -> Generator[None]:
             signal.raise_signal(received[0])
 
 
+def collect_garbage_rarely() -> None:
+    """Tune the garbage collector of a process that only runs seeds.
+
+    A run's objects mostly live until it ends, so frequent collections only scan them repeatedly.
+    """
+    gc.set_threshold(_ALLOCATIONS_PER_COLLECTION)
+
+
 def _init_worker() -> None:
+    collect_garbage_rarely()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     Thread(target=_exit_with_parent, name="watches the parent", daemon=True).start()
 

@@ -7,6 +7,7 @@ Log writes and Raft messages are decoded from the bytes that the server writes t
 peers. Only its status and its applied entries are taken from inside the server.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, Final, Protocol, TypeVar
 
@@ -117,9 +118,8 @@ class ServerIncarnation:
         self._now: Micros = 0
         self._disk = machine.disk
         self._checkers = checkers
-        self._frame_readers: dict[
-            world.ConnectionId, FrameReader
-        ] = {}  # decode its output to peers
+        # These decode its output to peers.
+        self._frame_readers = defaultdict[world.ConnectionId, FrameReader](FrameReader)
         scenario = cluster.scenario
         self.connection_checker = ClientConnectionChecker(
             self,
@@ -205,7 +205,8 @@ class ServerIncarnation:
     def on_action(self, process: Process, action: world.ServerAction) -> None:
         """Report the replies, Raft messages and log writes in a server's order to the checkers."""
         self._cluster.event_recorder.on_action(process, action)
-        self._register_if_started()
+        if self._status is None:
+            self._register_if_started()
         match action:
             case world.Transmit():
                 self.connection_checker.on_transmit(action, self._now)
@@ -244,19 +245,20 @@ class ServerIncarnation:
         If `last_applied` has advanced beyond the entries that were seen being applied, the server
         has restored a snapshot. `damages` are the corruptions injected into its disk.
         """
-        self._register_if_started()
-        if self.has_started:
+        if self._status is None:
+            self._register_if_started()
+        if (status := self._status) is not None:
             if self._written_hard_state is not None:
                 check_hard_state_written(self, self._written_hard_state)
                 self._written_hard_state = None
             self._checkers.check_state_change(self)
-            if self.status.committed_configuration is not self._committed_configuration:
+            if status.committed_configuration is not self._committed_configuration:
                 self._check_members()
             if self._unchecked_entries:
                 self._check_applied()
-            is_restored = self.status.last_applied > max(self._applied_until, self._restored_until)
+            is_restored = status.last_applied > max(self._applied_until, self._restored_until)
             if is_restored and self.user_state_machine is None:
-                self._restored_until = self.status.last_applied
+                self._restored_until = status.last_applied
                 self._cluster.journal.on_restored(self.name)
                 self.connection_checker.on_restored()
         self.connection_checker.after_turn(self._now)
@@ -277,8 +279,8 @@ class ServerIncarnation:
             self._checkers.on_node_ended(self)
 
     def _register_if_started(self) -> None:
-        """Register the node with the checkers when its Raft node first appears."""
-        if self._status is None and (cluster_view := self.server.status.cluster_view) is not None:
+        """Register the node with the checkers if its Raft node has just appeared."""
+        if (cluster_view := self.server.status.cluster_view) is not None:
             if self._may_be_replaced:
                 self._read_log_after_damage(cluster_view.identity.node_id)
             self._status = cluster_view.raft
@@ -313,8 +315,7 @@ class ServerIncarnation:
         end = process.sockets.ends.get(action.connection)
         peer = end and self._cluster.machine_at(end.peer.sockets.host)
         if peer:
-            reader = self._frame_readers.setdefault(action.connection, FrameReader())
-            for frame in reader.feed(action.data):
+            for frame in self._frame_readers[action.connection].feed(action.data):
                 message = decode(frame)
                 if isinstance(message, Message):
                     yield Send(peer.node_id or _UNKNOWN_NODE_ID, message)

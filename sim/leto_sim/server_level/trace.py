@@ -35,7 +35,11 @@ class EventRecorder:
 
     def on_event(self, process: Process, event: world.ServerEvent | world.ServerAction) -> None:
         """Add an event or an action to the record of the current turn."""
-        self._event_values.append(canonical(event))
+        if type(event) is world.Transmit or type(event) is world.BytesReceived:
+            # Most events are these, and this is four times as fast as `canonical`.
+            self._event_values.append((type(event).__name__, event.connection, event.data))
+        else:
+            self._event_values.append(canonical(event))
         if self._journal.is_traced:
             if self.frame_recorder is not None:
                 self.frame_recorder.record(process, event)

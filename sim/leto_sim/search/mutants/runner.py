@@ -33,6 +33,7 @@ import cattrs
 from leto_sim.aliases import property_title
 from leto_sim.search.mutants.catalog import LevelSettings, Mutant, MutantCatalog, MutantError
 from leto_sim.search.mutants.seeds import run_level_seed
+from leto_sim.search.process_pool import collect_garbage_rarely
 from leto_sim.world.time import signal_timer
 
 CORE_ASSERTION_PROPERTY: Final = "no assertion fails in the Raft core"
@@ -276,6 +277,7 @@ def main(job_json: str) -> None:
         origin = None if spec is None else spec.origin
         if origin is None or not Path(origin).is_relative_to(job.within):
             sys.exit(f"{package} would be imported from {origin}, not from {job.within}")
+    collect_garbage_rarely()
     json.dump(attrs.asdict(run_seeds(job)), sys.stdout)
 
 
