@@ -6,6 +6,10 @@ detangle's loop does with the same consensus core, where nothing fails and nothi
 checked, beside Leto's node level where nothing fails either.
 
 An *event* is something that a node is told: a message, a timer, the end of a write.
+
+A second table has each random walk. There, an event is a line of the walk's trace, which for whole
+servers is a turn. A *step* is a call of the scheduler: a delivery, a disk job, a timer or a turn.
+A turn that a delivery causes at once is part of that step.
 """
 
 import sys
@@ -18,8 +22,9 @@ import attrs
 
 from benchmarks.speed import detangle_peer
 from benchmarks.support.report import parser, run, table
-from leto_sim.levels import level_named, run_scenario
+from leto_sim.levels import WALKS, any_level_named, level_named, run_scenario
 from leto_sim.node_level.scenario import Scenario
+from leto_sim.search.process_pool import collect_garbage_rarely
 from leto_sim.workloads.profile import ClientProfile
 
 WITHIN_S = 900
@@ -27,6 +32,7 @@ EVENTS = 5_000
 NODE_EVENTS_A_SECOND = 100_000
 SERVER_EVENTS_A_SECOND = 15_000
 RUNS_A_SECOND = 15
+WALK_EVENTS_MAX = 10_000  # as in a campaign
 _BUSY = ClientProfile(clients=1, thinking_us=10_000)
 
 
@@ -47,16 +53,27 @@ class Speed:
 
 
 @attrs.frozen(kw_only=True)
+class WalkSpeed:
+    """The speed of one kind of walk, per second of processor time."""
+
+    level: str
+    walks_per_s: float
+    events_per_s: float
+    steps_per_s: float  # 0 if the walk does not use a scheduler
+
+
+@attrs.frozen(kw_only=True)
 class Simulation:
     """All that was measured."""
 
     speeds: tuple[Speed, ...]
+    walk_speeds: tuple[WalkSpeed, ...]
     alone_events_a_wall_second: float
     together_events_a_wall_second: float
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """A table, and what two processes do together."""
+        """Return the tables of the levels and the walks, and the speed of two processes."""
         rows = [
             (
                 speed.what,
@@ -75,7 +92,48 @@ class Simulation:
             "",
             f"{scaling}, {together / alone:.2f} times as many",
             f"aimed at: {aims}; {RUNS_A_SECOND} runs/CPU s of five nodes",
+            "",
+            *walk_table(self.walk_speeds),
         ]
+
+
+def walk_table(speeds: Sequence[WalkSpeed]) -> Sequence[str]:
+    """Return the lines of a table with a row for each walk."""
+    rows = [
+        (
+            speed.level,
+            f"{speed.walks_per_s:.1f}",
+            f"{speed.events_per_s:,.0f}",
+            f"{speed.steps_per_s:,.0f}" if speed.steps_per_s else "-",
+        )
+        for speed in speeds
+    ]
+    return table(("", "walks/CPU s", "events/CPU s", "steps/CPU s"), rows)
+
+
+def measure_walk(level_name: str, for_s: float) -> WalkSpeed:
+    """Run a walk's seeds from 1 upwards for `for_s` of processor time, after one to warm up."""
+    level, step_counts = any_level_named(level_name), list[int]()
+
+    def run_walk(seed: int) -> int:
+        walk = level.create_run(
+            level.scenario_for_seed(seed, nodes=None, events_max=WALK_EVENTS_MAX)
+        )
+        result = walk.run()
+        if result.violation is not None:
+            raise RuntimeError(f"{level_name}, seed {seed}: {result.violation}")
+        step_counts.append(walk.scheduler.step_count)
+        return result.events
+
+    run_walk(0)
+    step_counts.clear()
+    speed = timed(level_name, map(run_walk, count(1)), for_s)
+    return WalkSpeed(
+        level=level_name,
+        walks_per_s=speed.runs / speed.cpu_s,
+        events_per_s=speed.events_a_second,
+        steps_per_s=sum(step_counts) / speed.cpu_s,
+    )
 
 
 def timed(what: str, events_of: Iterator[int], for_s: float) -> Speed:
@@ -129,8 +187,10 @@ def measure(for_s: float) -> Simulation:
         list(pool.map(_share, (1, 1), (0.1, 0.1)))  # the processes start, and import
         alone = _wall_speed(pool, (1,), for_s)
         together = _wall_speed(pool, (1, 1_000), for_s)
+    collect_garbage_rarely()  # as in a campaign
     return Simulation(
         speeds=speeds,
+        walk_speeds=tuple(measure_walk(level_name, for_s) for level_name in WALKS),
         alone_events_a_wall_second=alone,
         together_events_a_wall_second=together,
     )

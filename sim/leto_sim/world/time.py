@@ -45,6 +45,7 @@ class Scheduler:
 
     def __init__(self) -> None:
         self.now: Micros = 0  # the current virtual time
+        self.step_count = 0  # the calls that `step` has run
         self._next_sequence_number = count(1).__next__
         self.queue: list[tuple[Micros, int, Callable[..., None], tuple[object, ...]]] = []
 
@@ -66,6 +67,7 @@ class Scheduler:
         """Advance time to the next scheduled call, and run it. Return false if there is none."""
         if not self.queue:
             return False
+        self.step_count += 1
         self.now, _, perform, arguments = heappop(self.queue)
         perform(*arguments)
         return True
