@@ -15,7 +15,7 @@ from leto.kv import command_for, required_command_level, unwrap_envelope
 from leto.levels import COMMAND_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
-from leto.raft.types import NodeId
+from leto.raft.types import NodeId, Term
 from leto.resp import ErrorReply
 from leto.wire import FrameReader, Hello, decode, encode
 from leto_sim.server_level.key_comparison import client_requests_in
@@ -51,27 +51,24 @@ class CommandLevelChecker:
     _checked_index: int = 0  # the last log index that was checked
     _is_log_unused: bool = True  # the log has no client command yet
     _allows_newest_level: bool = False
+    # The term in which each voter was promoted. The leader of that term knows the voter's level.
+    _promotion_terms: dict[NodeId | None, Term] = attrs.Factory(dict)
 
     def on_applied(self, entries: Sequence[Entry]) -> None:
         """Fail the run if an entry needs a higher command level than some member supports.
 
         Each entry is checked once, when the first node applies it. A request `DATABASE <index>
         LEVEL <level>` sets the cluster's command level. In an unused cluster that is legitimate
-        despite an old member, and `_allows_newest_level` then turns the check off.
+        despite an old member that the leader may not have met, and `_allows_newest_level` then
+        turns the check off.
         """
         configuration = self._committed()
         for entry in entries:
             if entry.id.index <= self._checked_index or configuration is None:
                 continue
             self._checked_index = entry.id.index
-            member_machines = [
-                candidate
-                for candidate in self._machines
-                if candidate.node_id and configuration.member(candidate.node_id)
-            ]
-            oldest_machine = min(
-                member_machines, key=lambda machine: machine.command_level, default=None
-            )
+            self._record_promotions(entry)
+            oldest_machine = self._oldest_member(configuration)
             if oldest_machine is None or not isinstance(entry.payload, Command):
                 continue
             for request in client_requests_in(entry.payload.data):
@@ -81,12 +78,39 @@ class CommandLevelChecker:
                     if sets_level
                     else required_command_level(unwrap_envelope(request))
                 )
-                # An unused cluster starts at the newest level, regardless of which nodes join.
                 self._allows_newest_level |= (
-                    sets_level and self._is_log_unused and required_level == COMMAND_LEVEL
+                    sets_level
+                    and self._is_log_unused
+                    and required_level == COMMAND_LEVEL
+                    and not self._has_promoted_old_node(entry.id.term)
                 )
                 self._is_log_unused &= isinstance(command_for(unwrap_envelope(request)), ErrorReply)
                 if required_level > oldest_machine.command_level and not self._allows_newest_level:
                     message = f"{b' '.join(request[:4])!r} at {entry.id} needs command level {required_level}"
                     message += f"; {oldest_machine.name} knows {oldest_machine.command_level}"
                     raise PropertyViolated(COMMANDS_KNOWN_TO_ALL, message)
+
+    def _record_promotions(self, entry: Entry) -> None:
+        """Remember the entry's term for each node that it makes a voter."""
+        if isinstance(entry.payload, Configuration):
+            self._promotion_terms = {
+                node_id: self._promotion_terms.get(node_id, entry.id.term)
+                for node_id in entry.payload.voters
+            }
+
+    def _has_promoted_old_node(self, term: Term) -> bool:
+        """Return whether the leader of `term` has made a node of an older release a voter."""
+        return any(
+            machine.command_level < COMMAND_LEVEL
+            and self._promotion_terms.get(machine.node_id) == term
+            for machine in self._machines
+        )
+
+    def _oldest_member(self, configuration: Configuration) -> VersionedMachine | None:
+        """Return the member's machine that has the lowest command level, if any is a member."""
+        member_machines = [
+            machine
+            for machine in self._machines
+            if machine.node_id and configuration.member(machine.node_id)
+        ]
+        return min(member_machines, key=lambda machine: machine.command_level, default=None)
