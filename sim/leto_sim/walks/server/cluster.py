@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from leto.raft.types import Micros
+from leto.resp import OK
 from leto.server import world
 from leto.server.log.repair import file_check
 from leto_sim import faults
@@ -15,6 +16,7 @@ from leto_sim.reports.trace import Journal
 from leto_sim.runs.system_under_test import KEYS_AND_VALUES, SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.objects import ReferenceObject
+from leto_sim.server_level.observer import ONE_CLUSTER
 from leto_sim.server_level.process import Process
 from leto_sim.server_level.program_runs import MachineRun, ObjectRun
 from leto_sim.server_level.run import ServerLevelRun
@@ -33,7 +35,7 @@ NO_ERROR_LOGGED: Final = "a server logs an error only for a fault that was injec
 _PROGRESS_TIMEOUT_US: Final = 30 * SECOND  # a hundred election timeouts
 _SHORT_WAIT_US: Final = SECOND
 _EVENTS_PER_POLL: Final = 6
-_EXPECTED_ERRORS: Final = ("disk full", "memory full", "RECOVERY", "repair:")
+_EXPECTED_ERRORS: Final = ("disk full", "memory full", "RECOVERY", "RAFT FOUND", "repair:")
 
 
 class TurnRecorder(EventRecorder):
@@ -121,6 +123,32 @@ class WalkedCluster(ServerLevelRun):
         """Run the simulation until all nodes have joined the cluster."""
         self.run_until(lambda: self.operator.is_idle, "no cluster is formed")
 
+    def bootstrap_without_last_node(self) -> None:
+        """Keep the last node down until RAFT FOUND WITHOUT has created the cluster.
+
+        Do nothing unless each node's -join lists all nodes, and the others are a majority.
+
+        Raises:
+            PropertyViolated: They create it unasked, although the silent node could have data.
+        """
+        *early_machines, late_machine = self.cluster.machines
+        if not self.cluster.scenario.join_lists_all_nodes or len(early_machines) <= 1:
+            return
+        self.cluster.kill(late_machine)
+        self._run_for(_SHORT_WAIT_US)
+        if self.leaders():
+            explanation = f"a cluster is created although {late_machine.name} has never responded"
+            raise PropertyViolated(ONE_CLUSTER, explanation)
+        cancel = self.server_operator.send_command(
+            [early_machines[0].client_address],
+            (b"RAFT", b"FOUND", b"WITHOUT", late_machine.client_address.encode()),
+            lambda reply: reply == OK,
+            lambda _: None,
+        )
+        self.run_until(lambda: bool(self.leaders()), "RAFT FOUND WITHOUT creates no cluster")
+        cancel()
+        self.cluster.start(late_machine)
+
     def heal_only_quorum(self) -> bool:
         """Sometimes heal just a quorum, and keep the others faulty. Return whether that was done.
 
@@ -130,6 +158,8 @@ class WalkedCluster(ServerLevelRun):
         rng = stream(self.scenario.seed, "ending")
         self.operator.lose_quorum(())  # no victims: cancel any pending loss of quorum
         self.cluster.upgrade()
+        if self.cluster.scenario.older_level:
+            return False  # newer commands are rightly rejected until the upgraded node is back
         if names := self._choose_quorum(rng):
             self.has_delayed_messages = True
             self.nemesis.heal_quorum(names, rng)

@@ -56,6 +56,7 @@ class ClusterWalk(Walk):
         self._signature_counts = Counter[
             frozenset[object]
         ]()  # how often each kind of turn has happened
+        self._has_had_outage = False
         self._is_fault_free = bool(scenario.option("is_calm"))
         self._may_destroy_disks = bool(scenario.option("loses_data"))
         # A node of an older release and a new shard need a membership that the simulator controls.
@@ -72,6 +73,8 @@ class ClusterWalk(Walk):
         With the option `starts_unformed`, a walk that may change the membership at any time (a
         reckless one) skips the wait, so that faults hit the cluster while it forms.
         """
+        if self.scenario.option("bootstraps_without_last"):
+            self._run.bootstrap_without_last_node()
         if not (self.scenario.option("starts_unformed") and self._may_change_members_freely):
             self._run.form_cluster()
         if lease_us := self.scenario.option("lease_us"):
@@ -139,6 +142,11 @@ class ClusterWalk(Walk):
         """Send an administrative command to a random server, unless the walk has no faults."""
         if not self._is_fault_free:
             self._operator.send(self._choose_server(rng), command)
+
+    @action(share=0.25)
+    def send_mistaken_command(self, rng: Random) -> None:
+        """Send an administrative command with a wrong name, id or address. It must be rejected."""
+        self._operator.send_mistake(rng, self._choose_server(rng), self._choose_victim(rng))
 
     @action(share=0.3)
     def snapshot(self, rng: Random) -> None:
@@ -271,6 +279,46 @@ class ClusterWalk(Walk):
         victim = self._choose_victim(rng)
         self._inject_fault(self._run.isolation_of(victim, draw_duration_us(rng)))
         self._inject_fault(faults.ResetConnections(self._cluster.machines.index(victim)))
+
+    @action(share=0.4)
+    def outlast_timeouts(self, rng: Random) -> None:
+        """Cut a busy machine off or stall its disk, and wait for longer than requests may take.
+
+        Other faults end before most timeouts do. This takes many turns, so a walk does it only
+        once, and only with a short reply timeout. It heals the cluster first, so that the requests
+        get under way.
+        """
+        reply_timeout_us = self.scenario.option("server.reply_within_us")
+        if self._is_fault_free or self._has_had_outage or not reply_timeout_us:
+            return
+        self._has_had_outage = True
+        self.heal(rng)
+        self._run_for(rng.choice((1, 8)) * HEARTBEAT_US)
+        victim = rng.choice(self._cluster.machines)
+        for_us = reply_timeout_us + rng.choice((12, 26)) * HEARTBEAT_US
+        index = self._cluster.machines.index(victim)
+        isolation = self._run.isolation_of(victim, for_us)
+        outages: Sequence[faults.ServerFault] = (
+            isolation,
+            attrs.evolve(isolation, one_way=True),
+            faults.StallDisk(index, for_us),
+        )
+        self._keep_busy(rng, victim)
+        self._run_for(rng.randrange(5 * MS))
+        self._inject_fault(rng.choices(outages, weights=(2, 1, 1))[0])
+        self._run_for(for_us - MS)
+        if rng.randrange(2):
+            self._inject_fault(faults.ResetConnections(index))
+        self._keep_busy(rng, victim)
+
+    def _run_for(self, duration_us: Micros) -> None:
+        """Run the cluster for a while, however many turns that takes."""
+        ends_at = self.scheduler.now + duration_us
+        while self.scheduler.now < ends_at and self.scheduler.step():
+            pass
+
+    def _keep_busy(self, rng: Random, machine: ServerMachine) -> None:
+        """Make sure that `machine` gets requests for a while. Programs send theirs all the time."""
 
     @action(share=0.3)
     def stall_links(self, rng: Random) -> None:

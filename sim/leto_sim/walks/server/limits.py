@@ -112,7 +112,8 @@ _LIMITS_THAT_FAIL_REQUESTS: Final = (
 _MEMBERSHIP_LIMITS: Final[_Choices] = {
     "loses_data": (None, None, 1),  # disks are destroyed, so the operator is careful
     "starts_unformed": (None, None, None, 1),
-    "joins_all": (None, None, 1),
+    "joins_all": (None, 1),
+    "bootstraps_without_last": (None, None, 1),  # only with `joins_all`
     "repairs": (None, 1, 1, 1),  # only where disks are damaged
     "REPAIR_POLL_INTERVAL_US": (None, 2 * HEARTBEAT_US),
     "FILE_CHECK_INTERVAL_US": (None, 6 * HEARTBEAT_US, 20 * HEARTBEAT_US),

@@ -1,14 +1,24 @@
 """A simulated administrator who sends any administrative command at any time, to any node."""
 
 from collections.abc import Callable, Sequence
+from random import Random
+from typing import Final
 
 from leto.raft.configuration import MemberRole
-from leto.resp import Reply
+from leto.resp import ErrorReply, Reply
 from leto.server.world import Stop
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.operator import NO_UNEXPECTED_EXIT, REMOVED_MESSAGE, ServerOperator
 from leto_sim.walks.server.connection import Call, Connection, words
 from leto_sim.world.result import PropertyViolated
+
+MISTAKES_REJECTED: Final = "an administrative command with a wrong argument is rejected"
+# `name`, `host` and `peer_address` are those of an existing machine. Nothing listens on port 1.
+_MISTAKES: Final = (
+    *("JOIN {peer_address} nobody", "JOIN {host}:1 {name}", "JOIN {host} {name}"),
+    *("JOIN 127.0.0.1:1 {name}", "LEAVE nobody", "RAFT ROLE nobody VOTER", "RAFT TRANSFER nobody"),
+    *("RAFT RECOVER LOST nobody", "RAFT REPLACE 1 2", "RAFT FOUND WITHOUT {host}:1"),
+)
 
 
 class RecklessOperator(ServerOperator):
@@ -71,6 +81,19 @@ class RecklessOperator(ServerOperator):
         connection.queue(Call([words(command) for command in commands], finish))
         connection.flush()
         self._connections.append(connection)
+
+    def send_mistake(self, rng: Random, via: ServerMachine, subject: ServerMachine) -> None:
+        """Send `via` a command with a wrong argument, and fail the run unless it is rejected."""
+        command = rng.choice(_MISTAKES).format(
+            name=subject.name, host=subject.host, peer_address=subject.peer_address
+        )
+
+        def check_rejected(replies: Sequence[Reply]) -> None:
+            if not isinstance(replies[0], ErrorReply):
+                explanation = f"{via.name} answers {command} with {replies[0]!r}"
+                raise PropertyViolated(MISTAKES_REJECTED, explanation, node=via.name)
+
+        self.send(via, command, on_replies=check_rejected)
 
     def remove(self, machine: ServerMachine, via: ServerMachine) -> None:
         """Send LEAVE to the server `via` to remove `machine`, and expect that machine to exit."""

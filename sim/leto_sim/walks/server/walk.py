@@ -11,6 +11,7 @@ from typing import Final
 from leto.server.clients.client_modes import ClientMode
 from leto_sim import faults
 from leto_sim.runs.system_under_test import REPLICATED_OBJECT, SystemUnderTest
+from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.walks.eviction import draw_eviction_command
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.server.client import Client
@@ -124,6 +125,10 @@ class ServerWalk(ClusterWalk):
         elif held_back_count == 1 and not rng.randrange(3):
             self._clients.suspend(client)
 
+    def _keep_busy(self, rng: Random, machine: ServerMachine) -> None:
+        """Start a client that sends steadily to `machine`."""
+        self._clients.keep_sending(rng, machine)
+
     @action(share=0.5)
     def resume_client(self, rng: Random) -> None:
         """Let a client that was suspended, for example before EXEC, send its last request."""
@@ -137,7 +142,7 @@ class ServerWalk(ClusterWalk):
     @action(share=0.3, weight=1.5)
     def keep_sending(self, rng: Random) -> None:
         """Start a client that sends steadily, so that requests are under way at each moment."""
-        self._clients.keep_sending(rng, self._choose_server(rng))
+        self._keep_busy(rng, self._choose_server(rng))
 
     @action(share=0.35, weight=6)
     def send_transactions(self, rng: Random) -> None:
