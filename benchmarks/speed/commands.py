@@ -3,7 +3,8 @@
 Each installation of Leto runs as three nodes, and is sent requests at its leader. redis-server
 syncs every write. The servers take turns in each round, and the tables show the medians of the
 rounds: the processor time of the leader per request, transaction or job, and their number per
-second. The output is Markdown. BullMQ needs `npm ci --prefix tests/applications`.
+second. For scripts, another table shows only the time outside the kernel. The output is Markdown.
+BullMQ needs `npm ci --prefix tests/applications`.
 
 Five rounds with two installations take less than ten minutes on two idle cores.
 """
@@ -56,6 +57,11 @@ class Costs:
             measured = {label: self.medians[label] for label in labels if label in self.medians}
             if measured:
                 lines += ["", f"{title}:", "", *_format_costs(measured)]
+        scripts = {
+            label: costs for label, costs in self.medians.items() if label in workloads.SCRIPTS
+        }
+        if scripts:
+            lines += ["", "Scripts, outside the kernel:", "", *_format_user_times(scripts)]
         for label, costs in self.medians.items():
             workload = workloads.SCRIPTS_AND_QUEUES.get(label)
             if isinstance(workload, workloads.BlockedWorkers) and workload.jobs_at_once > 1:
@@ -85,6 +91,27 @@ def _format_costs(medians: Mapping[str, Mapping[str, Cost]]) -> list[str]:
         for label, costs in medians.items()
     ]
     return markdown_table(header, rows)
+
+
+def _format_user_times(medians: Mapping[str, Mapping[str, Cost]]) -> list[str]:
+    """Return a table of the times outside the kernel, and the first installation's ratios."""
+    names = list(next(iter(medians.values())))
+    first, *others = names
+    header = ["", *[f"{name}, µs" for name in names], *[f"{first} / {name}" for name in others]]
+    rows = [
+        [
+            label,
+            *[f"{costs[name].user_us:,.0f}" for name in names],
+            *[_format_ratio(costs[first].user_us, costs[name].user_us) for name in others],
+        ]
+        for label, costs in medians.items()
+    ]
+    return markdown_table(header, rows)
+
+
+def _format_ratio(dividend: float, divisor: float) -> str:
+    """Format a ratio of times, or a dash if a run was too short for its time to be measured."""
+    return f"{dividend / divisor:.2f}" if dividend and divisor else "-"
 
 
 def _format_log_entries(label: str, costs: Mapping[str, Cost], job_count: int) -> str:
@@ -165,6 +192,7 @@ class Benchmark:
         return {
             name: Cost(
                 processor_us=middle([cost.processor_us for cost in costs]),
+                user_us=middle([cost.user_us for cost in costs]),
                 operations_per_s=middle([cost.operations_per_s for cost in costs]),
                 log_entries=middle([cost.log_entries for cost in costs]),
             )

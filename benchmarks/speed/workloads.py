@@ -48,6 +48,7 @@ class Cost:
     """The result of one run. An *operation* is a request, a transaction or a job."""
 
     processor_us: float  # of the server, per operation
+    user_us: float  # the part of `processor_us` outside the kernel
     operations_per_s: float
     log_entries: float  # per operation; 0 for redis-server
 
@@ -199,11 +200,13 @@ class BullMq:
 def _measure(server: Server, operation_count: int, send_load: Callable[[], None]) -> Cost:
     """Call `send_load`, and return the cost of one of its operations."""
     first_index = _read_last_log_index(server)
+    user_s = server.program.user_s()
     processor_s, started_s = server.program.processor_s(), time.perf_counter()
     send_load()
     elapsed_s = time.perf_counter() - started_s
     return Cost(
         processor_us=(server.program.processor_s() - processor_s) * 1e6 / operation_count,
+        user_us=(server.program.user_s() - user_s) * 1e6 / operation_count,
         operations_per_s=operation_count / elapsed_s,
         log_entries=(_read_last_log_index(server) - first_index) / operation_count,
     )
@@ -333,12 +336,15 @@ COMMON_COMMANDS: Final[dict[str, Workload]] = {
     "`MULTI`, `INCR`, `EXPIRE`, `EXEC`": Transaction(),
 }
 
-SCRIPTS_AND_QUEUES: Final[dict[str, Workload]] = {
+SCRIPTS: Final[dict[str, Workload]] = {
     "rate limiter, `EVALSHA`": _rate_limiter("EVALSHA"),
     "rate limiter, `EVAL`": _rate_limiter("EVAL"),
     "rate limiter, ACL user": _rate_limiter("EVALSHA", "--user", "limiter", "-a", "password"),
     "rate limiter, database 1": _rate_limiter("EVALSHA", "--dbnum", "1"),
     "BullMQ job": BullMq(),
+}
+SCRIPTS_AND_QUEUES: Final[dict[str, Workload]] = {
+    **SCRIPTS,
     "`XADD` for 1 blocked consumer": _stream_consumers(1),
     "`XADD` for 200 blocked consumers": _stream_consumers(200),
     "`LPUSH`, 50 at once for 50 clients in `BRPOP`": BlockedWorkers(

@@ -5,6 +5,7 @@ a failure, its own time limit - the processes that it started are gone afterward
 """
 
 import contextlib
+import os
 import random
 import signal
 import socket
@@ -24,6 +25,7 @@ from benchmarks.support.client import HOST
 PORTS = range(20_000, 30_000)
 TERMINATE_WITHIN_S = 5.0
 POLL_S = 0.02
+_USER_TICKS_FIELD = 11  # `utime` in /proc/PID/stat, counted from the field after the name
 
 
 class Failure(Exception):
@@ -102,6 +104,14 @@ class Program:
         """Return the processor time that all of its threads have used so far."""
         # The id that `clock_getcpuclockid` gives on Linux. /proc counts only in steps of 10 ms.
         return time.clock_gettime(~self.pid << 3 | 2)
+
+    def user_s(self) -> float:
+        """Return the part of `processor_s` that was spent outside the kernel.
+
+        Linux estimates it by sampling, and reports it in steps of 10 ms.
+        """
+        after_name = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2]
+        return int(after_name.split()[_USER_TICKS_FIELD]) / os.sysconf("SC_CLK_TCK")
 
 
 def free_ports(count: int) -> list[int]:
