@@ -78,7 +78,7 @@ class ScriptRecorder:
         size_bytes = request_size_bytes(request)
         if not record.check_space_for(size_bytes):
             return errors.script_limit_exceeded(record.exceeded_reason)
-        reply = execute(db_index, request)
+        reply = run_to_end(self._dispatch(execute, command, db_index, request))
         if not isinstance(reply, ErrorReply):
             record.add(db_index, request, size_bytes)
             meter.update_data_size(self._databases.memory_bytes)
@@ -88,14 +88,21 @@ class ScriptRecorder:
         self, execute: ExecuteToEnd, command: Command, db_index: int, request: Request
     ) -> Reply | Incremental[Reply]:
         """Execute a script's read, which is not recorded."""
-        keyspace = self._databases[db_index]
         if command.random_function is not None:
             # This read will not be replayed, so it must not advance the replicated PRNG.
+            keyspace = self._databases[db_index]
             return run_to_end(
                 call_or_error_reply(command.random_function, keyspace, request, self._read_prng)
             )
+        return self._dispatch(execute, command, db_index, request)
+
+    def _dispatch(
+        self, execute: ExecuteToEnd, command: Command, db_index: int, request: Request
+    ) -> Reply | Incremental[Reply]:
+        """Call the command's function. Only a command that has none goes through `execute`."""
         if command.function is None:
             return execute(db_index, request)
+        keyspace = self._databases[db_index]
         try:
             return command.function(keyspace, request, self._databases.database_0.stamp_ms)
         except CommandError as error:

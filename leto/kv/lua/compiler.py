@@ -7,6 +7,7 @@ operators, or thousands of constants with the same hash. It cannot be interrupte
 
 from collections import OrderedDict
 from functools import cache
+from hashlib import sha1
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -37,6 +38,7 @@ class CompiledScript:
     source: bytes
     name: bytes  # the chunk name, which error messages show
     code: bytes
+    digest: bytes  # the `sha1_hex` of the source, which EVAL would otherwise compute for each call
 
     @property
     def size_bytes(self) -> int:
@@ -69,6 +71,11 @@ class _SlownessDetector:
         self._excess_us += min(max(excess_us, 0), _PIECE_EXCESS_MAX_US)
         self._last_us = now_us
         return self._excess_us > _EXCESS_MAX_US or now_us > TIME_MAX_US
+
+
+def sha1_hex(source: bytes) -> bytes:
+    """Return the SHA-1 digest of a text in hexadecimal, which names a script for EVALSHA."""
+    return sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
 @cache

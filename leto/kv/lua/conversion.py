@@ -42,7 +42,7 @@ def measure_reply(reply: Reply) -> tuple[int, int]:
     if isinstance(reply, bytes):
         return len(reply), 1
     if isinstance(reply, tuple):
-        if set(map(type, reply)) == {bytes}:
+        if reply and set(map(type, reply)) == {bytes}:
             return sum(map(len, reply)), len(reply)  # type: ignore[arg-type]  # all members are bytes
         parts = reply
     elif isinstance(reply, Push | SetReply):
@@ -167,13 +167,12 @@ def flat_array_bytes(members: tuple[Reply, ...]) -> int:
 
 def to_reply(lua: LuaContext, value: Value, depth: int = 0) -> Reply:
     """Convert a script's return value to a Redis reply; `depth` is the current nesting level."""
-    match value:
-        case bytes():
-            return value
-        case bool():
-            return 1 if value else None
-        case int() | float():
-            return to_integer(value)
+    if isinstance(value, bytes):
+        return value
+    if isinstance(value, bool):
+        return 1 if value else None
+    if isinstance(value, int | float):
+        return to_integer(value)
     if depth > DEPTH_MAX:
         return ErrorReply("ERR reached lua stack limit")
     return _table_to_reply(lua, value, depth + 1) if lua.is_table(value) else None
@@ -186,6 +185,8 @@ def _table_to_reply(lua: LuaContext, table: Value, depth: int) -> Reply:
     other table is an array.
     """
     fields = dict(lua.items(table))
+    if not any(isinstance(key, bytes) for key in fields):
+        return _fields_to_array(lua, fields, depth)
     for name in lua.ignored_reply_fields:
         fields.pop(name, None)
     error, status, double = fields.get(b"err"), fields.get(b"ok"), fields.get(b"double")
@@ -208,6 +209,11 @@ def _table_to_reply(lua: LuaContext, table: Value, depth: int) -> Reply:
     if lua.is_table(fields.get(b"set")):
         members = [to_reply(lua, member, depth) for member, _ in lua.items(fields[b"set"])]
         return SetReply(tuple(members))
+    return _fields_to_array(lua, fields, depth)
+
+
+def _fields_to_array(lua: LuaContext, fields: dict[Value, Value], depth: int) -> Reply:
+    """Convert the values of a table's keys 1, 2, 3 and so on to an array reply."""
     return to_array(lua, [fields.get(index) for index in range(1, len(fields) + 1)], depth)
 
 

@@ -20,14 +20,19 @@ process aborts. These invariants ensure that Lua never raises an error inside lu
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from hashlib import sha1
 from typing import Final, TypeAlias, TypeVar
 
 import attrs
 
 from leto.kv.commands.table import REDIS_VERSION
 from leto.kv.lua import lupa_loader
-from leto.kv.lua.compiler import PIECE_BYTES, CompiledScript, CompileError, compile_to_bytecode
+from leto.kv.lua.compiler import (
+    PIECE_BYTES,
+    CompiledScript,
+    CompileError,
+    compile_to_bytecode,
+    sha1_hex,
+)
 from leto.kv.lua.conversion import (
     DEPTH_MAX,
     SAMPLED_BYTES,
@@ -842,7 +847,7 @@ def _jit_key_order(pair: tuple[Value, Value]) -> tuple[int, float, bytes]:
 def _sha1hex(text: Value) -> bytes:
     """Implement `redis.sha1hex`."""
     assert isinstance(text, bytes), "the prelude converts the argument to a string"
-    return sha1(text, usedforsecurity=False).hexdigest().encode()
+    return sha1_hex(text)
 
 
 def _filter_strings(values: tuple[Value, ...]) -> tuple[bytes, ...]:

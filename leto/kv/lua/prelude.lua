@@ -346,21 +346,21 @@ if add_guards then
   local ARRAY, STATUS = python.ARRAY, python.STATUS
 
   local function decode_reply(reply, control, ...)
+    if not control then return reply end
     if control == ARRAY then return {...} end
     if control == STATUS then return {ok = reply} end
-    if control then reply = handle_control(control, reply) end
-    return reply
+    return (handle_control(control, reply))
   end
 
-  function redis.call(...)
-    local reply = decode_reply(call_python(call, ...))
+  function redis.call(...)  -- repeats the test of `call_python`, which saves a call
+    local reply
+    if select('#', ...) <= ARGS_MAX and gcinfo() <= 4096 then reply = decode_reply(call(...))
+    else reply = decode_reply(call_python(call, ...)) end
     if type(reply) == 'table' and reply.err then error(reply, 0) end
     return reply
   end
 
-  function redis.pcall(...)
-    return (decode_reply(call_python(call, ...)))
-  end
+  function redis.pcall(...) return (decode_reply(call_python(call, ...))) end
 end
 
 local function make_reply(field, text, ...)

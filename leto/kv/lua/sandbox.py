@@ -12,7 +12,13 @@ from collections.abc import Mapping
 from typing import Final, TypeAlias
 
 from leto.kv.lua import lupa_loader
-from leto.kv.lua.compiler import BytecodeCache, CompiledScript, CompileError, compile_to_bytecode
+from leto.kv.lua.compiler import (
+    BytecodeCache,
+    CompiledScript,
+    CompileError,
+    compile_to_bytecode,
+    sha1_hex,
+)
 from leto.kv.lua.conversion import to_text
 from leto.kv.lua.engines import LUA51, LUAJIT, Engine
 from leto.kv.lua.interpreter import Interpreter, Invocation, ScriptHost, ScriptResult
@@ -289,7 +295,7 @@ def _compile(
     code = compile_to_bytecode(source, chunk_name, LUA51.module, memory_bytes_max, clock)
     if isinstance(code, CompileError):
         return ErrorReply(f"ERR {_COMPILE_ERRORS[chunk_name]}: {to_text(code.message)}")
-    return CompiledScript(source, chunk_name, code)
+    return CompiledScript(source, chunk_name, code, sha1_hex(source))
 
 
 def register_functions(source: bytes) -> Functions | ErrorReply:

@@ -15,7 +15,6 @@ expires after up to an hour without use. One sent with SCRIPT LOAD never expires
 """
 
 from collections.abc import Callable, Sequence
-from hashlib import sha1
 from typing import Final
 
 import attrs
@@ -27,7 +26,7 @@ from leto.kv.commands.times import check_wait_arguments
 from leto.kv.errors import CommandError, call_or_error_reply, required
 from leto.kv.generic.dumps import dump_bytes_min
 from leto.kv.lua import SCRIPT_FLAGS, LimitExceeded, Sandbox, ScriptResult, legacy
-from leto.kv.lua.compiler import CompiledScript
+from leto.kv.lua.compiler import CompiledScript, sha1_hex
 from leto.kv.lua.engines import LUA51, LUAJIT, ScriptMode
 from leto.kv.lua.interpreter import Invocation, ScriptHost
 from leto.kv.lua.limits import MEMORY_BYTES_MAX, TOO_MANY_COLLISIONS
@@ -117,12 +116,13 @@ class Scripts:
         """
         command_name, source_or_digest = command.name, arguments[1]
         key_count = read_key_count(arguments, errors.NOT_AN_INTEGER)
-        is_digest = command_name.startswith("evalsha")
-        digest = source_or_digest.lower() if is_digest else _sha1_hex(source_or_digest)
-        source = self._sources.get(digest) if is_digest else source_or_digest
+        digest = source_or_digest.lower() if command_name.startswith("evalsha") else None
+        source = source_or_digest if digest is None else self._sources.get(digest)
         if source is None:
             return _NO_SCRIPT
         compiled, flags = self._compile_with_flags(source, mode)
+        if digest is None:  # a script with flags was compiled without its first line
+            digest = compiled.digest if flags is None else sha1_hex(source)
         is_read = mode is ScriptMode.READ or command_name.endswith("_ro")
         may_write = not is_read and (flags is None or b"no-writes" not in flags)
         if not is_read:
@@ -154,7 +154,7 @@ class Scripts:
     def is_cached(self, arguments: Request) -> bool:
         """Return whether the script of an EVAL or EVALSHA is cached and needs no expiry refresh."""
         is_digest = arguments[0].upper() == b"EVALSHA"
-        digest = arguments[1].lower() if is_digest else _sha1_hex(arguments[1])
+        digest = arguments[1].lower() if is_digest else sha1_hex(arguments[1])
         return self._sources.has_half_of_ttl_left(_EVAL_CACHE_TTL_MS, digest)
 
     def _compile_with_flags(
@@ -183,8 +183,8 @@ class Scripts:
                 return tuple([int(source is not None) for source in sources])
             case b"LOAD", (source,):
                 self._compile_with_flags(source, mode)
-                self._sources.store(_sha1_hex(source), source)
-                return _sha1_hex(source)
+                self._sources.store(sha1_hex(source), source)
+                return sha1_hex(source)
             case b"SHOW", (digest,):
                 stored_source = self._sources.get(digest.lower())
                 return _NO_SUCH_SCRIPT if stored_source is None else stored_source
@@ -484,10 +484,6 @@ def _wait_reply(command_name: str, request: Request) -> Reply:
     They count no replica and no disk, because a script's writes enter the log only after its end.
     """
     return check_wait_arguments(request[1:]) or (0 if command_name == "wait" else (0, 0))
-
-
-def _sha1_hex(source: bytes) -> bytes:
-    return sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
 def _parse_flags(source: bytes) -> list[bytes]:

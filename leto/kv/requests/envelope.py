@@ -61,6 +61,7 @@ EVICT: Final = b"EVICT"
 """
 
 _ENVELOPE_PREFIXES: Final = frozenset([DATABASE, FORWARDED, DENY_GROWTH, AS_USER])
+_DB_INDEXES: Final = {b"%d" % index: index for index in range(16)}  # faster than `int`
 
 
 def unwrap_envelope(request: Request) -> Request:
@@ -86,4 +87,7 @@ def in_database(db_index: int, request: Request) -> Request:
 
 def split_database(request: Request) -> tuple[int, Request]:
     """Return a request's database index, and the request without its `DATABASE` prefix."""
-    return (int(request[1]), request[2:]) if request[0] == DATABASE else (0, request)
+    if request[0] == DATABASE:
+        db_index = _DB_INDEXES.get(request[1])
+        return int(request[1]) if db_index is None else db_index, request[2:]
+    return 0, request

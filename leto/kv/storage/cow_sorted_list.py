@@ -112,7 +112,10 @@ class CowSortedList(Generic[Element]):
         if not self._count:
             self.extend_sorted([element])
             return
-        chunk_index = min(bisect_right(self._maxes, element), len(self._maxes) - 1)
+        # Try the last chunk first: new expiry times and timestamps usually belong there.
+        chunk_index = len(self._maxes) - 1
+        if chunk_index and element < self._maxes[chunk_index - 1]:  # type: ignore[operator]  # `bisect` needs `<`, too
+            chunk_index = bisect_right(self._maxes, element)
         insort(self._writable_chunk(chunk_index), element)
         self._on_chunk_resized(chunk_index, 1)
 

@@ -76,6 +76,8 @@ class Set(Scannable):
             self.members = BucketedDict()
         added_count = 0
         for member in members:
+            if isinstance(self.members, PackedDict) and member in self.members:
+                continue  # `set` would rebuild the packed string
             self.members = unpack_if_needed(self.members, member, b"")
             if self.members.set(member, b"") is None:
                 self.size_bytes += len(member) + ELEMENT_OVERHEAD_BYTES

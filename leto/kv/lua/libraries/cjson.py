@@ -39,6 +39,7 @@ _DEFAULTS: Final[Mapping[bytes, Value]] = {
     # its number of members. A ratio of 0 turns the check off.
     **dict(zip(_SPARSE_SETTINGS, (0, 2, 10), strict=True)),
 }
+_LITERALS: Final = {True: b"true", False: b"false", None: b"null"}
 _NEEDS_ESCAPE: Final = re.compile(rb'[\x00-\x1f"\\/\x7f]')
 _ESCAPES: Final = {
     b"\\": b"\\\\",  # must be first, because the other escapes contain a backslash
@@ -130,14 +131,14 @@ class JsonCodec:
 
     def encode(self, value: Value, depth: int = 0) -> bytes:
         """Implement `cjson.encode`: serialize a Lua value as JSON."""
-        self._lua.charge_steps(len(value) if isinstance(value, bytes) else 0)
-        match value:
-            case bytes():
-                return b'"%b"' % _escape(value)
-            case bool() | None:
-                return {True: b"true", False: b"false", None: b"null"}[value]
-            case int() | float():
-                return self._encode_number(value)
+        if isinstance(value, bytes):  # several times as fast as the class patterns of `match`
+            self._lua.charge_steps(len(value))
+            return b'"%b"' % _escape(value)
+        self._lua.charge_steps()
+        if value is None or isinstance(value, bool):
+            return _LITERALS[value]
+        if isinstance(value, int | float):
+            return self._encode_number(value)
         if not self._lua.is_table(value):
             return self.encode_opaque(value)
         if self._is_too_deep(depth + 1, b"encode_max_depth"):
