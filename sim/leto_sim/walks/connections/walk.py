@@ -3,6 +3,7 @@ then runs until every client has received all that the model expects.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Final
@@ -53,6 +54,7 @@ _MALFORMED_REQUESTS: Final = (b"*1\r\n$-2\r\n", b"*x\r\n", b"*1\r\n:1\r\n", b'GE
 _CLOCK_LAG_US: Final = 15 * MS  # by which each new leader may fall behind the true time
 _DISK_STALL_MAX_US: Final = 80 * MS
 _ARBITRARY_REQUEST_COUNT: Final = 24
+_CANDIDATE_COUNT: Final = 12  # requests among which those on certain keys are sought
 _LOGIN_ATTEMPT_COUNT: Final = 8  # at a node that is starting
 _DISRUPTIVE_COMMANDS: Final = (
     "shutdown",
@@ -333,6 +335,15 @@ class ConnectionWalk(Walk):
             requests.append(request)
         return requests
 
+    def _draw_on_keys_of(
+        self, rng: Random, topic: Sequence[str], others: Iterable[Request]
+    ) -> Sequence[Request]:
+        """Draw a few requests on a topic, each of which shares a key with the `others`."""
+        keys = {key for request in others for key in keys_in(request)}
+        candidates = [self._requests.draw(rng, topic) for _ in range(_CANDIDATE_COUNT)]
+        related = [request for request in candidates if not keys.isdisjoint(keys_in(request))]
+        return related[: rng.randint(1, 3)]
+
     def _send_drawn(self, rng: Random, *topics: Sequence[str]) -> None:
         """Let a random client send a few requests on these topics."""
         self._send(rng, self._choose_client(rng), self._draw(rng, *topics))
@@ -440,6 +451,13 @@ class ConnectionWalk(Walk):
         """Send a blocking command, or commands that provide elements."""
         topics = (commands.BLOCKING, commands.PUSHES)
         self._send_drawn(rng, *rng.choice((topics[:1], topics[1:], topics)))
+
+    @action(share=0.4, weight=3)
+    def write_and_block(self, rng: Random) -> None:
+        """Send a blocking command behind writes to its own keys."""
+        blocking = self._draw(rng, commands.BLOCKING)[:1]
+        writes = self._draw_on_keys_of(rng, commands.WRITES, blocking)
+        self._send(rng, self._choose_client(rng), [*writes, *blocking])
 
     @action(share=0.3, weight=0.7)
     def time_out_while_busy(self, rng: Random) -> None:
@@ -613,10 +631,14 @@ class ConnectionWalk(Walk):
         machine = rng.choice(self._cluster.machines)
         if rng.randrange(2):
             self._administer(machine, b"SNAPSHOT", ANY_SUCCESS)
-            self.change_guest(rng)
+        if rng.randrange(2):
+            delete_guest = partial(self._model.change_guest, None)
+            self._administer(machine, b"ACL DELUSER guest", ANY_SUCCESS, delete_guest)
         for client in [client for client in self._model.clients if client.machine is machine]:
             self._disconnect(client)
         self._cluster.kill(machine)
+        if len(self._cluster.machines) > 1 and rng.randrange(2):
+            self._run.nemesis.log_and_inject(self._run.isolation_of(machine, 2 * _ARRIVAL_US))
         self._cluster.start(machine)
         intruders: list[ModelledClient] = []
         for _ in range(_LOGIN_ATTEMPT_COUNT):
@@ -626,6 +648,7 @@ class ConnectionWalk(Walk):
                 self._send_unmodelled(intruder, words("ACL WHOAMI"), ANY_ERROR)
             if self._model.guest_rules is None:
                 self._send_unmodelled(intruder, (b"AUTH", b"guest", PASSWORD), ANY_ERROR)
+        self._run.nemesis.heal()
         self._run.settle()
         self._wait(_ARRIVAL_US)  # it replies LOADING until it has searched its log for users
         for intruder in intruders:
@@ -648,19 +671,29 @@ class ConnectionWalk(Walk):
         follower, writer = rng.choice(in_use or followers), self._connect(leader)
         for client in [client for client in model.clients if _depends_on_messages(client)]:
             self._disconnect(client)
+        cached_or_awaited = self._cache_and_block(rng, self._connect(follower))
         self._run.nemesis.log_and_inject(self._run.isolation_of(follower, _OUTPUT_TIMEOUT_US))
         self._run.nemesis.log_and_inject(faults.ResetConnections(cluster.machines.index(follower)))
         self._send_guest_change(rng, writer)
         if not rng.randrange(3):
             command = self._configure_model_notifications(rng)
             self._send_unmodelled(writer, tuple(command.split()), OK)
-        self._send(rng, writer, self._draw(rng, commands.PUSHES, commands.WRITES))
+        topic = rng.choice((commands.PUSHES, commands.WRITES))
+        self._send(rng, writer, self._draw_on_keys_of(rng, topic, cached_or_awaited))
         self._send_unmodelled(writer, words("SNAPSHOT"), OK)
         self._run.run_until(lambda: writer.has_all_replies, "no snapshot is taken")
         self._run.nemesis.heal()
         self._await_output()
         self._disconnect(writer)
         self._check_settings(follower)
+
+    def _cache_and_block(self, rng: Random, client: ModelledClient) -> Sequence[Request]:
+        """Let a new client cache keys, and perhaps block on one. Return its requests."""
+        reads, blocking = self._draw(rng, commands.READS), self._draw(rng, commands.BLOCKING)
+        requests = [*reads[:2], *blocking[: rng.randrange(2)]]
+        self._send(rng, client, [words("HELLO 3"), words("CLIENT TRACKING ON"), *requests])
+        self._await_output()
+        return requests
 
     @action(share=0.3, weight=2)
     def write_to_slow_disk(self, rng: Random) -> None:
