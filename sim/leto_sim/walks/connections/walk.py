@@ -528,7 +528,7 @@ class ConnectionWalk(Walk):
 
     @action(share=0.5, weight=6)
     def cache(self, rng: Random) -> None:
-        """Turn a client's tracking on or off, or let it read keys into its cache."""
+        """Turn a client's tracking on or off, or let it cache keys, which may then change."""
         client = self._choose_client(rng)
         tracking = client.modes.tracking
         if client.modes.queued is not None or client.modes.can_only_subscribe:
@@ -539,9 +539,13 @@ class ConnectionWalk(Walk):
         answer = {b"OPTIN": b"YES", b"OPTOUT": b"NO"}.get(b"".join(tracking.options[:1]))
         requests: list[Request] = []
         for request in self._draw(rng, commands.READS, commands.READS, commands.WRITES):
-            requests += [(b"CLIENT", b"CACHING", answer)] if answer and rng.randrange(3) else []
+            requests += [(b"CLIENT", b"CACHING", answer)] if answer and rng.randrange(2) else []
             requests.append(request)
         self._send(rng, client, requests)
+        if rng.randrange(2):
+            self._await_output()
+            writes = self._draw_on_keys_of(rng, commands.WRITES, requests)
+            self._send(rng, self._choose_client(rng), writes)
 
     def _change_tracking(self, rng: Random, client: ModelledClient) -> None:
         """Send CLIENT TRACKING. A RESP2 client redirects its invalidations to a subscriber."""
