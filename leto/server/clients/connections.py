@@ -343,13 +343,18 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Stop serving requests until `resume_requests` is called."""
         self.is_serving = False
 
-    def suspend_until_answered(self) -> None:
-        """Stop serving requests until all earlier ones have their replies."""
+    def suspend_until_answered(self, on_resume: Callable[[Micros], None] | None) -> None:
+        """Stop serving requests until all earlier ones have their replies.
+
+        `on_resume` is then called with the time at which the wait began.
+        """
         placeholder = PendingReply(self, [], self._turn.now)
 
         def resume() -> None:
             placeholder.resolve(())
             self.resume_requests()
+            if on_resume is not None:
+                on_resume(placeholder.received_at)
 
         self.suspend_requests()
         self.add_pending(placeholder)

@@ -9,6 +9,7 @@ overtake the runs before it. If the client could notice that, the command waits 
 """
 
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 from operator import itemgetter
 from typing import Final
@@ -256,7 +257,9 @@ class Router(CommandDispatcher):
         ):
             return False
         self.statistics.calls[command.name] -= 1  # it is counted again when it is served
-        connection.suspend_until_answered()
+        # The wait counts against the reply deadline, which a blocking command does not have.
+        backdate = partial(self._deadlines.backdate_deadline, connection=connection)
+        connection.suspend_until_answered(None if command.is_blocking else backdate)
         return True
 
     def _try_serve_outside_run(

@@ -60,6 +60,8 @@ GUEST_RULES: Final[Mapping[bytes, Callable[[Request], bool]]] = {
 
 def keys_in(request: Request) -> Sequence[bytes]:
     """Return the distinct keys that a request names."""
+    if request[:1] == (b"CLIENT",):
+        return ()  # a prefix for tracking may look like a key
     return [arg for arg in dict.fromkeys(request) if arg in KEYS]
 
 
