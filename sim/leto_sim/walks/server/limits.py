@@ -160,6 +160,8 @@ CONNECTION_LIMITS: Final[_Choices] = {
         for name, choices in _COMMON_LIMITS.items()
         if name not in _LIMITS_THAT_FAIL_REQUESTS
     },
+    # A peer without the password probes for ever. More frequent probes would leave no node idle.
+    "_IDLE_INTERVAL_US": (None,),
     "raft.trailing_entries": (0,),
     "requires_password": (None, None, None, 1),
     "tracked_keys_max": (None, None, 1, 2),
