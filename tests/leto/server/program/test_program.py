@@ -152,7 +152,7 @@ def test_a_command_that_fits_no_frame_is_refused(world):
 
     told = office.propose(bytes(Limits().write_bytes_max))
 
-    assert "at most" in one(told, Refused)
+    assert "but the limit is" in one(told, Refused)
 
 
 def test_only_what_no_log_has_taken_was_certainly_not_done(world):
