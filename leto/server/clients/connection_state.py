@@ -170,6 +170,14 @@ class ClientState:
         self.watched_keys = {}
         self.memory.release(StateKind.WATCHED_KEYS)
 
+    def end_caching_override(self) -> None:
+        """End the effect of CLIENT CACHING after a command that has read no keys.
+
+        As in Redis, it lasts through a transaction.
+        """
+        if self.tracking is not None and self.transaction is None:
+            self.tracking.has_caching_override = False
+
     def try_set_name(self, name: bytes) -> bool:
         """Set the client's name if there is memory for it, and return whether there was."""
         has_memory = self.memory.try_resize(StateKind.NAME, len(name))

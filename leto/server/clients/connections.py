@@ -274,6 +274,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
     def reject(self, request: Request, rejection: ErrorReply) -> None:
         """Reply to a request with an error, translated for this kind of client."""
+        self.end_caching_override()
         self.reply(self.translate_error(rejection, request))
 
     def push(self, message: bytes) -> None:

@@ -186,6 +186,7 @@ class Router(CommandDispatcher):
                 continue
             if isinstance(verdict, ErrorReply):
                 run.submit()
+                connection.end_caching_override()
                 connection.reply(verdict)
             elif verdict.name in _DUMP_COMMANDS and self._submitter.needs_size_check(request):
                 run.submit()
@@ -200,6 +201,8 @@ class Router(CommandDispatcher):
                 elif not self._try_serve_outside_run(connection, verdict, request):
                     self._checks.retry_after_barrier(connection, [original, *remaining])
                     return
+                elif verdict.name != "client":
+                    connection.end_caching_override()
             if connection.close_after_reply:
                 return
             if not connection.is_serving:
