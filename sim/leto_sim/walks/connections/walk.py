@@ -622,6 +622,7 @@ class ConnectionWalk(Walk):
     @action(share=0.3, weight=0.5)
     def transfer(self, rng: Random) -> None:
         """Move the leadership, which no client may notice."""
+        self._run.settle()  # an earlier transfer may be under way
         machine = rng.choice(self._cluster.machines)
         if not machine.is_leader:
             self._administer(machine, b"RAFT TRANSFER " + machine.name.encode(), ANY_SUCCESS)
