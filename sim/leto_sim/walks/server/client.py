@@ -217,14 +217,18 @@ class Client:
         )
         attempt.committed_position = self._model.position
         attempt.node_applied_position = self._model.position_at(applied_index)
-        later_states = self._model.states[attempt.node_applied_position :]
-        attempt.outdated = [
+        attempt.outdated = self._outdated_since(attempt.node_applied_position)
+        if self._model.true_clock is not None:
+            attempt.operation.sent_at_ms = self._model.true_clock.unix_ms
+
+    def _outdated_since(self, position: int) -> Sequence[tuple[Request, Reply]]:
+        """Return the cached reads and replies that match no state from `position` onwards."""
+        later_states = self._model.states[position:]
+        return [
             (read, cached_reply)
             for read, cached_reply in self._cache.items()
             if all(state.replies[self.db_index, read] != cached_reply for state in later_states)
         ]
-        if self._model.true_clock is not None:
-            attempt.operation.sent_at_ms = self._model.true_clock.unix_ms
 
     # --- Judging replies ---
 
@@ -240,7 +244,8 @@ class Client:
         """
         operation, reply = attempt.operation, replies[-1]
         for read, cached_reply in attempt.outdated:
-            if read in self._cache and self._cache[read] == cached_reply:
+            # The key may have returned to its old value, which an earlier request has cached anew.
+            if (read, cached_reply) in self._outdated_since(attempt.node_applied_position):
                 raise self._violation(
                     PUSHES_ARRIVE, operation, f"a result, but has not invalidated the cached {read}"
                 )
