@@ -159,13 +159,19 @@ class ClientTracking:
                     self._send_invalidation(connection, state, matching_keys)
 
     def _invalidate_key(self, key: bytes, writer: object) -> None:
-        """Stop tracking a key, and notify its readers, except a `writer` that uses NOLOOP."""
+        """Notify a key's readers and stop tracking it for them, except a `writer` with NOLOOP.
+
+        Unlike in Redis, that writer remains a reader. Leto also reports keys that a write has left
+        as they were, as in `RENAME a a`, and the writer has no reason to drop those from its cache.
+        """
         for connection in self._clients_by_key.pop(key):
             state = self.clients[connection]
+            if state.is_noloop and connection is writer:
+                self._clients_by_key[key] = {connection: None}
+                continue
             del state.keys[key]
             connection.memory.add(StateKind.TRACKED_KEYS, -_TRACKED_KEY_BYTES - len(key))
-            if not (state.is_noloop and connection is writer):
-                self._send_invalidation(connection, state, (key,))
+            self._send_invalidation(connection, state, (key,))
 
     def _send_invalidation(
         self, connection: ClientConnection, state: TrackingState, keys: Reply

@@ -29,6 +29,8 @@ def told(keys):
         ("", "PEXPIRE a 50; GET a", "", [(b"a",)]),
         ("", "GET a; SET a 1", "", [(b"a",)]),
         ("NOLOOP", "GET a; SET a 1; GET b", "SET b 1", [(b"b",)]),
+        ("NOLOOP", "GET a; RENAME a a", "SET a 1", [(b"a",)]),
+        ("NOLOOP", "GET a; SETBIT a 0 0", "SET a 1; SET a 2", [(b"a",)]),
         ("OPTIN", "GET a; CLIENT CACHING YES; GET b; GET c", "MSET a 1 b 1 c 1", [(b"b",)]),
         (
             "OPTOUT",
