@@ -23,7 +23,7 @@ from leto.resp import RESP2, RESP3, ErrorReply, ReplySplitter, encode_reply, enc
 from leto_sim.walks.kv import cases
 from leto_sim.walks.kv.case_replay import CaseMachine
 from leto_sim.walks.kv.cases import ANY_REST, Case, Outcome
-from leto_sim.walks.kv.grammar import RequestGenerator, load_syntaxes
+from leto_sim.workloads.redis_grammar import RequestGenerator, load_syntaxes
 from tests.support import conditions, conversations
 from tests.support.redis_agreement import Redis, serving
 from tests.support.redis_source import program_of

@@ -22,8 +22,8 @@ from leto.kv.commands.key_specs import keys_with_access
 from leto.levels import COMMAND_LEVEL
 from leto.resp import RESP2, ErrorReply, Simple, decode_reply, encode_reply
 from leto_sim.walks.kv import transcripts
-from leto_sim.walks.kv.grammar import RequestGenerator, load_syntaxes
 from leto_sim.walks.kv.transcripts import ANY, KEY_PREFIX, Step
+from leto_sim.workloads.redis_grammar import RequestGenerator, load_syntaxes
 from tests.support.redis_agreement import Redis, execute, serving
 from tests.support.redis_source import program_of
 

@@ -12,9 +12,9 @@ from tempfile import TemporaryDirectory
 
 from leto.kv import Kind, find_command
 from leto.resp import RESP2, ErrorReply
-from leto_sim.walks.kv.grammar import load_syntaxes
 from leto_sim.walks.kv.replay import QUERIES_FILE
 from leto_sim.walks.kv.transcripts import KEY_PREFIX, Step
+from leto_sim.workloads.redis_grammar import load_syntaxes
 from tests.support import conversations
 from tests.support.redis_agreement import Redis, serving
 from tests.support.redis_source import program_of

@@ -4,7 +4,8 @@
 never occurred, and 2 if the command line or a file that it names is invalid.
 
 The subcommands are `run`, `campaign`, `replay`, `shrink`, `view`, `lincheck`, `drift`, `mutants`,
-`branches` and `proxy`. They share the helpers in `arguments`.
+`branches` and `proxy`. They share the helpers in `arguments`, and `summary` says what a passing run
+covered.
 """
 
 

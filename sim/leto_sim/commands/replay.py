@@ -5,8 +5,8 @@ from collections.abc import Iterable
 
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
+from leto_sim.commands.summary import describe_tested
 from leto_sim.levels import AnyRun
-from leto_sim.reports.tested import describe_tested
 from leto_sim.reports.text import format_commands, render_replay
 
 

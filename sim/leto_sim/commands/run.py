@@ -4,7 +4,7 @@ import json
 from argparse import ArgumentParser, Namespace
 
 from leto_sim.commands import arguments as shared
-from leto_sim.reports.tested import describe_tested
+from leto_sim.commands.summary import describe_tested
 from leto_sim.reports.text import render
 
 

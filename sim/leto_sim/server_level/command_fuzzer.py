@@ -14,7 +14,7 @@ from leto.resp import ErrorReply, Reply, Request
 from leto_sim.server_level.cluster import ServerCluster
 from leto_sim.server_level.redis_client import ClientRequest, RequestSource, request_outcome_of
 from leto_sim.server_level.reply_checker import RequestOutcome
-from leto_sim.walks.kv.grammar import (
+from leto_sim.workloads.redis_grammar import (
     CommandSyntax,
     RequestGenerator,
     load_syntaxes,
@@ -25,7 +25,7 @@ _IN_MULTI: Final = " in MULTI"
 _IN_A_SCRIPT: Final = " in a script"
 _SCRIPT_CALLS: Final[Sequence[Request]] = (
     (b"EVAL", b"return redis.call(unpack(ARGV))", b"0"),
-    (b"FCALL", b"call", b"0"),  # a function of `grammar.LIBRARY`, once that is loaded
+    (b"FCALL", b"call", b"0"),  # a function of `redis_grammar.LIBRARY`, once that is loaded
 )
 _CALL_WITH_TOKEN_SCRIPT: Final = (
     b"redis.call('SELECT', '0') return {ARGV[1], redis.pcall(unpack(ARGV, 2))}"

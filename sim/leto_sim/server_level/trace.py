@@ -13,7 +13,7 @@ from leto.raft.messages import Message
 from leto.resp import ErrorReply, Reply, ReplyParser, Request, RequestParser, Simple
 from leto.server import world
 from leto.wal import disk_ops
-from leto.wire import Frame, FrameReader, Ping, Unreadable, decode
+from leto.wire import ForwardedBatch, Frame, FrameReader, Ping, Unreadable, decode
 from leto_sim.reports.text import pluralize
 from leto_sim.reports.trace import CanonicalValue, Journal, canonical, describe_message
 from leto_sim.reports.view.recording import Arrival, MessageFlight, Recording
@@ -254,5 +254,7 @@ def _describe_frame(frame: Frame) -> str:
             return ""
         case message if isinstance(message, Message):
             return describe_message(message)
+        case ForwardedBatch(data=data) if data:
+            return f"ForwardedBatch ({_describe_bytes(data)})"
         case message:
             return type(message).__name__

@@ -114,7 +114,8 @@ def check(machine, command, request, wrap=None):
         assert cost.peak_bytes <= base_bytes, what
     if command.name in EDITS:
         assert cost.work <= 100 * arg_count, what
-    limit_bytes = sum(HEADROOM) + STEP_BYTES + base_bytes + SCRIPT_BYTES * (wrap is in_script)
+    headroom_bytes = HEADROOM.growth_bytes + HEADROOM.temporary_bytes
+    limit_bytes = headroom_bytes + STEP_BYTES + base_bytes + SCRIPT_BYTES * (wrap is in_script)
     assert cost.peak_bytes <= limit_bytes, what
     explained_calls = ARGUMENT_CALLS * arg_count + CALLS_PER_WORK_UNIT * cost.work
     assert cost.calls <= BASE_CALLS + explained_calls + STEP_CALLS * cost.steps, what

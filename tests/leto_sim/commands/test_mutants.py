@@ -97,7 +97,7 @@ def test_an_interrupted_hunt_shows_what_it_has(folder, monkeypatch, capsys):
     printed = capsys.readouterr().out
     assert 130 == exit_code
     assert "| LOST | `lost` |" in printed
-    assert "2 planted, only 1 hunted, 1 killed" in printed
+    assert "2 planted, only 1 tested, 1 killed" in printed
 
 
 @pytest.mark.parametrize("flag", ["--time", "--time-each"])
@@ -108,7 +108,7 @@ def test_the_time_of_a_hunt_may_be_bounded(folder, monkeypatch, capsys, flag):
     monkeypatch.setattr("leto_sim.commands.mutants.run_mutant", hunt_late)
 
     assert 1 == mutants("--directory", str(folder), flag, "1m")
-    assert "3 planted, only 0 hunted, 0 killed" in capsys.readouterr().out
+    assert "3 planted, only 0 tested, 0 killed" in capsys.readouterr().out
 
 
 def test_the_bugs_of_the_working_copy_are_found_from_any_folder_in_it(
@@ -116,7 +116,7 @@ def test_the_bugs_of_the_working_copy_are_found_from_any_folder_in_it(
 ):
     monkeypatch.chdir(tmp_path / "counting")
     assert 2 == mutants()
-    assert "belong to a working copy of the source" in capsys.readouterr().err
+    assert "are part of a source checkout" in capsys.readouterr().err
     (tmp_path / "tests").mkdir()
     folder.rename(tmp_path / "tests" / "mutants")
 

@@ -11,11 +11,11 @@ from leto_sim import CommandWorkload, Invariant
 from leto_sim.command_line import main
 from leto_sim.commands import arguments, drift
 from leto_sim.commands.drift import DriftResult
+from leto_sim.commands.summary import MAIN_CHECKS
 from leto_sim.faults import Crash, PlannedFault
 from leto_sim.levels import LEVELS, WALKS
 from leto_sim.node_level.run import NodeLevelRun
 from leto_sim.node_level.scenario import Scenario
-from leto_sim.reports.tested import MAIN_CHECKS
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.scenario_files import SavedScenario, make_saved_scenario, write_scenario
 from tests.support.machines import Adder

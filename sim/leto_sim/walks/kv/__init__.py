@@ -1,6 +1,5 @@
 """The walk over the key-value machine.
 
-- `grammar`: random requests, drawn from the syntax of each command.
 - `transcripts`: sessions that were recorded from redis-server.
 - `cases`: single commands on well-known keys, with what redis-server did for them.
 - `commands`: where the commands come from: the grammar, or a session recorded from redis-server.

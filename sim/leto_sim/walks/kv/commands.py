@@ -12,13 +12,13 @@ from leto import steps
 from leto.kv import Command, Kind, command_for, find_command
 from leto.resp import Request
 from leto_sim.walks.kv.cases import load_cases, parse_case
-from leto_sim.walks.kv.grammar import (
+from leto_sim.walks.kv.transcripts import Step, load_transcripts, parse_transcript
+from leto_sim.workloads.redis_grammar import (
     KEY_TYPES,
     CommandSyntax,
     RequestGenerator,
     load_syntaxes,
 )
-from leto_sim.walks.kv.transcripts import Step, load_transcripts, parse_transcript
 
 # These are unpredictable: they need a server, or depend on how a value came to be stored.
 _EXCLUDED_GROUPS: Final = frozenset({"scripting", "pubsub", "session"})

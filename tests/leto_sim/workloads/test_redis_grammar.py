@@ -4,7 +4,7 @@ from random import Random
 
 from leto.kv import COMMANDS, KeyValueMachine, command_for
 from leto.resp import OK, ErrorReply
-from leto_sim.walks.kv.grammar import RequestGenerator, load_syntaxes
+from leto_sim.workloads.redis_grammar import RequestGenerator, load_syntaxes
 
 NOW_MS = 1_700_000_000_000
 
