@@ -276,8 +276,6 @@ class PendingReply:
 
         The `for ... else` deducts a reply's memory from `bytes_max` only if the reply was kept.
         """
-        if self.is_tracked:
-            self._track_reads()
         if self._is_taken_by_proxy(replies):
             return
         # Clear the transform now, so that a timeout between two steps cannot run it again.
@@ -300,6 +298,11 @@ class PendingReply:
             else:
                 bytes_max = bytes_left
         self._store_chunks(chunks)
+        # Tracking may evict these very keys, and their invalidation must follow the reply. No key
+        # has changed meanwhile: either a log entry is being applied, or `mark_result_final` has
+        # already tracked them.
+        if self.is_tracked:
+            self._track_reads()
 
     def _is_taken_by_proxy(self, replies: Sequence[Reply]) -> bool:
         """Offer replies with errors to the shard proxy, and return whether it resolves them."""

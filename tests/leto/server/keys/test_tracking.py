@@ -134,3 +134,16 @@ def test_a_change_during_a_long_read_only_transaction_is_told_after_its_reply(wo
     reply, *pushed = client.received()
     assert reply[0] is None
     assert [told((b"a",))] == pushed
+
+
+def test_a_key_evicted_from_the_table_is_invalidated_after_the_large_reply_that_read_it(world):
+    client = world.client(world.founded())
+    client.execute("RPUSH list" + " x" * 2 * ELEMENTS_AT_ONCE)
+    client.execute("CONFIG SET tracking-table-max-keys 1")
+    client.send("HELLO 3", "CLIENT TRACKING ON", "MULTI", "GET a", "LRANGE list 0 -1", "SET b 1")
+    client.received()
+
+    client.send("EXEC")
+
+    _reply, *pushed = client.received()
+    assert [told((b"a",))] == pushed
