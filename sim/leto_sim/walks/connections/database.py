@@ -55,6 +55,15 @@ class Database:
         packed_ids = [self._machine.last_stream_id(index, STREAM) or b"" for index in DB_INDEXES]
         return [b"%d" % int.from_bytes(packed_id[:8]) for packed_id in packed_ids]
 
+    @property
+    def duplicated_keys(self) -> Sequence[bytes]:
+        """The keys that exist in both databases, with the same value and expiry time."""
+        return [
+            key
+            for key in KEYS
+            if self.states[0, key] == self.states[1, key] and self.states[0, key][0] is not None
+        ]
+
     def configure_notifications(self, classes: str) -> None:
         """Publish keyspace notifications of these classes from now on."""
         self._executor = self._machine.configure_keyspace_events(classes)

@@ -258,9 +258,11 @@ class ServerModel:
         self._publishing_machine = client.machine
         reply = self.database.execute(modes.db_index, request)
         if not is_read(command):
+            # SWAPDB also writes the keys that it replaces with equal copies.
+            written_keys = self.database.duplicated_keys if command[0] == b"SWAPDB" else command
             for other in self.clients:
                 other.modes.is_watched_key_written |= any(
-                    key in command for _, key in other.modes.watched
+                    key in written_keys for _, key in other.modes.watched
                 )
             self._record_changes(client)
         elif modes.tracking:
