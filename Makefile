@@ -1,15 +1,15 @@
-# `make demo` and `make test` need nothing but Python 3.11 or newer with venv: they create .venv and install into it,
-# once, exactly what tools/constraints/ names. Nothing is installed outside .venv.
+# `make demo` and `make test` need only Python 3.11 or newer with venv. On first use they create .venv and
+# install the versions pinned in tools/constraints/. Nothing is installed outside .venv.
 
 PYTHON ?= $(firstword $(shell command -v python3.11 python3) python3)
 VENV := .venv
 BIN := $(VENV)/bin
 COMPILED := build/compiled
 
-# The constraints name all that is needed, and Python compiles a module when it is first imported.
+# The constraint files list every dependency, and Python compiles each module on its first import.
 INSTALL := $(BIN)/python -m pip install --quiet --no-deps --no-compile
 
-# Workers take whole files, in the order of the folders: the last ones are quick.
+# Each worker runs whole files, in folder order, which puts the quick tests last.
 PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup --no-loadscope-reorder
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
@@ -36,7 +36,7 @@ tools/%/node_modules: tools/%/package-lock.json
 test: $(VENV)/bench.stamp ## Run the tests; ARGS="tests/leto -k inline" runs a part of them
 	$(PYTEST) $(ARGS)
 
-# Leto is compared with these, and data moves from them to Leto. Without micromamba, their tests are skipped.
+# The compatibility and migration tests use these servers, and are skipped if they are missing.
 SERVERS := redis-server=7.2 redis-server=8 valkey-server=9
 servers: ## Install newer redis-servers in build/servers, for the tests (needs micromamba)
 	for server in $(SERVERS); do \
@@ -47,7 +47,7 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 # The campaigns start at a random seed. A failure prints the command that replays it.
 thorough: FRESH_SEEDS = $(shell $(PYTHON) -c 'import random; print(random.randrange(10**9))')..2000000000
 thorough: export HYPOTHESIS_PROFILE := thorough
-thorough: $(VENV)/bench.stamp ## What takes hours: long tests, every planted bug, ten minutes of each walk
+thorough: $(VENV)/bench.stamp ## Run the long tests, every planted bug, and ten minutes of each walk (takes hours)
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
 	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
 	$(PYTEST) -m "thorough or not thorough" --timeout 3600
@@ -71,17 +71,17 @@ bench: $(VENV)/bench.stamp ## Measure three nodes: throughput, failover, expiry,
 	$(BIN)/python -m benchmarks.speed.programs
 	$(BIN)/python -m benchmarks.speed.hosts
 
-dissertation: $(VENV)/test.stamp ## Write build/dissertation.md: what Raft demands, and the tests that show it
+dissertation: $(VENV)/test.stamp ## Write build/dissertation.md: Raft's requirements, and the tests that cover them
 	@mkdir -p build
 	$(BIN)/python tests/paper/overview.py >build/dissertation.md
 
-soak: $(VENV)/test.stamp ## Three nodes under load for ten minutes, or ARGS="--minutes 60"
+soak: $(VENV)/test.stamp ## Run three nodes under load for ten minutes, or ARGS="--minutes 60"
 	$(BIN)/python -m benchmarks.faults.soak $(ARGS)
 
-torture: $(VENV)/test.stamp ## As root: break three nodes in every way for an hour, or ARGS="--minutes 5"
+torture: $(VENV)/test.stamp ## As root: inject random faults into three nodes for an hour, or ARGS="--minutes 5"
 	$(BIN)/python -m benchmarks.faults.torture $(ARGS)
 
-check: lint layout mypy imports ## All of: lint, layout, mypy, imports
+check: lint layout mypy imports ## Run all static checks: lint, layout, mypy, imports
 
 lint layout mypy imports: $(VENV)/check.stamp
 
@@ -97,7 +97,7 @@ mypy:
 imports:
 	$(BIN)/lint-imports
 
-# What meets most of the compiled modules in half a minute; the examples are those of the manual, in one loop.
+# These tests cover most compiled modules in half a minute. The manual's examples run on one event loop only.
 ON_COMPILED ?= tests/released tests/traces/test_traces.py \
 	tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
 	tests/leto/kv/lua/test_numbers.py tests/leto/kv/lua/test_sandbox.py \
@@ -112,12 +112,12 @@ ON_COMPILED ?= tests/released tests/traces/test_traces.py \
 	tests/leto/server/clients tests/leto/server/log/test_storage.py tests/leto/server/log/test_reads.py \
 	tests/leto/server/keys/test_routing.py tests/leto/server/keys/test_forwarding.py \
 	tests/leto/server/keys/test_transactions.py tests/leto/server/keys/test_blocked_clients.py
-# tcc takes seconds where gcc takes minutes; gcc links, since tcc would ask for a stack that runs code.
+# tcc compiles in seconds where gcc takes minutes. gcc links, because tcc would require an executable stack.
 TCC := $(wildcard /usr/lib/*/tcc/libtcc1.a)
 QUICKLY := $(if $(TCC),CC=tcc LDSHARED="gcc -shared -z noexecstack -u __va_arg $(TCC)")
 
 compiled: export HYPOTHESIS_PROFILE := quick
-compiled: $(VENV)/check.stamp ## Compile Leto for a part of the tests, and run them on that
+compiled: $(VENV)/check.stamp ## Compile Leto, and run a subset of the tests on the compiled build
 	rm -rf $(COMPILED)
 	$(QUICKLY) HATCH_BUILD_HOOK_ENABLE_CUSTOM=true \
 		$(INSTALL) --no-build-isolation --target $(COMPILED) .
@@ -130,18 +130,18 @@ wheel: $(VENV)/check.stamp ## Make a wheel in dist/ whose hot path is compiled f
 
 native: wheel  # an alias
 
-format: $(VENV)/check.stamp ## Format, and repair what the linter can repair
+format: $(VENV)/check.stamp ## Format the code, and apply the linter's automatic fixes
 	$(BIN)/ruff check --fix-only
 	$(BIN)/ruff format
 
-constraints: ## Choose new versions of everything that is installed (needs the network)
+constraints: ## Update the pinned versions of all dependencies (needs the network)
 	$(PYTHON) tools/constraints/choose.py
 
-clean: ## Remove what the other targets made, but not the demo's data
+clean: ## Remove .venv, caches and build output, but keep the demo's data
 	rm -rf $(VENV) .coverage .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache build dist
 	find leto sim adapters tests benchmarks examples -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# Each stage contains the one before it, so each is one install on top of the other.
+# Each constraint file includes the previous one, so every stage is a single install on top of `run`.
 $(VENV)/run.stamp: tools/constraints/run.txt pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(INSTALL) --require-hashes --requirement $<

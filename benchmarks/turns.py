@@ -46,10 +46,10 @@ from leto.server.world import (
 WITHIN_S = 300
 CLIENTS = (1, 50)
 ROUNDS = 10
-ALONE_ROUNDS = 200  # of a single client: so many that a heartbeat among them changes little
+ALONE_ROUNDS = 200  # for a single client: enough that a heartbeat barely changes the average
 ROOT = Path(__file__).resolve().parents[1] / "leto"
 TURN_US = 100
-WAIT_US = 5_000  # while nothing is counted
+WAIT_US = 5_000  # the clock step while nothing is counted
 SETTLED_AFTER_US = 5_000_000
 PARTS = (
     "raft",
@@ -65,7 +65,7 @@ PARTS = (
 
 
 Executed: TypeAlias = Counter[CodeType]
-"""How many bytecodes of each function."""
+"""The number of bytecodes executed in each function."""
 
 SET: Request = (b"SET", b"key", b"x" * 64)
 GET: Request = (b"GET", b"key")
@@ -73,15 +73,15 @@ EVALSHA: Request = (b"EVALSHA", sha1(RATE_LIMITER.encode()).hexdigest().encode()
 
 
 def _no() -> None:
-    """Replicate keys and values."""
+    """Return no custom state machine, which selects the key-value store."""
 
 
 @attrs.frozen(kw_only=True)
 class Both:
-    """What a SET costs the leader and a follower together."""
+    """The combined cost of a SET on the leader and one follower."""
 
     bytecodes: float
-    received: float  # pieces of bytes
+    received: float  # network chunks
     sent: float
 
 
@@ -95,7 +95,7 @@ class Turns:
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """A row for each part, then one for each way."""
+        """Format the counts by component, and then the costs of direct and forwarded SETs."""
         parts = [
             (part, *(f"{parts[part]:,.0f}" for parts in self.bytecodes.values()))
             for part in (*PARTS, "the rest", "together")
@@ -115,14 +115,14 @@ class Turns:
             )
         ]
         return [
-            *table(("bytecodes a command", *self.bytecodes), parts),
+            *table(("bytecodes per command", *self.bytecodes), parts),
             "",
-            *table(("a SET, two nodes", "bytecodes", "ratio", "received", "sent"), ways),
+            *table(("per SET, two nodes", "bytecodes", "ratio", "received", "sent"), ways),
         ]
 
 
 class Machine:
-    """One server, its connections, and a disk that only answers."""
+    """One server, its connections, and a fake disk that completes jobs without storing data."""
 
     def __init__(
         self, settings: Settings, cluster: "Cluster", own: StateMachine | None = None
@@ -137,13 +137,13 @@ class Machine:
         self._cluster = cluster
 
     def accept(self, port: Port) -> ConnectionId:
-        """Let somebody connect."""
+        """Accept a new connection on this port, and return its id."""
         connection = next(self._ids)
         self.events.append(ConnectionAccepted(connection, port, "here:1", "there:1"))
         return connection
 
     def take_turn(self, now: int, executed: Executed | None = None) -> None:
-        """Give the server what has happened; count in `executed` what the server executes."""
+        """Run one turn on the pending events, and add the server's bytecodes to `executed`."""
         sys.settrace(None if executed is None else _count_in(executed))
         deadline = self.server.deadline
         if deadline is not None and deadline <= now:
@@ -176,25 +176,25 @@ class Machine:
 
 
 class Length(StateMachine):
-    """The least that a program can replicate."""
+    """A minimal state machine without any state."""
 
     def apply(self, command: bytes) -> bytes:
         """Return the length of the command."""
         return b"%d" % len(command)
 
     def snapshot(self) -> bytes:
-        """There is no content."""
+        """Return an empty snapshot."""
         return b""
 
     def restore(self, content: bytes) -> None:
-        """There is no content."""
+        """Do nothing, because there is no state."""
 
 
 class Cluster:
-    """Three machines, of which the first leads.
+    """Three in-memory servers, of which the first is the leader.
 
     Args:
-        own: makes the state machine of a program, in the place of keys and values.
+        own: Creates an application's state machine, to use instead of the key-value store.
     """
 
     def __init__(self, writes: WriteMode, own: Callable[[], StateMachine | None] = _no) -> None:
@@ -213,7 +213,7 @@ class Cluster:
         self.leader, self.follower, _ = self.machines.values()
 
     def pass_time(self, us: int) -> None:
-        """Let everything settle."""
+        """Advance the clock by `us` microseconds, running all servers without counting."""
         until = self.now + us
         while self.now < until:
             self.now += WAIT_US
@@ -223,11 +223,11 @@ class Cluster:
     def execute(
         self, asked: Machine, command: Request, clients: int, *counted: Machine
     ) -> Executed:
-        """Have so many clients ask a machine, several times; return what these have executed."""
+        """Send `command` to `asked` repeatedly from each client; count bytecodes on `counted`."""
         connections = [asked.accept(Port.CLIENT) for _ in range(clients)]
         executed: Executed = Counter()
         for number in range(-1, _rounds(clients)):
-            if number <= 0:  # the first time connections are made, too
+            if number <= 0:  # discard the warm-up round, which also sets up the connections
                 executed.clear()
                 self.pass_time(WAIT_US)
                 for machine in counted:
@@ -255,7 +255,7 @@ class Cluster:
 
 
 def measure() -> Turns:
-    """Count."""
+    """Count the bytecodes for each command and number of clients."""
     cluster = Cluster(WriteMode.REFUSE)
     bytecodes: dict[str, dict[str, float]] = {}
     for command in (SET, GET, EVALSHA):
@@ -317,7 +317,7 @@ def _by_part(executed: Executed, commands: int) -> dict[str, float]:
 
 
 def main() -> int:
-    """Count and print."""
+    """Parse the flags and count."""
     arguments = parser(__doc__).parse_args()
     return run(measure, as_json=arguments.json, within_s=WITHIN_S)
 

@@ -29,14 +29,14 @@ from benchmarks.support.report import parser, run, seconds, table
 WITHIN_S = 3600
 CALM_S = 1.5  # after each fault
 DOWN_S = 1.0
-FROZEN_S = 3.0  # to the others the leader is lost after a third of that
+FROZEN_S = 3.0  # longer than an election takes
 NODE_CLIENTS: Final = ("ioredis Cluster", "ioredis Sentinel", "node-redis Sentinel")
 IN_SESSIONS: Final = "in a session"
 
 
 @attrs.frozen
 class Attempt:
-    """A write as its program saw it."""
+    """One write, as its client recorded it."""
 
     began_s: float
     ended_s: float
@@ -46,7 +46,7 @@ class Attempt:
 
 @attrs.frozen(kw_only=True)
 class Seen:
-    """What one client's program saw, by fault, and what the data says of it."""
+    """One client's errors and longest gap for each fault, and its lost and duplicated writes."""
 
     errors: dict[str, Counter[str]]
     gaps_s: dict[str, float]
@@ -57,26 +57,26 @@ class Seen:
 
 @attrs.frozen(kw_only=True)
 class Survey:
-    """All clients."""
+    """The results of all clients."""
 
     times: int
     seen: dict[str, Seen]
 
     @property
     def violations(self) -> Sequence[str]:
-        """What no client's settings excuse."""
+        """Lost writes, and writes that were applied twice in a session."""
         lost = [
             f"{name}: {one.lost} writes are lost" for name, one in self.seen.items() if one.lost
         ]
         twice = [
-            f"{name}: {one.twice} writes were done twice"
+            f"{name}: {one.twice} writes were applied twice"
             for name, one in self.seen.items()
             if one.twice and name.endswith(IN_SESSIONS)
         ]
         return lost + twice
 
     def lines(self) -> Sequence[str]:
-        """A table, and the errors below it."""
+        """Format a table with a row for each client, followed by the errors."""
         rows = [
             (
                 name,
@@ -105,7 +105,7 @@ def _kill(cluster: Cluster) -> None:
 
 def _freeze(cluster: Cluster) -> None:
     process = cluster.leader.program.process
-    assert process is not None, "a leader runs"
+    assert process is not None, "the leader is not running"
     process.send_signal(signal.SIGSTOP)
     time.sleep(FROZEN_S)
     process.send_signal(signal.SIGCONT)
@@ -123,7 +123,7 @@ FAULTS: Final[Mapping[str, Callable[[Cluster], None]]] = {
 
 
 def measure(parent: Path | None, *, times: int, node_modules: Path | None) -> Survey:
-    """Let all clients write through the same faults."""
+    """Run all clients concurrently, and inject each fault `times` times."""
     with (
         scratch_directory(parent) as scratch,
         three_nodes(scratch, "-writes", "forward") as cluster,
@@ -155,7 +155,7 @@ def _writers(
         node = shutil.which("node")
         if node is None or not (node_modules / "node_modules" / "ioredis").exists():
             raise Failure(
-                f"{node_modules} has no node_modules with ioredis and redis, or no node runs"
+                f"{node_modules} has no node_modules with ioredis and redis, or Node.js is missing"
             )
         script = str(Path(__file__).with_name("writers.js"))
         for name in NODE_CLIENTS:
@@ -184,7 +184,7 @@ def _has_written(writer: Program) -> bool:
 
 
 def _judged(writer: Program, cluster: Cluster, faults: Sequence[tuple[float, str]]) -> Seen:
-    """Each error and gap belongs to the fault before its end."""
+    """Summarize a writer's log, attributing each error and gap to the latest preceding fault."""
     errors = {fault: Counter[str]() for fault in FAULTS}
     gaps_s = dict.fromkeys(FAULTS, 0.0)
     attempts = [Attempt(*json.loads(line)) for line in writer.log.read_text().splitlines()]
@@ -220,7 +220,7 @@ def main() -> int:
         "--node-modules",
         type=Path,
         metavar="PATH",
-        help="a folder with node_modules, for its clients",
+        help="a folder with node_modules, to also test the Node.js clients",
     )
     arguments = flags.parse_args()
     return run(

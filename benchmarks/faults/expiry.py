@@ -1,10 +1,9 @@
-"""`SET k v PX 100`, one idle second: is the key gone on every node, whatever happened meanwhile?
+"""Check that an expired key is gone on every node, also after crashes.
 
-Three times: with nothing happening; with `kill -9` of the leader right after the
-SET; with `kill -9` of all three. "Gone" is asked in every way that a client can
-see: a linearizable GET, a local one (READONLY), EXISTS, PTTL and KEYS. A second key
-that lives for a minute must still be there, with the time that is left to it: a
-node that had lost everything would otherwise pass.
+The test sends `SET k v PX 100` and waits for one idle second. It runs three times: with no fault,
+with `kill -9` of the leader right after the SET, and with `kill -9` of all nodes. It then looks for
+the key with a linearizable GET, a local GET (READONLY), EXISTS, PTTL and KEYS. A control key with a
+TTL of one minute must still exist, so that a node that lost all data does not pass.
 """
 
 import sys
@@ -27,33 +26,33 @@ IDLE_S = 1.0
 
 @attrs.frozen(kw_only=True)
 class Observation:
-    """What one node showed after one event."""
+    """The state of both keys on one node after one scenario."""
 
     event: str
     node: str
     gone: bool
-    long_lived_ms: int  # what is left to the other key; negative when it is not there
+    long_lived_ms: int  # the control key's remaining TTL; negative if it is missing
 
 
 @attrs.frozen(kw_only=True)
 class Expiry:
-    """All observations."""
+    """The observations of all scenarios."""
 
     observations: tuple[Observation, ...]
     violations: tuple[str, ...]
 
     def lines(self) -> Sequence[str]:
-        """One row an event and node."""
+        """Format a row for each scenario and node."""
         rows = [
             (each.event, each.node, "gone" if each.gone else "THERE", f"{each.long_lived_ms} ms")
             for each in self.observations
         ]
-        header = ("SET k v PX 100, one idle second", "node", "k", "left to the other key")
+        header = ("SET k v PX 100, one idle second", "node", "k", "TTL of the control key")
         return table(header, rows)
 
 
 def measure(parent: Path | None) -> Expiry:
-    """Let keys expire while different things happen."""
+    """Run the three scenarios on one cluster."""
     with scratch_directory(parent) as scratch, three_nodes(scratch) as cluster:
         observations = [
             *_after(cluster, "nothing happened", _nothing),
@@ -66,7 +65,7 @@ def measure(parent: Path | None) -> Expiry:
 def _after(
     cluster: Cluster, event: str, happens: Callable[[Cluster], Sequence[Node]]
 ) -> list[Observation]:
-    """Set two keys, let it happen, wait; then look at the nodes that still run, then at all."""
+    """Set both keys, inject the fault and wait; check the survivors, then any restarted node."""
     short, long = f"short, {event}", f"long, {event}"
     with cluster.leader.client() as client:
         client.call("SET", long, "v", "PX", LONG_MS)
@@ -80,7 +79,7 @@ def _after(
             node.program.start()
             cluster.wait_ready()
             observations.append(_observe(f"{event}, then restarted", node, short, long))
-    assert time.monotonic() - set_s < LONG_MS / 1000, "too slow to tell that the other key lives"
+    assert time.monotonic() - set_s < LONG_MS / 1000, "the run outlasted the control key's TTL"
     return observations
 
 
@@ -122,8 +121,8 @@ def _violations(observations: Sequence[Observation]) -> list[str]:
     there = [each for each in observations if not each.gone]
     lost = [each for each in observations if not 0 < each.long_lived_ms <= LONG_MS]
     return [
-        *(f"{each.event}: {each.node} still shows a key that is due" for each in there),
-        *(f"{each.event}: {each.node} lost a key that is not due" for each in lost),
+        *(f"{each.event}: {each.node} still has an expired key" for each in there),
+        *(f"{each.event}: {each.node} lost a key that has not expired" for each in lost),
     ]
 
 

@@ -193,11 +193,15 @@ def _peak_bytes(cluster: Cluster) -> dict[str, int]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Measure and print."""
+    """Parse the flags and measure."""
     flags = parser(__doc__)
-    flags.add_argument("--seconds", type=float, default=600.0, help="to send for (default: 600)")
-    flags.add_argument("--memory-mb", type=int, default=400, help="of each node (default: 400)")
-    flags.add_argument("--seed", type=int, default=1, help="for the requests (default: 1)")
+    flags.add_argument(
+        "--seconds", type=float, default=600.0, help="duration of the load (default: 600)"
+    )
+    flags.add_argument(
+        "--memory-mb", type=int, default=400, help="memory limit per node (default: 400)"
+    )
+    flags.add_argument("--seed", type=int, default=1, help="random seed (default: 1)")
     given = flags.parse_args(arguments)
     return run(
         lambda: measure(given.seconds, given.memory_mb, given.seed),

@@ -1,9 +1,9 @@
-"""Ten writers, and ten times `kill -9` of the leader: is anything lost that was acknowledged?
+"""Check that no acknowledged write is lost while the leader is killed repeatedly.
 
-Each writer notes what it was told about every attempt: acknowledged, certainly
-refused, or unknown. Afterwards every node is asked for every key, then all three
-are killed and restarted and asked again; `ledger` judges. Also shown: the time
-from each kill to the first acknowledged write that was begun after it.
+By default, ten writers run while the leader is killed ten times with `kill -9`. Each writer records
+the outcome of every write: acknowledged, rejected or unknown. Afterwards all keys are read from
+every node, before and after a restart of the whole cluster, and `ledger` checks them. The report
+also shows the time from each kill to the acknowledgement of the first write sent after it.
 """
 
 import sys
@@ -23,7 +23,7 @@ from benchmarks.support.report import middle, parser, run, seconds, table
 WITHIN_S = 1200
 FAILOVER_WITHIN_S = 30.0
 PAUSE_AFTER_REFUSAL_S = 0.01
-CALM_S = 1.0  # of writing before each kill
+CALM_S = 1.0  # the time for writing before each kill
 DOWN_S = 1.0  # before the killed node is started again
 KEYS_PER_READ = 500
 JOIN_WITHIN_S = 30.0
@@ -31,14 +31,14 @@ JOIN_WITHIN_S = 30.0
 
 @attrs.define
 class Stopwatch:
-    """The first acknowledged write that was begun after a moment; the writers' threads report."""
+    """The time of the first acknowledgement of a write that was sent after `after_s`."""
 
     after_s: float = float("inf")
-    first_s: float = 0.0  # when its answer came
+    first_s: float = 0.0  # when the acknowledgement arrived
     seen: threading.Event = attrs.Factory(threading.Event)
 
     def acknowledged(self, began_s: float) -> None:
-        """A write was acknowledged just now."""
+        """Record the acknowledgement of a write that was sent at `began_s`."""
         if began_s > self.after_s and not self.seen.is_set():
             self.first_s = time.monotonic()
             self.seen.set()
@@ -46,7 +46,7 @@ class Stopwatch:
 
 @attrs.define(kw_only=True)
 class Crowd:
-    """What the writers share; `_kill_leader` replaces the stopwatch."""
+    """The state that the writers share. `_kill_leader` replaces the stopwatch."""
 
     nodes: Sequence[Node]
     stop: threading.Event = attrs.Factory(threading.Event)
@@ -61,11 +61,11 @@ class Writer:
     crowd: Crowd
     ledger: Ledger = attrs.Factory(Ledger)
     attempts: int = 0
-    target: int = 0  # which of the nodes it asks
-    refusals: dict[str, int] = attrs.Factory(dict[str, int])  # by the error's text
+    target: int = 0  # the index of the node to connect to
+    refusals: dict[str, int] = attrs.Factory(dict[str, int])  # counts by error message
 
     def work(self) -> None:
-        """Write until told to stop."""
+        """Write until the stop event is set, moving to the next node after each failure."""
         while not self.crowd.stop.is_set():
             try:
                 with self.crowd.nodes[self.target].client() as client:
@@ -76,7 +76,7 @@ class Writer:
             time.sleep(PAUSE_AFTER_REFUSAL_S)
 
     def _write_while_acknowledged(self, client: Client) -> None:
-        """Write on this connection until it is of no more use, or its node does not lead."""
+        """Write on this connection until a write is not acknowledged or the run ends."""
         while (
             not self.crowd.stop.is_set() and self._write_one(client) is RequestOutcome.ACKNOWLEDGED
         ):
@@ -85,7 +85,7 @@ class Writer:
     def _write_one(self, client: Client) -> RequestOutcome:
         key = f"{self.name}:{self.attempts}"
         self.attempts += 1
-        # If this thread dies before there is an answer, nobody knows.
+        # The outcome stays unknown if this thread dies before the reply arrives.
         self.ledger.fates[key] = RequestOutcome.UNKNOWN
         began_s = time.monotonic()
         self.ledger.fates[key] = fate = self._send(client, key)
@@ -106,42 +106,42 @@ class Writer:
 
 @attrs.frozen(kw_only=True)
 class Failover:
-    """What the writers were told, how long they waited, and what the nodes held afterwards."""
+    """The outcomes of the writes, the failover times, and the nodes' final key counts."""
 
     writers: int
     acknowledged: int
     refused: int
     unknown: int
-    refusals: dict[str, int]  # by the error's text
+    refusals: dict[str, int]  # counts by error message
     from_kill_to_write_s: tuple[float, ...]
-    keys_found: dict[str, int]  # by node, and again after all three were killed
+    keys_found: dict[str, int]  # by node, before and after the full restart
     violations: tuple[str, ...]
 
     def lines(self) -> Sequence[str]:
-        """Counts, then times, then what was found."""
+        """Format the outcomes, the key counts and the failover times."""
         times = self.from_kill_to_write_s
         return [
-            f"{self.writers} writers, {len(times)} times kill -9 of the leader",
+            f"{self.writers} writers, leader killed {len(times)} times with kill -9",
             *table(
-                ("the writers were told", "keys"),
+                ("outcome", "keys"),
                 [
                     ("acknowledged", f"{self.acknowledged:,}"),
-                    ("certainly refused", f"{self.refused:,}"),
+                    ("rejected", f"{self.refused:,}"),
                     *((f"  {text}", f"{count:,}") for text, count in self.refusals.items()),
                     ("unknown", f"{self.unknown:,}"),
                 ],
             ),
             *table(
-                ("the nodes hold", "keys"),
+                ("node", "keys"),
                 [(node, f"{keys:,}") for node, keys in self.keys_found.items()],
             ),
             "from kill to the first acknowledged write:",
-            f"median {seconds(middle(times))}, most {seconds(max(times, default=0.0))}",
+            f"median {seconds(middle(times))}, max {seconds(max(times, default=0.0))}",
         ]
 
 
 def measure(parent: Path | None, *, kills: int, writers: int) -> Failover:
-    """Write, kill, and judge."""
+    """Write while leaders are killed, and then check the data on every node."""
     with scratch_directory(parent) as scratch, three_nodes(scratch) as cluster:
         crowd = Crowd(nodes=cluster.nodes)
         team = [Writer(name=f"writer{place}", crowd=crowd) for place in range(writers)]
@@ -181,7 +181,7 @@ def _write_through_kills(
 
 
 def _kill_leader(cluster: Cluster, crowd: Crowd) -> float:
-    """Kill, wait for a write, restart, wait until all serve; the result is the time without."""
+    """Kill and later restart the leader; return the seconds until a write succeeded again."""
     time.sleep(CALM_S)
     victim = cluster.leader
     killed_s = time.monotonic()
@@ -196,7 +196,7 @@ def _kill_leader(cluster: Cluster, crowd: Crowd) -> float:
 
 
 def read_all(node: Node, ledger: Ledger) -> Found:
-    """Everything that anybody tried to write, as this node has it."""
+    """Read from one node every key that a writer tried to set."""
     keys = list(ledger.fates)
     values: dict[str, str] = {}
     with node.client() as client:

@@ -45,7 +45,7 @@ from leto_adapters.processes import wait_until
 
 ROOT = Path(__file__).parents[2]
 LAST_RELEASE = "3a5db37dec870ed359c67581ff12c24ca49928fa"
-NEVER_REPEATED = (2, 4, 5)  # as the unit has it
+NEVER_REPEATED = (2, 4, 5)  # exit codes after which the systemd unit does not restart a node
 WATCHER_PORT = 9090
 HEALS_WITHIN_S = 90.0
 FILLS_WITHIN_S = 180.0
@@ -54,11 +54,12 @@ MIB = 1 << 20
 
 @attrs.define(kw_only=True)
 class Machine:
-    """A host, what is installed on it, and the unit that keeps its node running."""
+    """A host, its installed release, and a thread that restarts its node as systemd would."""
 
     host: Host
     log: Path
-    environment: dict[str, str] = attrs.field(factory=dict[str, str])  # which release is installed
+    # Selects the installed release.
+    environment: dict[str, str] = attrs.field(factory=dict[str, str])
     is_on: bool = False
     _unit: threading.Thread | None = None
     _process: subprocess.Popen[bytes] | None = None
@@ -70,16 +71,16 @@ class Machine:
 
     @property
     def etc(self) -> Path:
-        """Its /etc/leto."""
+        """The directory that stands in for /etc/leto."""
         return self.host.directory / "etc"
 
     @property
     def data(self) -> Path:
-        """Its /var/lib/leto."""
+        """The directory that stands in for /var/lib/leto."""
         return self.host.directory / "data"
 
     def install(self, cluster: Path) -> None:
-        """Copy what the manual has copied; the key of the CA stays behind."""
+        """Copy the files that the manual lists to this machine. The CA's key is not copied."""
         self.etc.mkdir(exist_ok=True)
         for name in ("password", "secret", "ca.crt", "node.crt", "node.key"):
             shutil.copy(cluster / name, self.etc)
@@ -90,13 +91,13 @@ class Machine:
         (self.etc / "settings.toml").write_text(settings)
 
     def switch_on(self) -> None:
-        """`systemctl start leto`, or the machine boots."""
+        """Start the node, like `systemctl start leto` or a boot."""
         self.is_on = True
         self._unit = threading.Thread(target=self._keep_running, daemon=True)
         self._unit.start()
 
     def switch_off(self, number: signal.Signals = signal.SIGTERM) -> None:
-        """`systemctl stop leto`, or the machine loses its power."""
+        """Stop the node, like `systemctl stop leto`, or like a power failure with SIGKILL."""
         self.is_on = False
         if self._process is not None:
             self._process.send_signal(number)
@@ -104,17 +105,17 @@ class Machine:
             self._unit.join(30)
 
     def restart(self) -> None:
-        """`systemctl restart leto`."""
+        """Restart the node, like `systemctl restart leto`."""
         self.switch_off()
         self.switch_on()
 
     def kill(self) -> None:
-        """The process ends; the unit starts it again."""
-        assert self._process is not None, "it is on"
+        """Kill the node's process, which is then restarted automatically."""
+        assert self._process is not None, "the node is not running"
         self._process.kill()
 
     def last_lines(self) -> str:
-        """What its node has said last."""
+        """Return the last lines of the node's log."""
         return "\n".join(self.log.read_text().splitlines()[-6:]) if self.log.exists() else ""
 
     def _keep_running(self) -> None:
@@ -137,7 +138,7 @@ class Machine:
 
 @attrs.define
 class Application:
-    """A client that appends numbers to its stream through any node, and records each reply."""
+    """A client that appends numbers to a list through any node, and records acknowledgements."""
 
     execute: Callable[..., object]
     acknowledged: set[int] = attrs.field(factory=set[int])
@@ -145,7 +146,7 @@ class Application:
     has_to_pause: threading.Event = attrs.field(factory=threading.Event)
 
     def run(self) -> None:
-        """Until told to stop."""
+        """Append numbers until `has_to_stop` is set."""
         number = 0
         while not self.has_to_stop.wait(0.05):
             if self.has_to_pause.is_set():
@@ -156,7 +157,7 @@ class Application:
                 self.acknowledged.add(number)
 
     def missing(self) -> set[int]:
-        """Numbers that were acknowledged, and are not there."""
+        """Return the acknowledged numbers that are not in the list."""
         found: list[object] = []
 
         def look() -> bool:
@@ -165,30 +166,30 @@ class Application:
             return bool(found)
 
         if not wait_until(look, HEALS_WITHIN_S):
-            raise Failure("no node says what was written")
+            raise Failure("could not read the list from any node")
         assert isinstance(found[0], list)
         return self.acknowledged - {int(number) for number in found[0]}
 
 
 @attrs.frozen(kw_only=True)
 class Fortnight:
-    """What happened, and what was seen of it."""
+    """The result of the replay."""
 
-    days: Sequence[tuple[str, float, str]]  # accident, seconds until all was well, alerts
+    days: Sequence[tuple[str, float, str]]  # incident, seconds until recovery, alerts
     acknowledged: int
     violations: Sequence[str]
 
     def lines(self) -> Sequence[str]:
-        """For people."""
+        """Format a row for each incident."""
         rows = [(what, f"{took_s:.0f} s", alerts) for what, took_s, alerts in self.days]
         return [
-            *table(("accident", "well after", "alerts that fired and ended"), rows),
+            *table(("incident", "recovered after", "alerts that fired and resolved"), rows),
             f"{self.acknowledged} writes were acknowledged",
         ]
 
 
 class Operator:
-    """Has the manual's page on operating, and three machines."""
+    """An operator who runs three machines by following the operations manual."""
 
     def __init__(self, machines: Sequence[Machine], scratch: Path) -> None:
         self.machines = machines
@@ -197,10 +198,10 @@ class Operator:
         self.days: list[tuple[str, float, str]] = []
         self.earlier = _earlier_release(scratch)
 
-    # --- what the page says --------------------------------------------------------------
+    # --- procedures from the manual ------------------------------------------------------
 
     def leto(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """A command beside the server, with the settings of the first machine."""
+        """Run a `leto` subcommand with the settings of the first machine."""
         return subprocess.run(
             [sys.executable, "-m", "leto_adapters.command_line", *arguments],
             env={**os.environ, "LETO_CONFIG": str(self.machines[0].etc / "settings.toml")},
@@ -210,13 +211,13 @@ class Operator:
         )
 
     def must(self, *arguments: str) -> None:
-        """The same, if it has to succeed."""
+        """Run a `leto` subcommand, and raise `Failure` if it fails."""
         done = self.leto(*arguments)
         if done.returncode:
             raise Failure(f"leto {arguments[0]}: {done.stderr}")
 
     def cli(self, *words: str, at: Machine | None = None) -> str:
-        """`cli` as the page defines it, at that machine, or at whichever answers."""
+        """Run the manual's `cli` against the machine `at`, or else the first one that replies."""
         password = (self.cluster / "password").read_text().strip()
         for machine in self.machines if at is None else [at]:
             command = ["redis-cli", "-h", machine.host.address, "-p", "5379", "--tls"]
@@ -234,7 +235,7 @@ class Operator:
         raise Failure("no node answers redis-cli")
 
     def client(self, machine: Machine) -> redis.Redis:
-        """As the manual has applications connect."""
+        """Return a client that is configured as the manual recommends for applications."""
         return redis.Redis(
             host=machine.host.address,
             port=5379,
@@ -247,7 +248,7 @@ class Operator:
         )
 
     def set_up(self, environment: dict[str, str]) -> None:
-        """From three empty machines to a protected cluster of that release."""
+        """Set up a cluster with TLS and passwords, on the release that `environment` selects."""
         addresses = [machine.host.address for machine in self.machines]
         self.must("certs", str(self.cluster), *addresses)
         for name in ("password", "secret"):
@@ -266,23 +267,23 @@ class Operator:
         self.wait_until_well()
 
     def wait_until_well(self, within_s: float = HEALS_WITHIN_S) -> None:
-        """`until leto status; do sleep 1; done`."""
+        """Wait until `leto status` succeeds."""
         if not wait_until(lambda: self.leto("status").returncode == 0, timeout_s=within_s):
             status = self.leto("status")
-            raise Failure(f"leto status goes on saying:\n{status.stdout}{status.stderr}")
+            raise Failure(f"leto status still fails:\n{status.stdout}{status.stderr}")
 
     def change_release(self, environment: dict[str, str]) -> None:
-        """Install it, restart, wait, next node."""
+        """Switch to another release with a rolling restart."""
         for machine in self.machines:
             machine.environment = environment
             machine.restart()
             self.wait_until_well()
 
-    # --- accidents -----------------------------------------------------------------------
+    # --- incidents -----------------------------------------------------------------------
 
     @contextlib.contextmanager
     def accident(self, what: str, *alerts: str) -> Generator[None]:
-        """Something happens and is over; those alerts have fired, and end."""
+        """Time the incident in the block, until the cluster is healthy and `alerts` resolve."""
         print(f"{what} ...", file=sys.stderr, flush=True)
         began = time.monotonic()
         yield
@@ -292,13 +293,13 @@ class Operator:
         self.days.append((what, time.monotonic() - began, ", ".join(alerts) or "none"))
 
     def await_alerts(self, *alerts: str, within_s: float = 60) -> None:
-        """Prometheus tells all of them."""
+        """Wait until all of these alerts are firing."""
         if not wait_until(lambda: set(alerts) <= firing(), timeout_s=within_s):
-            raise Failure(f"{set(alerts) - firing()} do not fire, but {firing()}")
+            raise Failure(f"{set(alerts) - firing()} did not fire; firing: {firing()}")
 
 
 def firing() -> set[str]:
-    """The alerts that Prometheus would send now."""
+    """Return the names of the alerts that are firing in Prometheus."""
     with urllib.request.urlopen(f"http://127.0.0.1:{WATCHER_PORT}/api/v1/alerts") as answer:
         alerts = json.load(answer)["data"]["alerts"]
     return {alert["labels"]["alertname"] for alert in alerts if alert["state"] == "firing"}
@@ -323,7 +324,7 @@ def _earlier_release(scratch: Path) -> dict[str, str]:
 
 @contextlib.contextmanager
 def watched(machines: Sequence[Machine], scratch: Path) -> Generator[None]:
-    """Prometheus, with the alerts of the examples, a minute being a second."""
+    """Run Prometheus with the example alerts, with their minutes shortened to seconds."""
     alerts = (ROOT / "examples/monitoring/alerts.yaml").read_text()
     alerts = alerts.replace("interval: 5s", "interval: 1s")
     (scratch / "alerts.yaml").write_text(re.sub(r"for: (\d+)m", r"for: \1s", alerts))
@@ -348,7 +349,7 @@ def watched(machines: Sequence[Machine], scratch: Path) -> Generator[None]:
 
 
 def _upgrade(operator: Operator, _application: Application) -> None:
-    with operator.accident("an upgrade, and the way back"):
+    with operator.accident("an upgrade and a downgrade"):
         operator.change_release({})
         operator.change_release(operator.earlier)
     with operator.accident("the upgrade again, and RAFT UPGRADE"):
@@ -363,13 +364,13 @@ def _fill_the_disks(operator: Operator, application: Application) -> None:
         numbers = itertools.count(1)
 
         def fill() -> bool:
-            """Write more, until the alert fires: a snapshot may have made room again."""
+            """Write a value, and return whether the alert fires. A snapshot may free space."""
             with contextlib.suppress(redis.RedisError):
                 application.execute("SET", f"large {next(numbers)}", "x" * MIB)
             return alert in firing()
 
         if not wait_until(fill, FILLS_WITHIN_S):
-            raise Failure(f"{alert} does not fire, but {firing()}")
+            raise Failure(f"{alert} did not fire; firing: {firing()}")
         for each in range(1, next(numbers)):
             _insist(application, "DEL", f"large {each}")
         _insist(application, "SET", "a", "b")
@@ -379,8 +380,8 @@ def _let_a_certificate_end(operator: Operator, _application: Application) -> Non
     machine = operator.machines[1]
     addresses = [each.host.address for each in operator.machines]
     alerts = ("LetoCertificateEnds", "LetoNodeIsDown")
-    with operator.accident("a certificate ends while its node is down", *alerts):
-        lasts, certs._CERTIFICATE_VALIDITY = certs._CERTIFICATE_VALIDITY, timedelta(seconds=100)  # noqa: SLF001 - no user can
+    with operator.accident("a certificate expires while its node is down", *alerts):
+        lasts, certs._CERTIFICATE_VALIDITY = certs._CERTIFICATE_VALIDITY, timedelta(seconds=100)  # noqa: SLF001 - there is no public setting for this
         try:
             certs.create_certificates(operator.cluster, addresses)
         finally:
@@ -409,14 +410,14 @@ def _mistake_the_time(operator: Operator, _application: Application) -> None:
 def _lose_machines(operator: Operator, application: Application) -> None:
     machine = operator.machines[2]
     alerts = ("LetoNodeIsDown", "LetoNodeIsAway", "LetoSurvivesNoLoss")
-    with operator.accident("a machine is off for long", *alerts):
+    with operator.accident("a machine is off for a long time", *alerts):
         machine.switch_off(signal.SIGKILL)
         operator.await_alerts(*alerts)
         for number in range(200):
             _insist(application, "SET", f"meanwhile {number}", "x" * 100_000)
         machine.switch_on()
     alerts = ("LetoHasNoLeader", "LetoNodeIsDown")
-    with operator.accident("all are off at once", *alerts):
+    with operator.accident("all machines are off at once", *alerts):
         for machine in operator.machines:
             machine.switch_off(signal.SIGKILL)
         operator.await_alerts(*alerts)
@@ -430,7 +431,7 @@ def _lose_two_disks(operator: Operator, application: Application) -> None:
         for command in ("ACL SETUSER guest on >welcome ~* +@all", "SNAPSHOT", "ACL DELUSER guest"):
             operator.cli(*command.split())
         application.has_to_pause.set()
-        time.sleep(2)  # so that the survivor has all that was acknowledged
+        time.sleep(2)  # let the survivor receive all acknowledged writes
         for machine in operator.machines:
             machine.switch_off(signal.SIGKILL)
         for machine in lost:
@@ -440,9 +441,9 @@ def _lose_two_disks(operator: Operator, application: Application) -> None:
         _expect(operator, "may hold the data", "the machines without data do not wait")
         survivor.switch_on()
         if not wait_until(lambda: _is_let_in(operator, survivor), HEALS_WITHIN_S):
-            raise Failure("the survivor does not let its operator in")
+            raise Failure("the operator cannot log in to the survivor")
         if "WRONGPASS" not in operator.cli("AUTH", "guest", "welcome", at=survivor):
-            raise Failure("the survivor lets a deleted user in")
+            raise Failure("a deleted user can log in to the survivor")
         command = ["RAFT", "RECOVER", "LOST", *[machine.name for machine in lost]]
         if not wait_until(lambda: operator.cli(*command, at=survivor) == "OK", HEALS_WITHIN_S):
             raise Failure("RAFT RECOVER is refused")
@@ -450,7 +451,7 @@ def _lose_two_disks(operator: Operator, application: Application) -> None:
 
 
 def _expect(operator: Operator, words: str, failure: str) -> None:
-    """Wait until `leto status` says something."""
+    """Wait until the error output of `leto status` contains `words`."""
     if not wait_until(lambda: words in operator.leto("status").stderr, HEALS_WITHIN_S):
         raise Failure(f"{failure}: {operator.leto('status')}")
 
@@ -463,7 +464,7 @@ def _is_let_in(operator: Operator, machine: Machine) -> bool:
 
 def _flush_and_restore(operator: Operator, application: Application) -> None:
     first, *others = operator.machines
-    with operator.accident("all is flushed, and comes back from a backup", "LetoHasNoLeader"):
+    with operator.accident("all data is flushed, then restored from a backup", "LetoHasNoLeader"):
         application.has_to_stop.set()
         time.sleep(1)
         backup = str(operator.scratch / "leto.backup")
@@ -482,9 +483,9 @@ def _flush_and_restore(operator: Operator, application: Application) -> None:
 
 
 def _insist(application: Application, *words: str) -> None:
-    """Ask until it is done."""
+    """Retry a command until it succeeds."""
     if not wait_until(lambda: _is_done(application, *words), HEALS_WITHIN_S):
-        raise Failure(f"{words[0]} is refused, and goes on being so")
+        raise Failure(f"{words[0]} still fails after retries")
 
 
 def _is_done(application: Application, *words: str) -> bool:
@@ -505,7 +506,7 @@ ACCIDENTS = {
 
 
 def measure(directory: Path | None, only: str) -> Fortnight:
-    """Live through all accidents, or through those with that word in their names."""
+    """Replay the incidents whose names contain `only`."""
     accidents = {name: happen for name, happen in ACCIDENTS.items() if only in name}
     violations: list[str] = []
     with scratch_directory(directory) as scratch, hosts(3, scratch) as made:
@@ -514,14 +515,14 @@ def measure(directory: Path | None, only: str) -> Fortnight:
         clients: list[redis.Redis] = []
 
         def ask(*words: str) -> object:
-            """Ask a node, and if it does not answer the next one."""
+            """Send a command, and try the next node if the connection fails."""
             for _ in clients:
                 try:
                     return clients[0].execute_command(*words)
                 except (redis.ConnectionError, redis.TimeoutError):
                     clients.append(clients.pop(0))
                     if words[0] not in {"SET", "DEL", "LRANGE"}:
-                        raise  # it may have been done
+                        raise  # it may have been applied, and is not idempotent
             raise redis.ConnectionError("no node answers")
 
         application = Application(ask)
@@ -548,7 +549,7 @@ def measure(directory: Path | None, only: str) -> Fortnight:
 
 
 def main() -> int:
-    """Parse the flags and begin."""
+    """Parse the flags and replay the incidents."""
     flags = parser(__doc__)
     flags.add_argument("--only", default="", metavar="WORD", help=", ".join(ACCIDENTS))
     arguments = flags.parse_args()

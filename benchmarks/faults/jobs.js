@@ -1,4 +1,4 @@
-// The same as jobs.py with queues for Node. Arguments: node_modules, application, role, port, log.
+// The counterpart of jobs.py for Node.js queues. Arguments: node_modules, application, role, port, log.
 const [folder, application, role, port, workerLog] = process.argv.slice(2);
 const load = require("module").createRequire(require("path").resolve(folder) + "/");
 const { readFileSync } = require("fs");

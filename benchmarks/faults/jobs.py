@@ -22,12 +22,12 @@ AHEAD_MAX = 10
 
 
 def say(**what):
-    """Tell `queues`."""
-    print(json.dumps(what), flush=True)  # noqa: T201 - it reads it
+    """Print a JSON record for `queues` to read."""
+    print(json.dumps(what), flush=True)  # noqa: T201 - `queues` reads stdout
 
 
 def do(number):
-    """The job."""
+    """Run a job, which only reports its number."""
     say(done=number)
 
 
@@ -37,7 +37,7 @@ class _Errors(logging.Handler):
 
 
 def _celery(port):
-    from celery import Celery  # noqa: PLC0415 - the other is not imported, for a quick start
+    from celery import Celery  # noqa: PLC0415 - import only the library in use, to start faster
 
     app = Celery("jobs", broker=f"redis://{HOST}:{port}/0", backend=f"redis://{HOST}:{port}/1")
     app.conf.update(worker_hijack_root_logger=False, worker_redirect_stdouts=False)
@@ -66,16 +66,16 @@ def _produce(add, worker_log):
         number += 1
         try:
             add(number)
-        except Exception as error:  # noqa: BLE001 - whatever the application would have met
+        except Exception as error:  # noqa: BLE001 - report any error that an application would see
             say(error=f"{type(error).__name__}: {error}")
         else:
             say(added=number)
 
 
 def main():
-    """Run one half."""
+    """Run a producer or a worker."""
     application, role, port, worker_log = sys.argv[1:]
-    warnings.simplefilter("ignore")  # Celery's, of being run by root
+    warnings.simplefilter("ignore")  # Celery warns about running as root
     logging.basicConfig(level=logging.WARNING, handlers=[_Errors()])
     add, work = {"celery": _celery, "rq": _rq}[application](int(port))
     if role == "worker":

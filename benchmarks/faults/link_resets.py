@@ -24,28 +24,28 @@ from leto_sim.world.result import RunResult
 from leto_sim.world.time import SECOND
 
 FRACTION_MIN = 0.8
-"""Of the undisturbed throughput."""
+"""The fraction of the undisturbed throughput that must remain."""
 
 WITHIN_S = 3_600
-_EVENTS_MAX = 1 << 40  # time ends the run
-_FOUNDING_US = 10 * SECOND  # until the cluster is whole, and serves
+_EVENTS_MAX = 1 << 40  # no limit: the duration ends the run
+_FOUNDING_US = 10 * SECOND  # time for the cluster to bootstrap before the first reset
 
 
 @attrs.frozen(kw_only=True)
 class Course:
-    """One run."""
+    """The measurements of one simulated run."""
 
     what: str
     resets: int
     acknowledged: int
-    a_second: float  # of virtual time
+    a_second: float  # acknowledged operations per second of virtual time
     elections: int
     events: int
 
 
 @attrs.frozen(kw_only=True)
 class LinkResets:
-    """Both runs."""
+    """The results of the runs with and without resets."""
 
     undisturbed: Course
     disturbed: Course
@@ -53,11 +53,11 @@ class LinkResets:
 
     @property
     def fraction(self) -> float:
-        """How much of its throughput the disturbed cluster has kept."""
+        """The throughput with resets, as a fraction of the throughput without them."""
         return self.disturbed.a_second / self.undisturbed.a_second
 
     def lines(self) -> Sequence[str]:
-        """A table, and the fraction."""
+        """Format a row for each run, followed by the throughput ratio."""
         rows = [
             (
                 course.what,
@@ -69,16 +69,16 @@ class LinkResets:
             )
             for course in (self.undisturbed, self.disturbed)
         ]
-        header = ("", "resets", "acknowledged", "a second", "elections", "events")
+        header = ("", "resets", "acknowledged", "per second", "elections", "events")
         return [
             *table(header, rows),
             "",
-            f"throughput kept: {self.fraction:.1%} (at least {FRACTION_MIN:.0%} is promised)",
+            f"throughput kept: {self.fraction:.1%} (at least {FRACTION_MIN:.0%} is required)",
         ]
 
 
 def moments(rng: Random, *, every_us: Micros, until_us: Micros) -> Sequence[Micros]:
-    """When all links of whoever leads are reset."""
+    """Return random times for the resets, `every_us` apart on average."""
     found: list[Micros] = []
     at_us = _FOUNDING_US
     while (at_us := at_us + 1 + int(rng.expovariate(1 / every_us))) < until_us:
@@ -87,7 +87,7 @@ def moments(rng: Random, *, every_us: Micros, until_us: Micros) -> Sequence[Micr
 
 
 def reset_links_of_leader(cluster: ServerCluster) -> None:
-    """Those to the other servers, not the clients': their pace would be another one."""
+    """Reset the leader's peer links. Resetting client links would change the offered load."""
     leader = cluster.leader
     if leader is None:
         return
@@ -100,7 +100,7 @@ def reset_links_of_leader(cluster: ServerCluster) -> None:
 def course(
     what: str, seed: int, duration_us: Micros, resets: Sequence[Micros]
 ) -> tuple[Course, RunResult]:
-    """Run three servers and their clients for so long."""
+    """Simulate three servers and their clients, with link resets at the given times."""
     scenario = ServerScenario(
         seed=seed,
         events_max=_EVENTS_MAX,
@@ -125,7 +125,7 @@ def course(
 
 
 def measure(minutes: float, every_ms: float, seed: int) -> LinkResets:
-    """The same clients, undisturbed and disturbed."""
+    """Run the same workload without and with resets."""
     duration_us = round(minutes * 60 * SECOND)
     plan = moments(stream(seed, "resets"), every_us=round(every_ms * 1_000), until_us=duration_us)
     undisturbed, first = course("undisturbed", seed, duration_us, ())
@@ -140,18 +140,22 @@ def _broken(found: LinkResets, results: Sequence[RunResult]) -> Sequence[str]:
         broken.append(f"only {found.fraction:.1%} of the throughput is kept")
     if found.disturbed.elections > found.undisturbed.elections:
         broken.append(
-            f"a living leader was replaced: {found.disturbed.elections} elections instead of"
+            f"a live leader was replaced: {found.disturbed.elections} elections instead of"
             f" {found.undisturbed.elections}"
         )
     return broken
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Measure and print."""
+    """Parse the flags and measure."""
     flags = parser(__doc__)
-    flags.add_argument("--minutes", type=float, default=60.0, help="of virtual time (default: 60)")
-    flags.add_argument("--every-ms", type=float, default=500.0, help="on average (default: 500)")
-    flags.add_argument("--seed", type=int, default=1, help="decides everything (default: 1)")
+    flags.add_argument(
+        "--minutes", type=float, default=60.0, help="simulated duration (default: 60)"
+    )
+    flags.add_argument(
+        "--every-ms", type=float, default=500.0, help="mean time between resets (default: 500)"
+    )
+    flags.add_argument("--seed", type=int, default=1, help="random seed (default: 1)")
     given = flags.parse_args(arguments)
     return run(
         lambda: measure(given.minutes, given.every_ms, given.seed),

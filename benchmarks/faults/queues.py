@@ -25,7 +25,7 @@ from benchmarks.support.report import parser, run, table
 
 WITHIN_S = 3600
 CALM_S = 1.0  # before each fault
-LAST_JOBS_WITHIN_S = 90.0  # at most a few
+LAST_JOBS_WITHIN_S = 90.0  # only a few jobs remain by then
 HERE = Path(__file__).parent
 NODE_MODULES = HERE.parents[1] / "tests" / "applications" / "node_modules"
 PYTHON = ("celery", "rq")
@@ -34,7 +34,7 @@ NODE = ("bull", "bee-queue", "bullmq")
 
 @attrs.frozen(kw_only=True)
 class Work:
-    """What one application has done."""
+    """The job counts and errors of one application."""
 
     added: int
     lost: int
@@ -44,7 +44,7 @@ class Work:
 
 @attrs.frozen(kw_only=True)
 class Report:
-    """What all of them have done during one kind of fault."""
+    """The results of all applications under one kind of fault."""
 
     fault: str
     times: int
@@ -52,7 +52,7 @@ class Report:
 
     @property
     def violations(self):
-        """Whatever an application has noticed."""
+        """The lost jobs and the logged errors."""
         lost = [f"{name}: {one.lost} jobs are lost" for name, one in self.work.items() if one.lost]
         errors = [
             f"{name}: {count} x {text}"
@@ -62,7 +62,7 @@ class Report:
         return lost + errors
 
     def lines(self):
-        """A table."""
+        """Format a row for each application."""
         rows = [
             (name, str(one.added), str(one.lost), str(one.repeated), str(one.errors.total()))
             for name, one in self.work.items()
@@ -71,7 +71,7 @@ class Report:
 
 
 def command(application, role, port, worker_log):
-    """What runs one half of an application."""
+    """Return the command line of an application's producer or worker."""
     if application in PYTHON:
         return [
             sys.executable,
@@ -97,7 +97,7 @@ def command(application, role, port, worker_log):
 
 
 def measure(parent, applications, *, fault, times):
-    """Let applications work through so many faults."""
+    """Run the applications while the fault is injected `times` times."""
     with (
         scratch_directory(parent) as scratch,
         three_nodes(scratch, "-writes", "forward") as cluster,
@@ -129,10 +129,10 @@ def measure(parent, applications, *, fault, times):
         for producer, worker in halves.values():
             producer.check_alive()
             worker.check_alive()
-            producer.process.send_signal(signal.SIGTERM)  # it adds no more
+            producer.process.send_signal(signal.SIGTERM)  # stop adding jobs
         for producer, _ in halves.values():
             producer.process.wait(READY_WITHIN_S)
-        with contextlib.suppress(Failure):  # the table tells
+        with contextlib.suppress(Failure):  # the report counts the missing jobs
             wait_until(
                 "all jobs",
                 lambda: not any(map(missing, halves.values())),
@@ -144,7 +144,7 @@ def measure(parent, applications, *, fault, times):
 
 
 def lead(cluster, node):
-    """Have this node lead."""
+    """Transfer leadership to this node, and wait until it leads."""
 
     def does_lead():
         if node.leads:
@@ -156,7 +156,7 @@ def lead(cluster, node):
 
 
 def said(program, word):
-    """All that a program has told under this word, in order; what is not JSON is an error."""
+    """Return the values of the field `word` in a program's log; non-JSON lines count as errors."""
     found = []
     for line in program.log.read_text(errors="replace").splitlines():
         try:
@@ -169,13 +169,13 @@ def said(program, word):
 
 
 def missing(halves):
-    """The jobs that were added and not done."""
+    """Return the jobs that were added but have not run."""
     producer, worker = halves
     return set(said(producer, "added")) - set(said(worker, "done"))
 
 
 def judged(producer, worker):
-    """What the words of both programs come to."""
+    """Summarize the logs of a producer and its worker."""
     done = said(worker, "done")
     return Work(
         added=len(said(producer, "added")),

@@ -36,28 +36,28 @@ _COLORS = re.compile(r"\x1b\[[0-9;]*m")
 
 @attrs.frozen
 class Unit:
-    """One file of tests."""
+    """The result of one test file."""
 
     name: str
-    expected: int  # passed at the redis-server
-    missing: Sequence[str]  # of these, what failed at the node
+    expected: int  # the number of tests that passed on redis-server
+    missing: Sequence[str]  # the names of those that failed on Leto
 
 
 @attrs.frozen
 class Result:
-    """All of them."""
+    """The results of all test files."""
 
     units: Sequence[Unit]
 
     @property
     def violations(self) -> Sequence[str]:
-        """The tests that fail for no reason that is known."""
+        """The failed tests that `redis_tests.toml` does not list."""
         reasons = tomllib.loads(LEFT_OUT.read_text("utf-8"))["redis"]
         known = {test for reason in reasons for test in reason["tests"]}
         return [f"{u.name}: {test}" for u in self.units for test in u.missing if test not in known]
 
     def lines(self) -> Sequence[str]:
-        """A table, and the sum."""
+        """Format a row for each unit, and the total."""
         rows = [
             [unit.name, str(unit.expected - len(unit.missing)), str(unit.expected)]
             for unit in self.units
@@ -68,7 +68,7 @@ class Result:
 
 
 def measure(source: Path, parent: Path | None, leto: Path | None, units: Sequence[str]) -> Result:
-    """Run the units, or all."""
+    """Run the given units, or all of them if none is given."""
     with scratch_directory(parent) as scratch:
         suite = scratch / "suite"
         shutil.copytree(source, suite, symlinks=True)
@@ -85,7 +85,7 @@ def _compare(suite: Path, unit: str, leto: Path | None) -> Unit:
     with scratch_directory(suite.parent) as scratch, redis_server(scratch, syncs=False) as server:
         expected = _passed(suite, unit, server.port)
     if not expected:
-        return Unit(unit, 0, [])  # it starts servers of its own
+        return Unit(unit, 0, [])  # the unit starts its own servers
     with scratch_directory(suite.parent) as scratch, one_node(scratch, leto) as node:
         missing = expected - _passed(suite, unit, node.port)
     print(f"{unit}: {missing.total()} of {expected.total()} fail", file=sys.stderr)
@@ -93,7 +93,7 @@ def _compare(suite: Path, unit: str, leto: Path | None) -> Unit:
 
 
 def _passed(suite: Path, unit: str, port: int) -> Counter[str]:
-    """The tests that pass at a server, each as often as it did."""
+    """Run a unit against a server, and count the passes by test name."""
     command = ["./runtest", "--host", HOST, "--port", str(port), "--single", unit]
     command += ["--ignore-encoding", "--ignore-digest", "--tags", TAGS]
     command += ["--clients", "1", "--durable", "--baseport", str(free_ports(1)[0])]
@@ -108,7 +108,7 @@ def main() -> int:
     flags = parser(__doc__)
     flags.add_argument("source", type=Path, metavar="PATH", help="the source of Redis 7.0.15")
     flags.add_argument("units", nargs="*", metavar="UNIT", help="such as unit/type/list")
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="run at this program instead")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="test this `leto` executable")
     chosen = flags.parse_intermixed_args()
     return run(
         lambda: measure(chosen.source, chosen.directory, chosen.leto, chosen.units),

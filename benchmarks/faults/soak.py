@@ -30,23 +30,23 @@ from benchmarks.support.cluster import (
 from benchmarks.support.processes import Program
 from benchmarks.support.report import middle, parser, run, table
 
-SLACK_S = 180  # for starting, stopping, and a machine that is busy
+SLACK_S = 180  # extra time for startup, shutdown and a busy machine
 LOOK_EVERY_S = 1.0
 KEYS = 100_000
 VALUE_BYTES = 64
-REQUESTS_PER_TURN = 200_000  # of SET, then of GET, and again
-ROWS_MAX = 12  # of the table over time
-REST_S = 0.1  # the load works and rests so long in turns
-OWN_FILES = 1_000  # that this program may need beside the idle clients' sockets
+REQUESTS_PER_TURN = 200_000  # redis-benchmark alternates between this many SETs and GETs
+ROWS_MAX = 12  # the approximate number of samples that the table shows
+REST_S = 0.1  # with `--half`, the length of each burst and each pause
+OWN_FILES = 1_000  # file descriptors to reserve in addition to the idle clients' sockets
 
 
 @attrs.frozen(kw_only=True)
 class Second:
-    """What one look saw."""
+    """One sample of the cluster's state."""
 
     at_s: float
-    commands_per_s: float  # of the leader, since the look before
-    ping_ms: float  # one, at the leader
+    commands_per_s: float  # on the leader, since the previous sample
+    ping_ms: float  # the latency of one PING to the leader
     terms: dict[str, int]
     memory_bytes: dict[str, int]  # by node
     disk_bytes: dict[str, int]
@@ -54,7 +54,7 @@ class Second:
 
 @attrs.frozen(kw_only=True)
 class Soak:
-    """The looks, and what they add up to."""
+    """All samples, and their summary."""
 
     clients: int
     pipeline: int
@@ -67,7 +67,7 @@ class Soak:
     violations: tuple[str, ...]
 
     def lines(self) -> Sequence[str]:
-        """A row now and then, and the sums."""
+        """Format evenly spaced samples as a table, followed by the summary."""
         every = max(1, len(self.seconds) // ROWS_MAX)
         nodes = list(self.seconds[0].memory_bytes)
         header = ("after", "commands/s", "PING ms", *(f"{node} memory/disk MiB" for node in nodes))
@@ -83,13 +83,13 @@ class Soak:
         pings_ms = sorted(look.ping_ms for look in self.seconds)
         return [
             (
-                f"redis-benchmark -t set,get -c {self.clients} -P {self.pipeline} at the leader, "
-                f"beside {self.idle:,} idle clients"
+                f"redis-benchmark -t set,get -c {self.clients} -P {self.pipeline} on the leader, "
+                f"with {self.idle:,} idle clients"
             ),
             *table(header, rows),
             f"{self.commands:,} commands; elections: {self.elections}",
-            f"a second: median {self.median_per_s:,.0f}, slowest {self.slowest_per_s:,.0f}",
-            f"a PING: median {middle(pings_ms):.1f} ms, longest {pings_ms[-1]:.1f} ms",
+            f"commands per second: median {self.median_per_s:,.0f}, slowest {self.slowest_per_s:,.0f}",
+            f"PING latency: median {middle(pings_ms):.1f} ms, longest {pings_ms[-1]:.1f} ms",
         ]
 
 
@@ -103,7 +103,7 @@ def _sizes(look: Second, nodes: Sequence[str]) -> list[str]:
 def measure(
     parent: Path | None, *, minutes: float, clients: int, pipeline: int, idle: int, rests: bool
 ) -> Soak:
-    """Load the leader and look."""
+    """Put the leader under load, and sample the cluster every second."""
     with (
         scratch_directory(parent) as scratch,
         three_nodes(scratch) as cluster,
@@ -135,7 +135,7 @@ def measure(
 
 
 def _load(leader: Node, scratch: Path, clients: int, pipeline: int) -> Program:
-    """A redis-benchmark that begins again whenever it is done."""
+    """Return a redis-benchmark program that loops forever."""
     command = [installed("redis-benchmark"), "-h", HOST, "-p", str(leader.port)]
     command += ["-t", "set,get", "-d", str(VALUE_BYTES), "-r", str(KEYS), "-l", "-q"]
     command += ["-c", str(clients), "-P", str(pipeline), "-n", str(REQUESTS_PER_TURN)]
@@ -144,7 +144,7 @@ def _load(leader: Node, scratch: Path, clients: int, pipeline: int) -> Program:
 
 @contextlib.contextmanager
 def _idle_clients(leader: Node, count: int) -> Generator[None]:
-    """Clients that are connected, and say nothing."""
+    """Keep `count` idle connections to the leader open during the block."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(count + OWN_FILES, most), most))
     with contextlib.ExitStack() as held:
@@ -155,8 +155,8 @@ def _idle_clients(leader: Node, count: int) -> Generator[None]:
 
 @contextlib.contextmanager
 def _resting(load: Program) -> Generator[None]:
-    """Let the load rest half of the time."""
-    assert load.process is not None, "it runs"
+    """Pause the load generator for half of the time during the block."""
+    assert load.process is not None, "the load generator is not running"
     process, ended = load.process, threading.Event()
 
     def work() -> None:
@@ -175,7 +175,7 @@ def _resting(load: Program) -> Generator[None]:
 
 
 def _watch(cluster: Cluster, leader: Node, load: Program, duration_s: float) -> list[Second]:
-    """Look once a second, on connections that stay open."""
+    """Take a sample every second, over persistent connections."""
     looks: list[Second] = []
     with contextlib.ExitStack() as held:
         clients = {node.name: held.enter_context(node.client()) for node in cluster.nodes}
@@ -211,10 +211,10 @@ def main() -> int:
     flags.add_argument("--minutes", type=float, default=10.0, metavar="N", help="default: 10")
     flags.add_argument("--clients", type=int, default=50, metavar="N", help="default: 50")
     flags.add_argument(
-        "--pipeline", type=int, default=16, metavar="N", help="commands on their way, default: 16"
+        "--pipeline", type=int, default=16, metavar="N", help="pipeline depth, default: 16"
     )
-    flags.add_argument("--idle", type=int, default=0, metavar="N", help="idle clients beside them")
-    flags.add_argument("--half", action="store_true", help="let the load rest half of the time")
+    flags.add_argument("--idle", type=int, default=0, metavar="N", help="extra idle clients")
+    flags.add_argument("--half", action="store_true", help="pause the load for half of the time")
     arguments = flags.parse_args()
     return run(
         lambda: measure(

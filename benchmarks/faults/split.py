@@ -46,9 +46,9 @@ from benchmarks.support.processes import Failure, Program, wait_until
 from benchmarks.support.report import middle, parser, run, seconds, table
 
 WITHIN_S = 7200
-LISTS = 64  # to which the clients push
-CALM_S = 2.0  # of load before the split, and after it
-AT_ONCE = 1_000  # commands of a pipeline
+LISTS = 64  # the number of lists that the clients push to
+CALM_S = 2.0  # the duration of the load before and after the split
+AT_ONCE = 1_000  # commands per pipeline
 FORWARD, MOVED = ("-writes", "forward"), ("-writes", "moved")
 EVERY_TYPE = (
     "SET {key} value",
@@ -61,37 +61,37 @@ EVERY_TYPE = (
     "GEOADD {key} 13.4 52.5 Berlin",
     "SETBIT {key} 100 1",
 )
-# What a client may see when a leader is killed: a broken connection, or UNKNOWN.
+# Errors that are expected when a leader is killed: a broken connection, or UNKNOWN.
 IN_DOUBT = re.compile(r"UNKNOWN|[Cc]onnect|ECONN|EPIPE|[Ss]ocket|Stream isn't writeable")
 
 Request = tuple[str, str, float]
-"""The id that a client has written, "ok" or the error, and how long the request took."""
+"""A request's id, its outcome ("ok" or the error), and its latency in seconds."""
 
 
 @attrs.frozen(kw_only=True)
 class Round:
-    """One split."""
+    """The measurements of one split."""
 
     was_killed: bool
     took_s: float
     acknowledged: int
-    longest_s: float  # of any request
+    longest_s: float  # the highest latency of any request
     errors: dict[str, int]
 
 
 @attrs.frozen(kw_only=True)
 class Splits:
-    """All rounds."""
+    """The results of all rounds."""
 
     keys: int
     rounds: list[Round]
     violations: list[str]
 
     def lines(self) -> Sequence[str]:
-        """A row for each round, then the errors that the clients saw."""
+        """Format a row for each round, followed by the errors that the clients saw."""
         rows = [
             (
-                "leader killed" if one.was_killed else "calm",
+                "leader killed" if one.was_killed else "no fault",
                 seconds(one.took_s),
                 f"{one.acknowledged:,}",
                 seconds(one.longest_s),
@@ -106,7 +106,7 @@ class Splits:
 
 @contextmanager
 def six_nodes(scratch: Path, leto: Path | None) -> Generator[tuple[Cluster, Cluster]]:
-    """Three voters, and three learners."""
+    """Run three voters and three learners, and yield them as two clusters."""
     with (
         three_nodes(scratch, *FORWARD, leto=leto) as old,
         with_learners(old, scratch, *FORWARD, count=3, leto=leto) as new,
@@ -271,7 +271,7 @@ def _push(name: str, client: redis.Redis | RedisCluster, stop: threading.Event) 
 
 
 def _kill_leader(leader: Node, step: int, stop: threading.Event) -> bool:
-    """Kill the leader when the learners have their role, or up to 20 ms later."""
+    """Kill the leader up to 20 ms after the split begins; return False if stopped first."""
     with leader.client() as client:
         while not fields(client.call("INFO", "groups"))["division_waits_for"]:
             if stop.wait(0.001):
@@ -317,13 +317,13 @@ def _in_pipelines(node: Node, commands: Sequence[Sequence[object]]) -> Iterator:
 
 
 def _dumps(leader: Node) -> dict[bytes, bytes]:
-    """The values of a shard's keys of every type."""
+    """Return the DUMP of each preloaded key in a shard."""
     with redis.Redis(HOST, leader.port) as client:
         keys = list(client.scan_iter("key:*", count=10_000))
     return dict(zip(keys, _in_pipelines(leader, [["DUMP", key] for key in keys]), strict=True))
 
 
-# --- the writes of two shards ------------------------------------------------------------------
+# --- write capacity of two shards --------------------------------------------------------------
 
 
 @attrs.frozen(kw_only=True)
@@ -335,16 +335,16 @@ class Writes:
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """A row for each number of shards."""
+        """Format a row for one shard and a row for two."""
         rows = [
             (name, f"{per_s:,.0f}", f"{per_s / self.one_shard:.2f}")
             for name, per_s in (("one shard", self.one_shard), ("two shards", self.two_shards))
         ]
-        return table(("50 clients at each leader", "bearable SET/s", "of one shard"), rows)
+        return table(("50 clients at each leader", "capacity, SET/s", "vs one shard"), rows)
 
 
 def measure_writes(parent: Path | None, *, rounds: int, leto: Path | None) -> Writes:
-    """Ask a cluster of three nodes and a cluster of two such shards in turns."""
+    """Measure an unsharded cluster and each shard of a split one alternately."""
     with (
         scratch_directory(parent) as first,
         scratch_directory(parent) as second,
@@ -380,9 +380,9 @@ def main() -> int:
     flags = parser(__doc__)
     flags.add_argument("--rounds", type=int, default=10, metavar="N", help="default: 10")
     flags.add_argument("--keys", type=int, default=200_000, metavar="N", help="default: 200000")
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program `leto`")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
     flags.add_argument(
-        "--writes", action="store_true", help="compare the writes of one and two shards"
+        "--writes", action="store_true", help="compare the write capacity of one and two shards"
     )
     arguments = flags.parse_args()
     common = {"rounds": arguments.rounds, "leto": arguments.leto}

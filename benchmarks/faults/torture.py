@@ -1,10 +1,11 @@
-"""Three real nodes, broken in every way for as long as you like: is each answer explained?
+"""Check that three real nodes stay linearizable under a long series of random faults.
 
-One fault after the other, drawn by chance: a node is killed, frozen, cut off, deaf on one side,
-without room on its disk, shown a wrong time, moved to another address, or replaced by an empty one.
-Clients read and write all the while; the history of each round is judged (`leto_sim.lincheck`), and
-after each fault all three must serve again. As root, on Linux; clocks are stepped if Debian's
-`faketime` is installed.
+Each round injects one fault: a node is killed, frozen, partitioned in both directions or in one,
+moved to another address or replaced by an empty node, or its disk fills up, or its clock jumps.
+Clients read and write throughout. `leto_sim.lincheck` checks the history of each round, and all
+three nodes must serve again after each fault.
+
+Run it as root on Linux. Clock faults need Debian's `faketime`.
 """
 
 import itertools
@@ -28,7 +29,7 @@ from benchmarks.support.report import parser, run, table
 from leto_sim.lincheck import KeyDialect, StringKey, Verdict, check_history, read_history
 
 PORT, PEER_PORT = 5379, 15379
-KEYS = 5  # of a round
+KEYS = 5  # per round
 CLIENTS = 6
 FAULT_S = (0.5, 6.0)
 SERVES_WITHIN_S = 60.0
@@ -42,7 +43,7 @@ class Machine:
     host: Host
     scratch: Path
     program: Program | None = None
-    last_error: str = ""  # why it had no answer to `execute`; written there
+    last_error: str = ""  # the most recent error in `execute`
 
     @property
     def name(self) -> str:
@@ -50,7 +51,7 @@ class Machine:
         return f"id{self.host.number}"
 
     def start(self, join: Sequence[Host]) -> None:
-        """Start the node, as its unit would: with the same command line for ever."""
+        """Start the node. As under systemd, a restart uses the same flags."""
         targets = ",".join(f"{host.address}:{PORT}" for host in join)
         command = [sys.executable, "-m", "leto_adapters.command_line", "-id", self.name]
         command += ["-raftdir", str(self.host.directory / "data"), "-join", targets]
@@ -60,21 +61,21 @@ class Machine:
         self.program.start()
 
     def end(self, *, in_order: bool = False) -> None:
-        """Kill the node, or stop it."""
-        assert self.program is not None, "it runs"
+        """Kill the node, or stop it gracefully if `in_order` is set."""
+        assert self.program is not None, "the node is not running"
         if in_order:
             self.program.stop()
         else:
             self.program.kill()
 
     def signal(self, number: signal.Signals) -> None:
-        """Send the node's process a signal; `ip netns exec` has become that process."""
-        assert self.program is not None, "it runs"
-        assert self.program.process is not None, "it runs"
+        """Send a signal to the node. `ip netns exec` execs it, so the pid is the node's."""
+        assert self.program is not None, "the node is not running"
+        assert self.program.process is not None, "the node is not running"
         self.program.process.send_signal(number)
 
     def execute(self, *arguments: str) -> object | None:
-        """One command; None if it has no answer now."""
+        """Send one command, and return its reply, or None if it fails."""
         try:
             with Client(PORT, host=self.host.address, timeout_s=5) as client:
                 return client.call(*arguments)
@@ -85,13 +86,13 @@ class Machine:
 
 @attrs.define
 class Round:
-    """What clients did during one fault, on keys of its own."""
+    """The history of client operations during one fault. Each round uses its own keys."""
 
     number: int
     operations: list[dict[str, object]] = attrs.Factory(list)
 
     def judge(self) -> str | None:
-        """Why no order explains it; None if one does."""
+        """Return None if the history is linearizable, or else a description of the failure."""
         lines = [json.dumps(operation) for operation in self.operations]
         finding = check_history(read_history(lines, KeyDialect()), StringKey())
         if finding.verdict is Verdict.LINEARIZABLE:
@@ -100,7 +101,7 @@ class Round:
 
 
 class Torture:
-    """The machines, the clients, and the round that is on."""
+    """The state of a run: its machines, its clients and the current round."""
 
     def __init__(self, made: Sequence[Host], scratch: Path, dice: random.Random) -> None:
         self.machines = [Machine(host=host, scratch=scratch) for host in made]
@@ -111,13 +112,13 @@ class Torture:
         self.faults: Counter[str] = Counter()
 
     def start(self) -> None:
-        """Found the cluster."""
+        """Bootstrap the cluster."""
         for machine in self.machines:
             machine.start([other.host for other in self.machines])
         self.wait_ready()
 
     def wait_ready(self) -> None:
-        """All vote and serve: each answers a linearizable read."""
+        """Wait until every node is a voter and serves linearizable reads."""
         for machine in self.machines:
             wait_until(
                 f"{machine.name} serves",
@@ -134,7 +135,7 @@ class Torture:
         )
 
     def last_lines(self) -> str:
-        """What the nodes said last."""
+        """Return the end of each node's log."""
         return "\n".join(
             f"{machine.name} (last error: {machine.last_error}):\n{machine.program.last_lines(30)}"
             for machine in self.machines
@@ -144,7 +145,7 @@ class Torture:
     # --- clients --------------------------------------------------------------------------
 
     def run_clients(self) -> list[threading.Thread]:
-        """Read and write, each on a thread of its own, until `stop`."""
+        """Start the client threads, which read and write until `stop` is called."""
         threads = [
             threading.Thread(target=self._work, args=(random.Random(self._dice.random()),))
             for _ in range(CLIENTS)
@@ -154,7 +155,7 @@ class Torture:
         return threads
 
     def stop(self, threads: Sequence[threading.Thread]) -> None:
-        """Let the clients go."""
+        """Stop the client threads, and wait for them."""
         self._stop.set()
         for thread in threads:
             thread.join()
@@ -170,7 +171,7 @@ class Torture:
                 time.sleep(PAUSE_S)
 
     def _do_one(self, client: Client, dice: random.Random) -> bool:
-        """One operation, noted in the round in which it began; False: try another node."""
+        """Run one operation, recorded in the round where it began; return whether it succeeded."""
         noted = self.round
         key = f"{noted.number}:{dice.randrange(KEYS)}"
         words = dice.choice((["GET"], ["SET", str(next(self._numbers))], ["APPEND", "x"]))
@@ -179,7 +180,7 @@ class Torture:
         try:
             operation["result"] = client.call(words[0], key, *words[1:])
         except Refused:
-            return False  # and not noted: it was not done
+            return False  # a rejected command has no effect, so it is not recorded
         except Unknown:
             if words[0] != "GET":
                 noted.operations.append(operation)
@@ -193,7 +194,7 @@ class Torture:
     # --- faults ---------------------------------------------------------------------------
 
     def hurt(self) -> None:
-        """Break something for a while, and mend it."""
+        """Inject a random fault, repair it, and wait until the cluster has recovered."""
         faults: list[Callable[[Machine, Machine], None]] = [
             *(self.kill, self.freeze, self.cut_off, self.deafen),
             *(self.fill_disk, self.move, self.replace),
@@ -212,54 +213,54 @@ class Torture:
         machine.start([other.host for other in self.machines])
 
     def kill(self, victim: Machine, _: Machine) -> None:
-        """`kill -9`, and a start later."""
+        """Kill the node with SIGKILL, and restart it later."""
         victim.end()
         self._wait()
         self._start(victim)
 
     def freeze(self, victim: Machine, _: Machine) -> None:
-        """The process does not move, and then goes on as if nothing had been."""
+        """Pause the process with SIGSTOP, and resume it later."""
         victim.signal(signal.SIGSTOP)
         self._wait()
         victim.signal(signal.SIGCONT)
 
     def cut_off(self, victim: Machine, _: Machine) -> None:
-        """Its cable is out."""
+        """Disconnect the node from the network for a while."""
         victim.host.unplug()
         self._wait()
         victim.host.plug_in()
 
     def deafen(self, victim: Machine, other: Machine) -> None:
-        """One node's packets do not reach another."""
+        """Drop the packets from `victim` to `other` for a while."""
         victim.host.ignore(other.host)
         self._wait()
         victim.host.heed()
 
     def fill_disk(self, victim: Machine, _: Machine) -> None:
-        """No room is left."""
+        """Fill the node's disk for a while."""
         victim.host.fill_disk()
         self._wait()
         victim.host.make_room()
 
     def step_clock(self, victim: Machine, _: Machine) -> None:
-        """Its wall clock is wrong by up to a day."""
+        """Shift the node's wall clock by up to a day, and correct it later."""
         victim.host.step_clock(self._dice.randint(-86_400, 86_400))
         self._wait()
         victim.host.step_clock(0)
 
     def move(self, victim: Machine, _: Machine) -> None:
-        """It stops in order, and starts at another address."""
+        """Stop the node gracefully, and restart it at another address."""
         victim.end(in_order=True)
         victim.host.move()
         self._start(victim)
 
     def replace(self, victim: Machine, _: Machine) -> None:
-        """Its disk is lost: the member leaves, and an empty node joins under its name."""
+        """Remove the node from the cluster, wipe its disk, and let it join under the same name."""
         victim.end()
         wait_until(
             f"{victim.name} has left",
             lambda: any(
-                # It may have left when the answer was lost.
+                # An earlier LEAVE may have succeeded although its reply was lost.
                 machine.execute("LEAVE", victim.name) or "no such member" in machine.last_error
                 for machine in self.machines
                 if machine is not victim
@@ -272,7 +273,7 @@ class Torture:
 
 @attrs.frozen(kw_only=True)
 class Tortured:
-    """What was done, and what it has cost."""
+    """The result of a run."""
 
     minutes: float
     seed: int
@@ -282,9 +283,9 @@ class Tortured:
     violations: tuple[str, ...]
 
     def lines(self) -> Sequence[str]:
-        """Counts."""
+        """Format the number of operations and of each fault."""
         return [
-            f"{self.operations:,} operations in {self.minutes:g} minutes (--seed {self.seed}), during",
+            f"{self.operations:,} operations in {self.minutes:g} minutes (--seed {self.seed})",
             *table(("fault", "times"), [(name, str(count)) for name, count in self.faults.items()]),
             *(
                 []
@@ -295,7 +296,7 @@ class Tortured:
 
 
 def measure(parent: Path | None, *, minutes: float, seed: int) -> Tortured:
-    """Hurt and judge, round after round."""
+    """Inject faults and check each round's history, until the time is up or a check fails."""
     ends_at = time.monotonic() + minutes * 60
     operations, violations = 0, []
     with scratch_directory(parent) as scratch, hosts(3, scratch) as made:
@@ -307,7 +308,7 @@ def measure(parent: Path | None, *, minutes: float, seed: int) -> Tortured:
                 while time.monotonic() < ends_at and not violations:
                     torture.hurt()
                     done, torture.round = torture.round, Round(torture.round.number + 1)
-                    time.sleep(6)  # what is on its way belongs to the round that is done
+                    time.sleep(6)  # let the finished round's in-flight operations complete
                     operations += len(done.operations)
                     violations += filter(None, [done.judge()])
             finally:
@@ -329,10 +330,12 @@ def measure(parent: Path | None, *, minutes: float, seed: int) -> Tortured:
 
 
 def main() -> int:
-    """Parse the flags and begin."""
+    """Parse the flags and run the test."""
     flags = parser(__doc__)
     flags.add_argument("--minutes", type=float, default=60, metavar="N", help="default: 60")
-    flags.add_argument("--seed", type=int, default=random.randrange(10**6), help="of the faults")
+    flags.add_argument(
+        "--seed", type=int, default=random.randrange(10**6), help="random seed for the faults"
+    )
     arguments = flags.parse_args()
     return run(
         lambda: measure(arguments.directory, minutes=arguments.minutes, seed=arguments.seed),

@@ -1,4 +1,4 @@
-// The same as writers.py with clients for Node. Arguments: folder with node_modules, name, ports.
+// The counterpart of writers.py for Node.js clients. Arguments: folder with node_modules, name, ports.
 const [folder, name, ...ports] = process.argv.slice(2);
 const load = require("module").createRequire(require("path").resolve(folder) + "/");
 const nodes = ports.map((port) => ({ host: "127.0.0.1", port: +port }));
@@ -12,7 +12,7 @@ const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
 
 (async () => {
   const client = clients[name]();
-  client.on("error", () => {}); // the same errors as below, or of attempts that are repeated
+  client.on("error", () => {}); // these errors are reported below, or the client retries
   if (name.startsWith("node-redis")) await client.connect();
   for (let number = 0; ; number++) {
     const began = Date.now() / 1000;

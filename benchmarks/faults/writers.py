@@ -1,7 +1,8 @@
-"""A program that writes with redis-py every ten milliseconds: `clients` starts one for each client.
+"""A redis-py client that writes every ten milliseconds. `clients` starts one of each kind.
 
-It prints a line of JSON for each write: when it began and ended, its number, and the error that the
-program saw, if any. The client's settings are its own; what it repeats by itself shows in the data.
+It prints a line of JSON for each write: the start and end times, the number, and the error, if any.
+Each client has its default settings, so its automatic retries can show up as duplicates in the
+data.
 """
 
 import asyncio
@@ -19,13 +20,13 @@ import redis.sentinel
 from benchmarks.support.client import HOST
 
 EVERY_S: Final = 0.01
-PER_KEY: Final = 100  # writes; a value stays short
+PER_KEY: Final = 100  # writes per key, which keeps the values short
 
 Write = Callable[..., object]
 
 
 def key_of(name: str, number: int) -> str:
-    """Where a writer appends that number."""
+    """Return the key to which a writer appends this number."""
     return f"{name}:{number // PER_KEY}"
 
 

@@ -1,9 +1,9 @@
-// How many jobs a second BullMQ adds, and does. Arguments: node_modules, port, jobs.
+// Measures how many jobs per second BullMQ adds and runs. Arguments: node_modules, port, jobs.
 const [folder, port, jobs] = process.argv.slice(2);
 const load = require("module").createRequire(require("path").resolve(folder) + "/");
 const { Queue, Worker } = load("bullmq");
 const connection = { host: "127.0.0.1", port: +port, maxRetriesPerRequest: null };
-const AT_ONCE = 20; // jobs that are being added, or done
+const AT_ONCE = 20; // the number of jobs that are added or run concurrently
 
 async function perSecond(work) {
   const began = process.hrtime.bigint();

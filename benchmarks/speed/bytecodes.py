@@ -1,11 +1,10 @@
-"""What an event costs at either level, counted: bytecodes, and calls of Python functions.
+"""Count the bytecodes and Python function calls per simulated event, by component.
 
-Over scenarios of five nodes, or of three servers, as seeds draw them, with every online
-check on, by the part of the program that executes them. A count is the same on a busy
-machine as on an idle one, and a change of a hundredth shows; what it is worth in time,
-`benchmarks.speed.simulation` says.
+The runs are random scenarios of five nodes (node level) or three servers (server level), with all
+online checks enabled. The counts do not depend on the machine's load, so a change of 1% is visible.
+`benchmarks.speed.simulation` measures the effect on time.
 
-What is written in C (the heap, dictionaries, digests, the collector) does not count.
+Code written in C (the heap, dictionaries, digests, the garbage collector) is not counted.
 """
 
 import sys
@@ -24,8 +23,9 @@ WITHIN_S = 900
 NODES = {"node": 5, "server": 3}
 EVENTS = 1_500
 FIRST_SEED = 500_000
-ROOT = str(Path(__file__).resolve().parents[2])  # a checkout may itself be called leto
-PARTS = {  # of a file's path below the root the first that it contains
+# Stripped from paths: the checkout may be named leto.
+ROOT = str(Path(__file__).resolve().parents[2])
+PARTS = {  # the first key that occurs in a file's path determines its component
     "leto/raft/": "the core",
     "leto/": "the server",
     "leto_sim/checkers/": "the checkers",
@@ -70,7 +70,7 @@ class _Tracer(Protocol):
 
 @attrs.frozen(kw_only=True)
 class Part:
-    """What one part of the program executes for an event, on average."""
+    """The average cost per event of one component or function."""
 
     name: str
     bytecodes: float
@@ -79,7 +79,7 @@ class Part:
 
 @attrs.frozen(kw_only=True)
 class Bytecodes:
-    """All that was counted."""
+    """The result of the benchmark."""
 
     events: int
     parts: tuple[Part, ...]
@@ -87,7 +87,7 @@ class Bytecodes:
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """Two tables: the parts, and the functions that execute most."""
+        """Format a table of the components and a table of the most expensive functions."""
         bytecodes = sum(part.bytecodes for part in self.parts)
         calls = sum(part.calls for part in self.parts)
         total = Part(name="together", bytecodes=bytecodes, calls=calls)
@@ -105,11 +105,11 @@ def _table(parts: Sequence[Part], total: float) -> Sequence[str]:
         (part.name, f"{part.bytecodes:,.1f}", f"{part.bytecodes / total:.1%}", f"{part.calls:.2f}")
         for part in parts
     ]
-    return table(("an event", "bytecodes", "share", "calls"), rows)
+    return table(("per event", "bytecodes", "share", "calls"), rows)
 
 
 def measure(level_name: str, seeds: int, functions: int) -> Bytecodes:
-    """Counts what so many runs execute from founding to judgement."""
+    """Trace `seeds` complete runs, and count their bytecodes and calls."""
     level = level_named(level_name)
     bytecodes, calls, events = Counter[CodeType](), Counter[CodeType](), 0
 
@@ -155,11 +155,11 @@ def _part_of(code: CodeType) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Count and print."""
+    """Parse the flags and count."""
     flags = parser(__doc__)
     flags.add_argument("--level", choices=sorted(LEVELS), default="node")
-    flags.add_argument("--seeds", type=int, default=8, help="so many runs (default: 8)")
-    flags.add_argument("--functions", type=int, default=20, help="shown (default: 20)")
+    flags.add_argument("--seeds", type=int, default=8, help="number of runs (default: 8)")
+    flags.add_argument("--functions", type=int, default=20, help="functions to list (default: 20)")
     given = flags.parse_args(arguments)
     return run(
         lambda: measure(given.level, given.seeds, given.functions),

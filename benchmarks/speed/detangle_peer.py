@@ -1,9 +1,8 @@
-"""The consensus core on somebody else's simulator: detangle's asyncio loop and mailboxes.
+"""A minimal driver that runs `leto.raft` on detangle, another simulator, for comparison.
 
-Responsible for the smallest driver of `leto.raft` that runs there, as a user of detangle
-would write it: a task and a mailbox for each node, sleeping tasks for its disk and its
-state machine, a client that proposes. Nothing fails and nothing is checked: what is
-measured is what a step of the world costs beside the same core.
+It is written as a user of detangle would write it. Each node has a task and a mailbox, timers stand
+in for its disk and state machine, and one client proposes commands. There are no faults and no
+checks, so it measures only the simulator's overhead around the same Raft core.
 """
 
 import asyncio
@@ -36,10 +35,10 @@ _US = 1_000_000
 
 @attrs.frozen
 class Driven:
-    """What happened there."""
+    """The measurements of one run on detangle."""
 
-    events: int  # told to the nodes
-    steps: int  # of the loop
+    events: int  # events that the nodes handled
+    steps: int  # steps of detangle's event loop
     cpu_s: float
 
 
@@ -54,7 +53,7 @@ class _Host:
     timer: asyncio.TimerHandle | None = None
 
     def tell(self, event: Event) -> None:
-        """Something has happened."""
+        """Pass an event to the node, perform its actions, and reset its timer."""
         loop = asyncio.get_running_loop()
         self.events += 1
         for action in self.node.handle(event, round(loop.time() * _US)):
@@ -66,7 +65,7 @@ class _Host:
             self.timer = loop.call_at(deadline / _US, self.tell, TimerFired())
 
     async def serve(self) -> None:
-        """Hears what the others say."""
+        """Deliver the messages from the other nodes."""
         senders = {name: node_id for node_id, name in self.names.items()}
         while True:
             message, (host, _) = await self.mailbox.recv()
@@ -81,7 +80,7 @@ class _Host:
             case Apply(entries=entries):
                 loop.call_later(_MACHINE_S, self.tell, Applied(entries[-1].id.index))
             case _:
-                pass  # answers and announcements: nobody listens here
+                pass  # this driver ignores results and notifications
 
 
 async def _cluster(nodes: int, virtual_s: float) -> int:
@@ -108,7 +107,7 @@ async def _cluster(nodes: int, virtual_s: float) -> int:
 
 
 def drive(nodes: int, virtual_s: float, seed: int, *, copies: bool) -> Driven:
-    """Runs a cluster there for so long, with or without a copy of every message."""
+    """Simulate a cluster for `virtual_s` seconds; with `copies`, detangle copies each message."""
     config = detangle.SimConfig(
         max_steps=10_000_000, net=detangle.NetConfig(copy_messages=copies), check_leaks=False
     )

@@ -26,20 +26,20 @@ AT_LEADER, AT_ALL, AT_FOLLOWERS = "the leader", "all nodes", "the followers"
 
 @attrs.frozen(kw_only=True)
 class Cost:
-    """Microseconds of processor time a request: medians of all rounds."""
+    """The processor time per request in microseconds, as the median of all rounds."""
 
     leader_us: float
-    follower_us: float  # of the busier one
+    follower_us: float  # on the busiest follower
 
     @property
     def bearable_per_s(self) -> float:
-        """The requests a second at which the busiest node needs a whole core."""
+        """The requests per second at which the busiest node needs a whole core."""
         return 1e6 / max(self.leader_us, self.follower_us)
 
 
 @attrs.frozen(kw_only=True)
 class Forwarding:
-    """The cost of each command, by where its clients are."""
+    """The cost of each command, by the nodes that the clients connect to."""
 
     costs: Mapping[str, Mapping[str, Cost]]
     rounds: int
@@ -47,7 +47,7 @@ class Forwarding:
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """A row for each command and place."""
+        """Format a row for each command and client placement."""
         rows = [
             (
                 f"{command} at {place}",
@@ -59,9 +59,9 @@ class Forwarding:
             for command, costs in self.costs.items()
             for place, cost in costs.items()
         ]
-        header = ("", "leader us", "follower us", "bearable req/s", "of the leader's")
+        header = ("", "leader us", "follower us", "capacity, req/s", "vs leader only")
         return [
-            f"Processor time a request, {self.clients} clients, median of {self.rounds} rounds in turns:",
+            f"Processor time per request, {self.clients} clients, median of {self.rounds} rounds:",
             *table(header, rows),
         ]
 
@@ -69,7 +69,7 @@ class Forwarding:
 def measure(
     parent: Path | None, *, rounds: int, leto: Path | None, learners: int, clients: int
 ) -> Forwarding:
-    """Ask at each place in turns."""
+    """Measure each command, alternating between the client placements in each round."""
     with (
         scratch_directory(parent) as scratch,
         three_nodes(scratch, *FORWARD, leto=leto) as cluster,
@@ -100,7 +100,7 @@ def measure(
 def _ask(
     command: str, clients: int, asked: Sequence[Node], leader: Node, followers: Sequence[Node]
 ) -> Cost:
-    """Have as many clients at each of these nodes ask for as much."""
+    """Spread the clients and requests evenly over the nodes in `asked`, and return the cost."""
     load = Load(clients // len(asked), 1, REQUESTS // len(asked))
     nodes = [leader, *followers]
     before = [node.program.processor_s() for node in nodes]
@@ -118,9 +118,13 @@ def main() -> int:
     """Parse the flags and measure."""
     flags = parser(__doc__)
     flags.add_argument("--rounds", type=int, default=3, metavar="N", help="default: 3")
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program `leto`")
-    flags.add_argument("--learners", type=int, default=0, metavar="N", help="further nodes: none")
-    flags.add_argument("--clients", type=int, default=200, metavar="N", help="in all: 200")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
+    flags.add_argument(
+        "--learners", type=int, default=0, metavar="N", help="learners to add (default: 0)"
+    )
+    flags.add_argument(
+        "--clients", type=int, default=200, metavar="N", help="total clients (default: 200)"
+    )
     arguments = flags.parse_args()
     return run(
         lambda: measure(

@@ -1,9 +1,9 @@
-"""How long can nobody write when the leader is lost? Leto's three nodes beside etcd's.
+"""Measure how long writes are unavailable after the leader is lost, in Leto and in etcd.
 
-Each cluster in turns loses its leader: killed (`kill -9`), stopped in good order (SIGTERM),
-frozen (SIGSTOP: to the others it looks as if the network had silently swallowed it).
-From that moment on a new client sends a new write to each of the other two nodes every ten
-milliseconds; the gap ends with the first acknowledgement. etcd runs with its own settings.
+Both clusters have three nodes, and alternately lose their leader: it is killed (SIGKILL), stopped
+gracefully (SIGTERM) or frozen (SIGSTOP, which looks like a network partition to the others). From
+then on, a write is sent to each surviving node every ten milliseconds, on a new connection. The gap
+ends with the first acknowledgement. etcd runs with its default settings.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ SIGNALS: Final = {
 
 @attrs.frozen
 class System:
-    """A cluster, how a write to it is spelled, and how its acknowledgement begins."""
+    """A cluster under test, with an encoded write request and the prefix of a successful reply."""
 
     name: str
     nodes: Sequence[Node | EtcdNode]
@@ -54,7 +54,7 @@ class Gaps:
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """One table: medians, worst, and the ratio of medians."""
+        """Format the median and maximum gaps, and the ratio of the medians."""
         rows: list[tuple[str, ...]] = []
         for loss, by_system in self.gaps_s.items():
             ours, theirs = by_system["Leto"], by_system["etcd"]
@@ -66,12 +66,12 @@ class Gaps:
                     f"{middle(ours) / middle(theirs):.2f}",
                 )
             )
-        columns = ("the leader is", "Leto, median", "most", "etcd, median", "most", "ratio")
+        columns = ("the leader is", "Leto, median", "max", "etcd, median", "max", "ratio")
         return table(columns, rows)
 
 
 def measure(parent: Path | None, *, times: dict[str, int]) -> Gaps:
-    """Lose leaders, of both clusters in turns."""
+    """Inject each kind of leader failure, alternating between the two clusters."""
     with scratch_directory(parent) as scratch, contextlib.ExitStack() as running:
         cluster = running.enter_context(three_nodes(scratch))
         etcd = running.enter_context(three_etcd_nodes(scratch))
@@ -93,7 +93,7 @@ def _lose_leader(system: System, how: signal.Signals) -> float:
     time.sleep(CALM_S)
     leader = next(node for node in system.nodes if node.leads)
     process = leader.program.process
-    assert process is not None, "a leader runs"
+    assert process is not None, "the leader is not running"
     survivors = [node.port for node in system.nodes if node is not leader]
     lost_s = time.monotonic()
     process.send_signal(how)
@@ -115,7 +115,7 @@ def _wait_whole(system: System) -> None:
 
 
 async def _first_acknowledgement(system: System, ports: Sequence[int]) -> float:
-    """When the first of many attempts was acknowledged."""
+    """Keep sending writes to these ports, and return the time of the first acknowledgement."""
     done: asyncio.Future[float] = asyncio.get_running_loop().create_future()
 
     async def attempt(port: int) -> None:

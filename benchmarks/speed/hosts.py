@@ -1,6 +1,6 @@
-"""How fast services run on simulated hosts: simulated seconds per second of processor time.
+"""Measure the speed of services on simulated hosts, in simulated seconds per CPU second.
 
-Each service runs on three hosts, in a storm with all faults, while a client uses it.
+Each service runs on three hosts with all faults enabled, while a client uses it.
 """
 
 import sys
@@ -49,7 +49,7 @@ def speed_of(service: str) -> float:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Measure and print."""
+    """Parse the flags and measure."""
     given = parser(__doc__).parse_args(arguments)
     return run(
         lambda: Speeds(speeds=tuple((service, speed_of(service)) for service in SERVICES)),

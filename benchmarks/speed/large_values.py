@@ -28,12 +28,12 @@ PER_COMMAND: Final = 1_000
 READ_BYTES: Final = 1 << 20
 LARGE_BYTES: Final = 32_000_000
 TOGETHER: Final = 8
-CALM_S: Final = 0.5  # behind each command: followers are at it, too, and memory is freed
+CALM_S: Final = 0.5  # after each command, for followers to apply it and memory to be freed
 LAST: Final = b"this is all"
 ARGUMENTS: Final = 100_000
 KEYS: Final = 300_000
 
-# In this order: some leave values for others.
+# The order matters: some commands use values that earlier ones create.
 COMMANDS: Final = """
 LRANGE list 0 -1
 LPOS list x
@@ -58,7 +58,7 @@ DEL other
 
 @attrs.frozen(kw_only=True)
 class Wait:
-    """What was done, how long it took, and how long PINGs waited at the leader and a follower."""
+    """An operation's duration, and the highest PING latency on the leader and on a follower."""
 
     what: str
     took_s: float
@@ -68,24 +68,24 @@ class Wait:
 
 @attrs.frozen(kw_only=True)
 class LargeValues:
-    """All that was done."""
+    """The measurements of all operations."""
 
     elements: int
     waits: tuple[Wait, ...]
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """A row for each."""
+        """Format a row for each operation."""
         rows = [
             (wait.what, seconds(wait.took_s), seconds(wait.leader_s), seconds(wait.follower_s))
             for wait in self.waits
         ]
-        head = (f"of {self.elements:,} elements", "took", "longest PING", "at a follower")
+        head = (f"with {self.elements:,} elements", "took", "longest PING", "on a follower")
         return table(head, rows)
 
 
 def measure(parent: Path | None, *, elements: int, leto: Path | None) -> LargeValues:
-    """Fill, then have the leader work."""
+    """Create the large values, and then run each operation on the leader."""
     with scratch_directory(parent) as scratch, three_nodes(scratch, leto=leto) as cluster:
         leader = cluster.leader
         follower = next(node for node in cluster.nodes if node is not leader)
@@ -96,7 +96,7 @@ def measure(parent: Path | None, *, elements: int, leto: Path | None) -> LargeVa
 
 
 def fill(leader: Node, elements: int) -> None:
-    """Give it a set, a list, a hash and a sorted set."""
+    """Create a set, a list, a hash and a sorted set with this many elements each."""
     with _connect(leader) as connection:
         for first in range(0, elements, PER_COMMAND):
             numbers = [
@@ -155,7 +155,7 @@ def _wait(
 
 
 def _write_together(leader: Node, follower: Node, request: bytes) -> Wait:
-    """Send several large writes, all but the end, and then all the ends at once."""
+    """Send several large writes except for their last byte, and then complete them all at once."""
     with contextlib.ExitStack() as open_, pinging(leader) as at_leader:
         at_follower = open_.enter_context(pinging(follower))
         connections = [open_.enter_context(_connect(leader)) for _ in range(TOGETHER)]
@@ -181,7 +181,7 @@ def _connect(node: Node) -> socket.socket:
 
 
 def _ask(connection: socket.socket, requests: bytes) -> None:
-    """Read all replies without looking at them: that would take longer than to make them."""
+    """Send requests, and discard the replies: parsing would take longer than producing them."""
     connection.sendall(requests + encode_request((b"ECHO", LAST)))
     _read_to(connection, LAST + b"\r\n")
 
@@ -201,7 +201,7 @@ def main() -> int:
     flags.add_argument(
         "--elements", type=int, default=1_000_000, metavar="N", help="default: a million"
     )
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program instead")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
     arguments = flags.parse_args()
     return run(
         lambda: measure(arguments.directory, elements=arguments.elements, leto=arguments.leto),

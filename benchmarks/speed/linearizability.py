@@ -1,16 +1,15 @@
-"""How fast `leto_sim.lincheck` judges histories, beside another checker in Python.
+"""Compare the speed of `leto_sim.lincheck` with detangle's linearizability checker.
 
-Two kinds of histories, both drawn from seeds, and both as large as the ones that
-Porcupine's authors publish with it:
+There are two kinds of random histories, of the same size as those that are published with
+Porcupine:
 
-- *key-value*: 1,712 operations of 50 clients on 10 keys, half of them reads, a quarter
-  puts, a quarter appends. Puts and appends are told nothing, as in Porcupine's model.
-- *register*: 90 operations of 5 clients on one register, a third each of reads, writes
-  and comparisons of few values, one in ten without an answer.
+- *key-value*: 1,712 operations by 50 clients on 10 keys. Half are reads, a quarter puts and a
+  quarter appends. Puts and appends return nothing, as in Porcupine's model.
+- *register*: 90 operations by 5 clients on one register. A third each are reads, writes and
+  compare-and-sets of a few values, and one in ten gets no reply.
 
-Each comes in two sorts: one that is linearizable, and one in which a read saw what it
-cannot have seen. The other checker, detangle.lin, gets a budget of steps, and is said
-to have given up when it spends it.
+Each kind has a linearizable variant, and one in which a read returns an impossible value.
+detangle.lin has a budget of steps, and counts as having given up when it exceeds that.
 """
 
 import sys
@@ -48,26 +47,26 @@ from leto_sim.lincheck.search import check_history
 WITHIN_S: Final = 600
 STEPS_MAX: Final = 20_000_000
 
-# --- keys that are put to, appended to and read ------------------------------------------------
+# --- the key-value model -------------------------------------------------------------------------
 
 
 @attrs.frozen
 class Put:
-    """Replaces the value."""
+    """A command that replaces the value."""
 
     value: str
 
 
 @attrs.frozen
 class Append:
-    """Makes the value longer."""
+    """A command that appends to the value."""
 
     value: str
 
 
 @attrs.frozen
 class Get:
-    """Reads the value."""
+    """A command that reads the value."""
 
 
 StoreCommand: TypeAlias = Put | Append | Get
@@ -75,14 +74,14 @@ StoreOperation: TypeAlias = Operation[StoreCommand, str]
 
 
 class Store(Model[StoreCommand, str]):
-    """Porcupine's key-value model, in ours' words."""
+    """Porcupine's key-value model, implemented for `leto_sim.lincheck`."""
 
     def initial(self) -> Hashable:
-        """Empty."""
+        """Return the empty string."""
         return ""
 
     def step(self, state: Hashable, operation: StoreOperation) -> Hashable | Impossible:
-        """Only what is read can be wrong."""
+        """Return the next state, or `IMPOSSIBLE` if a read returned another value."""
         match operation.command:
             case Put(value):
                 return value
@@ -92,15 +91,15 @@ class Store(Model[StoreCommand, str]):
                 return state if state == operation.result else IMPOSSIBLE
 
     def may_change(self, operation: StoreOperation) -> bool:
-        """Reads do not."""
+        """Return whether the operation is a write."""
         return not isinstance(operation.command, Get)
 
     def found(self, operation: StoreOperation) -> States:
-        """What was read."""
+        """Return the value that a read observed."""
         return (operation.result,) if isinstance(operation.command, Get) else ()
 
     def found_before(self, operation: StoreOperation, left: States) -> States:
-        """An append shows what there was before."""
+        """Derive the value before an append from the value after it."""
         match operation.command, left:
             case Append(value), (str(text),):
                 return (text.removesuffix(value),)
@@ -108,7 +107,7 @@ class Store(Model[StoreCommand, str]):
                 return ()
 
     def left(self, operation: StoreOperation) -> States:
-        """What was put or read."""
+        """Return the value after a put or a read."""
         match operation.command:
             case Put(value):
                 return (value,)
@@ -118,13 +117,13 @@ class Store(Model[StoreCommand, str]):
                 return (operation.result,)
 
     def may_leave(self, operation: StoreOperation, states: States) -> bool:
-        """An append shows the end of the value."""
+        """Return whether the operation can produce one of `states`; an append fixes the suffix."""
         if isinstance(operation.command, Append):
             return any(str(state).endswith(operation.command.value) for state in states)
         return super().may_leave(operation, states)
 
 
-# --- drawing histories ---------------------------------------------------------------------------
+# --- generating histories ------------------------------------------------------------------------
 
 
 @attrs.define(eq=False)
@@ -137,7 +136,7 @@ class _Pending(Generic[CommandT, ResultT]):
 
 
 Perform: TypeAlias = Callable[[Hashable, CommandT], ResultT | None]
-"""Performs an operation, at one moment."""
+"""A function that applies a command to a key atomically."""
 
 
 def draw_history(
@@ -149,7 +148,7 @@ def draw_history(
     clients: int,
     unanswered: float = 0.0,
 ) -> list[Operation[CommandT, ResultT]]:
-    """What clients see of an object that is linearizable, one operation at a time each."""
+    """Generate a linearizable history in which each client runs one operation at a time."""
     waiting = [(rng.random() * 10, number, None) for number in range(clients)]
     queue: list[tuple[float, int, _Pending[CommandT, ResultT] | None]] = [*waiting]
     heapify(queue)
@@ -177,7 +176,7 @@ def draw_history(
 def _ranked(
     ended: Sequence[_Pending[CommandT, ResultT]],
 ) -> list[Operation[CommandT, ResultT]]:
-    """The same with places in an order for times."""
+    """Convert the records to operations, replacing each timestamp with its rank."""
     times = [one.invoked for one in ended] + [one.returned or 0.0 for one in ended]
     places = {moment: place for place, moment in enumerate(sorted(times))}
     return [
@@ -212,7 +211,7 @@ class _RegisterObject:
         self._value: int | str | None = None
 
     def perform(self, key: Hashable, command: RegisterCommand) -> RegisterResult | None:
-        del key  # there is one
+        del key  # there is only one register
         match command:
             case Read():
                 return self._value
@@ -227,7 +226,7 @@ class _RegisterObject:
 
 
 def draw_store_history(seed: int, *, is_good: bool) -> list[StoreOperation]:
-    """1,712 operations of 50 clients on 10 keys."""
+    """Generate 1,712 operations by 50 clients on 10 keys, linearizable only if `is_good`."""
 
     def draw(rng: Random, number: int) -> tuple[Hashable, StoreCommand]:
         text = f"({number})"
@@ -240,7 +239,7 @@ def draw_store_history(seed: int, *, is_good: bool) -> list[StoreOperation]:
 
 
 def draw_register_history(seed: int, *, is_good: bool) -> list[RegisterOperation]:
-    """90 operations of 5 clients on one register."""
+    """Generate 90 operations by 5 clients on one register, linearizable only if `is_good`."""
 
     def draw(rng: Random, _number: int) -> tuple[Hashable, RegisterCommand]:
         value, other = rng.randrange(5), rng.randrange(5)
@@ -253,7 +252,7 @@ def draw_register_history(seed: int, *, is_good: bool) -> list[RegisterOperation
     if is_good:
         return history
     late = max(number for number, one in enumerate(history) if _is_finished_read(one))
-    history[late] = attrs.evolve(history[late], result=5)  # which nobody ever wrote
+    history[late] = attrs.evolve(history[late], result=5)  # a value that is never written
     return history
 
 
@@ -262,7 +261,7 @@ def _is_finished_read(operation: RegisterOperation) -> bool:
 
 
 def _spoiled(history: list[StoreOperation], rng: Random) -> list[StoreOperation]:
-    """Late in the history a read sees what one much earlier saw."""
+    """Return a copy of the history in which a late read returns a stale value."""
     reads = [number for number, one in enumerate(history) if isinstance(one.command, Get)]
     late = reads[rng.randrange(len(reads) * 3 // 4, len(reads))]
     others = [
@@ -281,21 +280,21 @@ def _spoiled(history: list[StoreOperation], rng: Random) -> list[StoreOperation]
 
 
 class _TextModel(lin.Model):
-    """The store in detangle's words."""
+    """The key-value model, implemented for detangle."""
 
     def partition(self, operations: Sequence[lin.Operation]) -> list[list[lin.Operation]]:
-        """Key by key."""
+        """Group the operations by key."""
         parts: dict[Hashable, list[lin.Operation]] = {}
         for operation in operations:
             parts.setdefault(operation.arg[0], []).append(operation)
         return list(parts.values())
 
     def init(self) -> Hashable:
-        """Empty."""
+        """Return the empty string."""
         return ""
 
     def step(self, state: str, op: lin.Operation) -> tuple[bool, str]:
-        """Only what is read can be wrong."""
+        """Return whether the operation is legal in this state, and the next state."""
         if op.f == "put":
             return True, op.arg[1]
         if op.f == "append":
@@ -352,34 +351,34 @@ def _for_detangle(
 
 @attrs.frozen(kw_only=True)
 class Row:
-    """One kind of histories, `seeds` of them: seconds of processor time a history."""
+    """The results for `seeds` histories of one kind. Times are processor seconds per history."""
 
     history: str
     operations: int
     seeds: int
     verdicts_are_right: bool
-    steps: float  # of the model, the median
+    steps: float  # the median number of model steps
     leto_s: float  # the median
     leto_worst_s: float
     steps_per_s: float
     detangle_s: float
     detangle_worst_s: float
-    detangle_gave_up: int  # so many of them, and counted with the time that took
+    detangle_gave_up: int  # histories that exceeded the budget; their times are included
 
 
 @attrs.frozen(kw_only=True)
 class Comparison:
-    """All kinds."""
+    """The results for all kinds of histories."""
 
     rows: tuple[Row, ...]
 
     @property
     def violations(self) -> Sequence[str]:
-        """What was judged wrongly."""
+        """The kinds of histories for which a checker gave a wrong verdict."""
         return [f"wrong verdicts: {row.history}" for row in self.rows if not row.verdicts_are_right]
 
     def lines(self) -> Sequence[str]:
-        """For people."""
+        """Format a row for each kind of history."""
         header = ("history", "operations", "steps", "leto", "worst", "steps/s", "detangle", "worst")
         rows = [
             (
@@ -398,12 +397,12 @@ class Comparison:
         return [
             *table(header, rows),
             f"Medians of {self.rows[0].seeds} histories each, processor time.",
-            "Porcupine is not here: it needs a Go toolchain. See benchmarks/README.md.",
+            "Porcupine is not measured, because it needs a Go toolchain.",
         ]
 
 
 def measure(seeds: int, detangle_budget: int) -> Comparison:
-    """Judges all histories."""
+    """Generate the histories, and time both checkers on them."""
     rows: list[Row] = []
     for is_good, sort in ((True, "linearizable"), (False, "not")):
         stores = [draw_store_history(seed, is_good=is_good) for seed in range(seeds)]
@@ -424,7 +423,7 @@ def measure(seeds: int, detangle_budget: int) -> Comparison:
 def _peer_check(
     history: Sequence[lin.Operation], model: lin.Model, budget: int
 ) -> Callable[[], bool | None]:
-    """Whether it is linearizable; None if detangle gives up."""
+    """Return a function that returns detangle's verdict, or None if detangle gives up."""
 
     def judge() -> bool | None:
         try:
@@ -443,7 +442,7 @@ def _row(
     *,
     is_good: bool,
 ) -> Row:
-    """In turns, so that a busy minute hits both."""
+    """Time the two checkers alternately, so that load on the machine affects both equally."""
     own_s: list[float] = []
     steps: list[float] = []
     rival_s: list[float] = []
@@ -475,11 +474,14 @@ def _row(
 
 
 def main() -> int:
-    """The command line."""
+    """Parse the flags and measure."""
     flags = parser(__doc__)
-    flags.add_argument("--seeds", type=int, default=5, help="histories of each kind (5)")
+    flags.add_argument("--seeds", type=int, default=5, help="histories of each kind (default: 5)")
     flags.add_argument(
-        "--detangle-budget", type=int, default=1_000_000, help="its steps a key (1000000)"
+        "--detangle-budget",
+        type=int,
+        default=1_000_000,
+        help="detangle's step limit per key (default: 1000000)",
     )
     options = flags.parse_args()
     return run(

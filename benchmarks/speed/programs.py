@@ -1,8 +1,8 @@
-"""How fast programs run beside simulated servers: commands of redis-py a CPU second.
+"""Measure the speed of a simulated redis-py program, in commands per CPU second.
 
-One client counts, one command after the other: before one server, before three, and, since
-no other simulator of asyncio has a server, before a few lines on detangle's loop that keep
-one counter, and neither log, replicas nor checks.
+One client increments a counter sequentially, against one simulated server and against three. For
+comparison, it also runs on detangle. That simulator has no server, so a stub keeps the counter,
+without a log, replication or checks.
 """
 
 import asyncio
@@ -26,39 +26,39 @@ _MANY = 1_000
 
 @attrs.frozen(kw_only=True)
 class Programs:
-    """Commands a CPU second, by where the server runs."""
+    """The commands per CPU second for each setup."""
 
     speeds: tuple[tuple[str, float], ...]
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """A table."""
+        """Format a row for each setup."""
         return table(
             ("", "commands/CPU s"), [(what, f"{speed:,.0f}") for what, speed in self.speeds]
         )
 
 
 async def count(host: str) -> None:
-    """The program."""
+    """Increment a counter `COMMANDS` times, and check each reply."""
     client = redis.asyncio.Redis(host=host, port=_PORT, protocol=2)
     for number in range(1, COMMANDS + 1):
-        assert number == await client.incr("n"), "each is counted once"
+        assert number == await client.incr("n"), "an increment was lost or repeated"
     await client.aclose()
 
 
 def count_beside(nodes: int) -> None:
-    """The program in Leto's world."""
+    """Run the client in Leto's simulator, against a cluster of this size."""
 
     async def test(world: World) -> None:
         program = await world.start(count, "leto")
         await world.quiet()
-        assert program.error is None, "it has come to its end"
+        assert program.error is None, "the client failed"
 
     World(nodes=nodes, keeps="always").run(test)
 
 
 def count_on_detangle() -> None:
-    """The program in detangle's, with a server of our own."""
+    """Run the client on detangle, against the stub server."""
 
     async def main() -> None:
         server = await asyncio.start_server(_serve, "server", _PORT)
@@ -85,14 +85,14 @@ async def _serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
 
 
 def _speed(work: Callable[[], None]) -> float:
-    work()  # what is loaded and compiled once
+    work()  # warm up: imports and compilation happen only once
     began = time.process_time()
     work()
     return COMMANDS / (time.process_time() - began)
 
 
 def measure() -> Programs:
-    """One after the other, in this process."""
+    """Measure each setup sequentially, in this process."""
     return Programs(
         speeds=(
             ("Leto, one server", _speed(lambda: count_beside(1))),
@@ -103,7 +103,7 @@ def measure() -> Programs:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Measure and print."""
+    """Parse the flags and measure."""
     given = parser(__doc__).parse_args(arguments)
     return run(measure, as_json=given.json, within_s=WITHIN_S)
 

@@ -34,7 +34,7 @@ MIXED_ROUNDS = 2  # these pipelines need a round trip for every few commands
 
 @attrs.frozen(kw_only=True)
 class Proxying:
-    """The milliseconds of processor time for one pipeline, by command and by the keys' place."""
+    """The milliseconds of processor time per pipeline, by command and by key location."""
 
     costs_ms: Mapping[str, Mapping[str, float]]
 
@@ -48,7 +48,7 @@ class Proxying:
         ]
 
     def lines(self) -> Sequence[str]:
-        """Format a row for each command and place."""
+        """Format a row for each command and key location."""
         rows = [
             (f"{command}, {place}", f"{cost_ms:,.0f}", f"{cost_ms / costs[LOCAL]:.1f}")
             for command, costs in self.costs_ms.items()
@@ -103,7 +103,7 @@ def main() -> int:
     """Parse the flags and measure."""
     flags = parser(__doc__)
     flags.add_argument("--rounds", type=int, default=100, metavar="N", help="default: 100")
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program `leto`")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
     arguments = flags.parse_args()
     return run(
         lambda: measure(arguments.directory, rounds=arguments.rounds, leto=arguments.leto),

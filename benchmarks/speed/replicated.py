@@ -27,29 +27,29 @@ STARTED_WITHIN_S = 60
 
 @attrs.frozen
 class Found:
-    """What became of one library's counter."""
+    """The measurements of one library."""
 
     library: str
     calls_per_s: float
     longest_gap_s: float
-    acknowledged: int  # the greatest total that any caller was told
-    left: int  # after SIGKILL of all
+    acknowledged: int  # the highest total that any call returned
+    left: int  # the total after all processes were killed and restarted
 
 
 @attrs.frozen
 class ConsistencyCheck:
-    """All of them."""
+    """The measurements of all libraries."""
 
     found: list[Found]
 
     @property
     def violations(self) -> list[str]:
-        """What Leto had promised."""
+        """A violation if Leto lost acknowledged increments."""
         leto = self.found[0]
         return [] if leto.left >= leto.acknowledged else [f"{leto.acknowledged} were acknowledged"]
 
     def lines(self) -> list[str]:
-        """A table."""
+        """Format a row for each library."""
         rows = [
             [
                 one.library,
@@ -65,7 +65,7 @@ class ConsistencyCheck:
 
 
 def measure(library: str, root: Path, seconds: float) -> Found:
-    """Count, and kill."""
+    """Measure one library's throughput, its longest outage, and what survives a full crash."""
     addresses = [f"{HOST}:{port}" for port in free_ports(NODES)]
     programs = [
         Program(
@@ -101,7 +101,7 @@ def measure(library: str, root: Path, seconds: float) -> Found:
 
 
 def _gap_without(programs: list[Program], lost: Program) -> float:
-    """The longest time without any call's end while one process is killed, and comes back."""
+    """Kill and restart one process, and return the longest time in which no call completed."""
     began = time.monotonic()
     lost.kill()
     time.sleep(5)
@@ -123,7 +123,7 @@ def _calls(program: Program) -> list[tuple[float, int]]:
 
 
 def _totals(program: Program) -> list[int]:
-    """What the counter was at each start."""
+    """Return the counter's value at each start of the program."""
     lines = program.log.read_text().splitlines()
     return [int(line.split()[1]) for line in lines if line.startswith("total ")]
 
@@ -134,14 +134,16 @@ def _until_all_count(programs: list[Program], starts: int, of: Program | None = 
         while len(_totals(program)) < starts:
             program.check_alive()
             if time.monotonic() > give_up_at:
-                raise Failure(f"{program.name} does not count:\n{program.last_lines()}")
+                raise Failure(f"{program.name} did not start counting:\n{program.last_lines()}")
             time.sleep(0.05)
 
 
 def main() -> int:
-    """Measure all, one after the other."""
+    """Parse the flags, and measure each library."""
     flags = report.parser(__doc__)
-    flags.add_argument("--seconds", type=float, default=10, help="of counting undisturbed")
+    flags.add_argument(
+        "--seconds", type=float, default=10, help="duration of the throughput measurement"
+    )
     chosen = flags.parse_args()
 
     def compare() -> ConsistencyCheck:

@@ -30,41 +30,41 @@ class Flags(Machine):
 
     @command
     def fill(self, start: int, count: int) -> None:
-        """Set many flags."""
+        """Set `count` consecutive flags."""
         self.flags.update({f"flag-{number}": True for number in range(start, start + count)})
 
     @command
     def turn(self, number: int) -> None:
-        """Change one."""
+        """Toggle one flag."""
         name = f"flag-{number}"
         self.flags[name] = not self.flags[name]
 
 
 @attrs.frozen
 class Held:
-    """How long the loop stood still at the most."""
+    """The longest iterations of the event loop."""
 
-    before_s: float  # with commands alone
-    snapshot_s: float  # while a snapshot was written, too
+    before_s: float  # with commands only
+    snapshot_s: float  # with commands and a snapshot
 
     @property
     def violations(self) -> list[str]:
-        """It is to be short."""
+        """A violation if an iteration during the snapshot exceeded `HELD_MAX_S`."""
         return [f"{report.seconds(self.snapshot_s)}"] if self.snapshot_s > HELD_MAX_S else []
 
     def lines(self) -> list[str]:
-        """For people."""
+        """Format both times as a table."""
         return report.table(
-            ["the loop stood still for", "at most"],
+            ["event loop blocked by", "longest"],
             [
-                ["commands alone", f"{self.before_s * 1000:.1f} ms"],
-                ["and a snapshot", f"{self.snapshot_s * 1000:.1f} ms"],
+                ["commands only", f"{self.before_s * 1000:.1f} ms"],
+                ["commands and a snapshot", f"{self.snapshot_s * 1000:.1f} ms"],
             ],
         )
 
 
 async def measure(directory: Path) -> Held:
-    """Fill it, then look."""
+    """Fill the dict, and time the loop's iterations before and during a snapshot."""
     [port] = free_ports(1)
     thrifty = Config(snapshot_after_entries=3_000)
     host = {"name": "a", "directory": directory, "address": f"{HOST}:{port}", "config": thrifty}
@@ -78,14 +78,14 @@ async def measure(directory: Path) -> Held:
 
 
 async def _longest(flags: Flags, is_over) -> float:
-    """The longest round of the loop, while commands are called until something is so."""
+    """Run commands until `is_over()` is true, and return the longest loop iteration."""
     longest_s = 0.0
 
     async def look() -> None:
         nonlocal longest_s
         while True:
             began = time.thread_time()
-            await asyncio.sleep(0)  # one round of the loop
+            await asyncio.sleep(0)  # one iteration of the loop
             longest_s = max(longest_s, time.thread_time() - began)
 
     looking = asyncio.create_task(look())

@@ -13,13 +13,13 @@ CALLERS = 10
 
 
 def report(total: int) -> None:
-    """Say that a call was acknowledged."""
+    """Print the time and the result of an acknowledged call."""
     print(f"{time.monotonic():.4f} {total}", flush=True)
 
 
 async def count_with_leto(directory: Path, address: str, all_addresses: list[str]) -> None:
-    """Count until the process is killed."""
-    from leto_adapters.replicated import Counter, replicate  # noqa: PLC0415 - the other one's need not be there
+    """Increment a Leto counter until the process is killed."""
+    from leto_adapters.replicated import Counter, replicate  # noqa: PLC0415 - import only the library under test
 
     host = {"name": directory.name, "directory": directory, "address": address}
     async with replicate(Counter(), join=all_addresses, **host) as counter:
@@ -35,8 +35,8 @@ async def count_with_leto(directory: Path, address: str, all_addresses: list[str
 def count_with_pysyncobj(
     directory: Path, address: str, all_addresses: list[str], *, has_journal: bool
 ) -> None:
-    """The same."""
-    from pysyncobj import SyncObj, SyncObjConf, replicated  # noqa: PLC0415 - the same
+    """Increment a PySyncObj counter until the process is killed."""
+    from pysyncobj import SyncObj, SyncObjConf, replicated  # noqa: PLC0415 - import only the library under test
 
     class Counter(SyncObj):
         def __init__(self) -> None:
@@ -56,25 +56,25 @@ def count_with_pysyncobj(
     directory.mkdir(parents=True, exist_ok=True)
     counter = Counter()
     counter.waitReady()
-    time.sleep(1)  # it has read what it had
+    time.sleep(1)  # let it load its stored state
     print("total", counter.value, flush=True)
 
     def call() -> None:
         while True:
             try:
                 report(counter.add(sync=True, timeout=5))
-            except Exception:  # noqa: BLE001 - it does not say whether it was done: go on
+            except Exception:  # noqa: BLE001 - the outcome is unknown; keep going
                 time.sleep(0.01)
 
     callers = [threading.Thread(target=call) for _ in range(CALLERS)]
     for caller in callers:
         caller.start()
-    for caller in callers:  # PySyncObj ends with the main thread
+    for caller in callers:  # PySyncObj stops when the main thread exits
         caller.join()
 
 
 def main() -> None:
-    """Count with the library that is named, at one of the addresses."""
+    """Run the counter with the library and address from the command line."""
     library, directory, address, *all_addresses = sys.argv[1:]
     if library == "leto":
         asyncio.run(count_with_leto(Path(directory), address, all_addresses))

@@ -33,7 +33,7 @@ from leto.resp import encode_request
 
 WITHIN_S = 1800
 JOINED_WITHIN_S = 300.0
-CALM_S = 2.0  # for which nothing else happens
+CALM_S = 2.0  # the duration of the idle baseline
 PER_COMMAND = 1_000
 COMMANDS_PER_PIPELINE = 10
 READ_BYTES = 1 << 20
@@ -43,7 +43,7 @@ LAST = b"this is all"
 
 @attrs.define
 class Pings:
-    """A client that sends one PING after the other; only its thread writes here."""
+    """A client that sends PING continuously. Only its own thread records latencies."""
 
     node: Node
     begun: threading.Event = attrs.Factory(threading.Event)
@@ -51,7 +51,7 @@ class Pings:
     longest_s: float = 0.0
 
     def work(self) -> None:
-        """Ask until told to stop."""
+        """Send PINGs until `stop` is set, and record the highest latency."""
         with self.node.client() as client:
             while not self.stop.is_set():
                 asked_s = time.monotonic()
@@ -63,7 +63,7 @@ class Pings:
 
 @attrs.frozen(kw_only=True)
 class Wait:
-    """What happened, how long it took, and how long a PING ever waited; None: nobody could ask."""
+    """An operation's duration, and the highest PING latency during it (None if not measured)."""
 
     what: str
     took_s: float
@@ -72,15 +72,15 @@ class Wait:
 
 @attrs.frozen(kw_only=True)
 class Restart:
-    """All that was waited for."""
+    """The result of the benchmark."""
 
     keys: int
-    processor_s: float  # that the busiest node took to be read again
+    processor_s: float  # used by the busiest node until the first read after the restart
     waits: tuple[Wait, ...]
     violations: tuple[str, ...]
 
     def lines(self) -> Sequence[str]:
-        """A row for each wait."""
+        """Format a row for each operation."""
         rows = [
             (wait.what, seconds(wait.took_s), "" if wait.ping_s is None else seconds(wait.ping_s))
             for wait in self.waits
@@ -92,7 +92,7 @@ class Restart:
 
 
 def measure(parent: Path | None, *, keys: int, leto: Path | None) -> Restart:
-    """Fill, restart, join, read."""
+    """Fill and restart the cluster, add a node, and read large values."""
     with scratch_directory(parent) as scratch, three_nodes(scratch, leto=leto) as cluster:
         fill(cluster.leader, keys)
         with cluster.leader.client() as client:
@@ -106,12 +106,12 @@ def measure(parent: Path | None, *, keys: int, leto: Path | None) -> Restart:
             count = client.call("DBSIZE")
         waits = [Wait(what="restart, to the first read", took_s=restarted_s, ping_s=None)]
         waits += [*_join(cluster, scratch, leto), *_read_large_values(cluster.leader, keys)]
-        lost = () if count == keys else (f"of {keys} keys {count} were there after the restart",)
+        lost = () if count == keys else (f"{count} of {keys} keys exist after the restart",)
         return Restart(keys=keys, processor_s=processor_s, waits=tuple(waits), violations=lost)
 
 
 def _restart(cluster: Cluster) -> float:
-    """Start all nodes together; the result is the time until one of them answers a read."""
+    """Start all nodes together, and return the seconds until one of them serves a read."""
     began_s = time.monotonic()
     for node in cluster.nodes:
         node.program.start()
@@ -130,7 +130,7 @@ def _join(cluster: Cluster, scratch: Path, leto: Path | None) -> Iterator[Wait]:
             wait_until("a new voter", has_joined, timeout_s=JOINED_WITHIN_S)
 
         def serve() -> None:
-            wait_until("a read of it", lambda: new.serves, timeout_s=JOINED_WITHIN_S)
+            wait_until("a read from the new node", lambda: new.serves, timeout_s=JOINED_WITHIN_S)
 
         yield _wait(leader, "a new node, until it votes", vote)
         yield _wait(leader, "then, until it can be read", serve)
@@ -142,7 +142,7 @@ def _read_large_values(leader: Node, count: int) -> Iterator[Wait]:
         _add(client, count, ("RPUSH", "list"), lambda n: (n * 7919 % count,))
         _add(client, count, ("ZADD", "zset"), lambda n: (n * 7919 % count, f"member:{n}"))
         wait_until_idle(client)
-    # SORT last: if it takes longer than its client waits, it would hold up the others.
+    # SORT comes last: if it outlasts its client's timeout, it would delay the other commands.
     for request in (b"HGETALL hash", b"ZRANGE zset 0 -1", b"SORT list"):
         what = f"{request.split()[0].decode()} of {count:,} elements"
         yield _wait(leader, what, partial(_read_all, leader, request.split()))
@@ -167,7 +167,7 @@ def _add(
 
 
 def _read_all(node: Node, request: list[bytes]) -> None:
-    """Read the whole reply without looking at it: that would take longer than to make it."""
+    """Send a request, and discard the reply: parsing would take longer than producing it."""
     with socket.create_connection((HOST, node.port), ANSWER_WITHIN_S) as connection:
         connection.sendall(encode_request(request) + encode_request([b"ECHO", LAST]))
         end = b""
@@ -188,7 +188,7 @@ def _wait(node: Node, what: str, happen: Callable[[], None]) -> Wait:
 
 @contextlib.contextmanager
 def pinging(node: Node) -> Generator[Pings]:
-    """Send a node one PING after the other meanwhile; the first has been answered."""
+    """Send PINGs to a node throughout the block, which starts after the first reply."""
     pings = Pings(node)
     thread = threading.Thread(target=pings.work, daemon=True)
     thread.start()
@@ -206,7 +206,7 @@ def main() -> int:
     flags.add_argument(
         "--keys", type=int, default=1_000_000, metavar="N", help="default: a million"
     )
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program instead")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
     arguments = flags.parse_args()
     return run(
         lambda: measure(arguments.directory, keys=arguments.keys, leto=arguments.leto),

@@ -1,8 +1,8 @@
-"""How long one turn of a server lasts while it freezes, writes and restores 100,000 sessions.
+"""Measure how long a server's event loop is blocked while it saves or restores 100,000 sessions.
 
-The aim is 5 ms. Each of these is done in pieces, and here is the longest of each kind, in processor
-time, with the garbage collector on (a full collection falls into some piece, and is most of
-it) and off.
+The target is 5 ms. Writing and restoring a snapshot are incremental, and the report shows the
+processor time of the longest step of each kind. It is measured with the garbage collector on and
+off, because a full collection dominates the step in which it happens.
 """
 
 import gc
@@ -33,7 +33,7 @@ class Stopwatch:
     longest_ms: dict[str, float] = attrs.field(factory=dict[str, float])
 
     def timed(self, kind: str, work: Callable[[], T]) -> T:
-        """Do it, and look at the processor's clock before and after."""
+        """Call `work`, record its processor time under `kind`, and return its result."""
         before = time.process_time()
         result = work()
         took_ms = (time.process_time() - before) * 1_000
@@ -42,7 +42,7 @@ class Stopwatch:
 
 
 def measure(sessions: int) -> Stopwatch:
-    """Fill a machine, and take it through all of it."""
+    """Create the sessions, and time each step of a snapshot and a restore."""
     watch, machine = Stopwatch(), KeyValueMachine()
     gc.collect()
     for number in range(1, sessions + 1):
@@ -72,11 +72,11 @@ class Longest:
 
     @property
     def violations(self) -> Sequence[str]:
-        """There is an aim here, and no promise."""
+        """Always empty, because 5 ms is a target and not a guarantee."""
         return ()
 
     def lines(self) -> Sequence[str]:
-        """A table."""
+        """Format a row for each kind of step."""
         rows = [
             (kind, f"{self.with_collector_ms[kind]:.1f}", f"{took_ms:.1f}")
             for kind, took_ms in self.without_collector_ms.items()
@@ -85,7 +85,7 @@ class Longest:
 
 
 def compare(sessions: int) -> Longest:
-    """Measure with the collector and without."""
+    """Measure with the garbage collector on and off."""
     collected = measure(sessions)
     gc.disable()
     plain = measure(sessions)

@@ -1,15 +1,14 @@
-"""How fast Leto is simulated: events a CPU second, with every online check on.
+"""Measure the simulator's speed in events per CPU second, with all online checks enabled.
 
-At node level (3 and 5 nodes) and at server level, over scenarios as seeds draw them; the
-same on two processes; runs of five nodes and 5,000 events a second. In the same run, what
-detangle's loop does with the same consensus core, where nothing fails and nothing is
-checked, beside Leto's node level where nothing fails either.
+Random scenarios of 5,000 events run at node level (3 and 5 nodes) and at server level. The
+five-node scenarios also run in two processes, to show how they scale. For comparison, the same Raft
+core runs on detangle without faults or checks, and at Leto's node level without faults.
 
-An *event* is something that a node is told: a message, a timer, the end of a write.
+An *event* is an input to a node: a message, a timer or a completed write.
 
 A second table has each random walk. There, an event is a line of the walk's trace, which for whole
-servers is a turn. A *step* is a call of the scheduler: a delivery, a disk job, a timer or a turn.
-A turn that a delivery causes at once is part of that step.
+servers is a turn. A *step* is a call of the scheduler: a delivery, a disk job, a timer or a turn. A
+turn that a delivery causes at once is part of that step.
 """
 
 import sys
@@ -38,7 +37,7 @@ _BUSY = ClientProfile(clients=1, thinking_us=10_000)
 
 @attrs.frozen(kw_only=True)
 class Speed:
-    """Runs of one kind, one after the other."""
+    """The totals of consecutive runs of one kind."""
 
     what: str
     runs: int
@@ -48,7 +47,7 @@ class Speed:
 
     @property
     def events_a_second(self) -> float:
-        """Of processor time."""
+        """The events per second of processor time."""
         return self.events / self.cpu_s
 
 
@@ -64,7 +63,7 @@ class WalkSpeed:
 
 @attrs.frozen(kw_only=True)
 class Simulation:
-    """All that was measured."""
+    """The result of the benchmark."""
 
     speeds: tuple[Speed, ...]
     walk_speeds: tuple[WalkSpeed, ...]
@@ -91,7 +90,7 @@ class Simulation:
             *table(("", "runs", "events/CPU s", "events/wall s", "runs/CPU s"), rows),
             "",
             f"{scaling}, {together / alone:.2f} times as many",
-            f"aimed at: {aims}; {RUNS_A_SECOND} runs/CPU s of five nodes",
+            f"targets: {aims}; {RUNS_A_SECOND} runs/CPU s of five nodes",
             "",
             *walk_table(self.walk_speeds),
         ]
@@ -137,7 +136,7 @@ def measure_walk(level_name: str, for_s: float) -> WalkSpeed:
 
 
 def timed(what: str, events_of: Iterator[int], for_s: float) -> Speed:
-    """Runs one after the other until so much processor time has passed."""
+    """Consume runs from `events_of` until they have used `for_s` seconds of processor time."""
     runs = events = 0
     began, began_cpu = time.perf_counter(), time.process_time()
     while (cpu_s := time.process_time() - began_cpu) < for_s or not runs:
@@ -149,7 +148,7 @@ def timed(what: str, events_of: Iterator[int], for_s: float) -> Speed:
 
 
 def drawn(level_name: str, nodes: int, first_seed: int = 1) -> Iterator[int]:
-    """The events of one run after the other, of the scenarios that seeds draw."""
+    """Run the random scenario of each seed, and yield its number of events."""
     level = level_named(level_name)
     for seed in count(first_seed):
         scenario = level.draw(seed, nodes=nodes, events_max=EVENTS)
@@ -160,20 +159,20 @@ def drawn(level_name: str, nodes: int, first_seed: int = 1) -> Iterator[int]:
 
 
 def quiet(nodes: int) -> Iterator[int]:
-    """The same where nothing fails, and one client writes and reads all the time."""
+    """Run scenarios with one busy client and no faults, and yield their numbers of events."""
     for seed in count(1):
         scenario = Scenario(seed=seed, nodes=nodes, events_max=EVENTS, habits=_BUSY)
         yield run_scenario(level_named("node"), scenario).events
 
 
 def on_detangle(nodes: int, *, copies: bool) -> Iterator[int]:
-    """The events of the same core on detangle, five virtual seconds at a time."""
+    """Run the Raft core on detangle, and yield the events of each run of five virtual seconds."""
     for seed in count(1):
         yield detangle_peer.drive(nodes, 5.0, seed, copies=copies).events
 
 
 def measure(for_s: float) -> Simulation:
-    """Everything, each for so much processor time."""
+    """Measure each row for `for_s` seconds of processor time."""
     kinds: Sequence[tuple[str, Callable[[], Iterator[int]]]] = (
         ("node level, 3 nodes", lambda: drawn("node", 3)),
         ("node level, 5 nodes", lambda: drawn("node", 5)),
@@ -184,7 +183,7 @@ def measure(for_s: float) -> Simulation:
     )
     speeds = tuple(timed(what, events_of(), for_s) for what, events_of in kinds)
     with ProcessPoolExecutor(max_workers=2) as pool:
-        list(pool.map(_share, (1, 1), (0.1, 0.1)))  # the processes start, and import
+        list(pool.map(_share, (1, 1), (0.1, 0.1)))  # warm up the worker processes
         alone = _wall_speed(pool, (1,), for_s)
         together = _wall_speed(pool, (1, 1_000), for_s)
     collect_garbage_rarely()  # as in a campaign
@@ -207,10 +206,10 @@ def _wall_speed(pool: ProcessPoolExecutor, first_seeds: Sequence[int], for_s: fl
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Measure and print."""
+    """Parse the flags and measure."""
     flags = parser(__doc__)
     flags.add_argument(
-        "--seconds", type=float, default=5.0, help="of processor time for each row (default: 5)"
+        "--seconds", type=float, default=5.0, help="processor time per row (default: 5)"
     )
     given = flags.parse_args(arguments)
     return run(lambda: measure(given.seconds), as_json=given.json, within_s=WITHIN_S)

@@ -1,9 +1,8 @@
-"""A snapshot of a million keys while a client writes: how long does it ever wait?
+"""Measure a client's write latency during a snapshot of a million keys.
 
-One client writes one SET at a time to the leader, first for a while as it is, then
-while the leader takes a snapshot. Shown are the longest gap between two
-acknowledged writes in both times, how long the snapshot took, and whether the
-term has changed, which would be an election.
+One client sends sequential SETs to the leader, first as a baseline and then while the leader takes
+a snapshot. The report shows the longest gap between acknowledgements in each phase, the duration of
+the snapshot, and whether an election changed the term.
 """
 
 import contextlib
@@ -32,15 +31,15 @@ AFTERWARDS_S = 1.0
 
 @attrs.define
 class Probe:
-    """A client that writes one SET after the other; only its thread writes here."""
+    """A client that sends sequential SETs. Only its own thread records results."""
 
     node: Node
     stop: threading.Event = attrs.Factory(threading.Event)
-    acknowledged_s: list[float] = attrs.Factory(list[float])  # when each answer came
+    acknowledged_s: list[float] = attrs.Factory(list[float])  # the time of each reply
     errors: list[str] = attrs.Factory(list[str])
 
     def work(self) -> None:
-        """Write until told to stop, or until a write is not acknowledged."""
+        """Write until `stop` is set or a write fails."""
         with self.node.client() as client:
             while not self.stop.is_set() and not self.errors:
                 try:
@@ -50,7 +49,7 @@ class Probe:
                     self.errors.append(f"{type(error).__name__}: {error}")
 
     def gaps(self, from_s: float, to_s: float) -> list[float]:
-        """The times between one answer and the next, of those that ended within."""
+        """Return the intervals between consecutive replies that overlap the given period."""
         answers = self.acknowledged_s
         return [
             later - earlier
@@ -61,7 +60,7 @@ class Probe:
 
 @attrs.frozen(kw_only=True)
 class Gaps:
-    """How long the client waited from one acknowledged write to the next."""
+    """A summary of the intervals between acknowledged writes."""
 
     writes: int
     median_s: float
@@ -70,7 +69,7 @@ class Gaps:
 
 @attrs.frozen(kw_only=True)
 class SnapshotUnderLoad:
-    """Before and during."""
+    """The measurements before and during the snapshot."""
 
     keys: int
     filled_in_s: float
@@ -84,10 +83,10 @@ class SnapshotUnderLoad:
     violations: tuple[str, ...]
 
     def lines(self) -> Sequence[str]:
-        """The two times side by side, then what the snapshot was."""
+        """Format the gaps of both phases, the snapshot's duration and the leader's size."""
         rows = [
             (name, f"{gaps.writes:,}", f"{gaps.median_s * 1000:.1f} ms", seconds(gaps.longest_s))
-            for name, gaps in (("without", self.without), ("during the snapshot", self.during))
+            for name, gaps in (("baseline", self.without), ("during the snapshot", self.during))
         ]
         return [
             f"{self.keys:,} keys, written in {seconds(self.filled_in_s)}",
@@ -100,7 +99,7 @@ class SnapshotUnderLoad:
 
 
 def measure(parent: Path | None, *, keys: int) -> SnapshotUnderLoad:
-    """Fill, probe, snapshot."""
+    """Fill the cluster, and measure write latency before and during a snapshot."""
     with scratch_directory(parent) as scratch, three_nodes(scratch) as cluster:
         leader = cluster.leader
         filled_in_s = fill(leader, keys)
@@ -129,7 +128,7 @@ def measure(parent: Path | None, *, keys: int) -> SnapshotUnderLoad:
 def _probe_through_a_snapshot(leader: Node, probe: Probe) -> tuple[Gaps, Gaps, float]:
     thread = threading.Thread(target=probe.work, daemon=True)
     with leader.client() as client:
-        wait_until_idle(client)  # it takes snapshots of its own while it is being filled
+        wait_until_idle(client)  # filling triggers automatic snapshots
     thread.start()
     began_s = time.monotonic()
     time.sleep(BASELINE_S)
@@ -145,7 +144,7 @@ def _probe_through_a_snapshot(leader: Node, probe: Probe) -> tuple[Gaps, Gaps, f
 
 
 def fill(leader: Node, keys: int) -> float:
-    """Write so many keys in pipelines; the result is the time that it took."""
+    """Write this many keys in pipelines, and return the elapsed seconds."""
     per_pipeline = PAIRS_PER_COMMAND * COMMANDS_PER_PIPELINE
     began_s = time.monotonic()
     with leader.client() as client:
@@ -171,27 +170,27 @@ def _mset(first: int, end: int) -> list[str]:
 
 
 def take_snapshot(leader: Node) -> float:
-    """Ask for a snapshot and wait until it is there; the result is the time that it took.
+    """Request a snapshot, wait until it is complete, and return the elapsed seconds.
 
     Raises:
-        Failure: there is no new one.
-        Refused: the node will not take one.
+        Failure: No new snapshot was created.
+        Refused: The node rejected the request.
     """
     began_s = time.monotonic()
     with leader.client() as client:
         index_before = _snapshot_index(client)
-        # After 4 s the node says that it is still at it: it keeps nobody waiting longer.
+        # The node replies UNKNOWN if the snapshot is still running after 4 s.
         with contextlib.suppress(Unknown):
             client.call("SNAPSHOT")
         wait_until_idle(client)
         ended_s = time.monotonic()
         if _snapshot_index(client) <= index_before:
-            raise Failure("SNAPSHOT left no newer snapshot than there was")
+            raise Failure("SNAPSHOT did not create a new snapshot")
     return ended_s - began_s
 
 
 def wait_until_idle(client: Client) -> None:
-    """Wait while a snapshot is being written, one that was asked for or one of the node's own."""
+    """Wait until no snapshot is in progress, whether requested or automatic."""
     wait_until(
         "the end of a snapshot",
         lambda: client.information("persistence").get("rdb_bgsave_in_progress") == 0,

@@ -41,7 +41,7 @@ class Rates:
 
     @property
     def violations(self) -> list[str]:
-        """Group commit is to reach half the rate of the faster local database."""
+        """A violation if 50 writers reach less than half the rate of the local WAL database."""
         ratio = self.writes[REPLICATED] / self.writes[LOCAL_WAL]
         return [f"50 writers reach {ratio:.2f} of the local rate"] * (ratio < 1 / 2)
 

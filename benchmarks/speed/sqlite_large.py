@@ -43,7 +43,7 @@ class Outcome:
 
     @property
     def violations(self) -> list[str]:
-        """The promises that were broken."""
+        """The checks that failed."""
         is_broken = {
             "a node needs too much memory": max(self.peak_bytes.values()) > MEMORY_MAX_BYTES,
             "the nodes have different rows": len(set(self.row_counts.values())) > 1,
@@ -53,7 +53,7 @@ class Outcome:
         return [text for text, broken in is_broken.items() if broken]
 
     def lines(self) -> list[str]:
-        """Format the outcome for people."""
+        """Format the outcome as text."""
         peaks = [f"{name} {report.mebibytes(peak)}" for name, peak in self.peak_bytes.items()]
         return [
             f"peak memory: {', '.join(peaks)}",

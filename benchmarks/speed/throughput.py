@@ -1,11 +1,11 @@
-"""Requests a second of the leader of three nodes, beside a redis-server that syncs every write.
+"""Measure the throughput of a three-node cluster, compared with redis-server and etcd.
 
-Asks one system after the other, in turns, so that all meet the same moods of the machine, and
-shows the median round of each: Leto, perhaps another Leto (`--compiled`), redis-server, and
-three nodes of etcd where that is installed. All are asked on this machine and write to the
-same disk; all nodes share its processors.
+The systems are Leto, optionally other installations of it (`--compiled`, `--earlier`), one
+redis-server that syncs every write, and three etcd nodes if etcd is installed. Clients connect to
+the leader. The systems alternate in each round, so that background load affects them equally, and
+the report shows each system's median round. All share this machine's processors and disk.
 
-What a request takes of the processors is steadier than requests a second if the machine is busy.
+On a busy machine, the processor time per request is more stable than the requests per second.
 """
 
 import contextlib
@@ -48,7 +48,7 @@ EARLIER = "Leto, earlier"
 
 @attrs.frozen
 class Load:
-    """How many clients, each with how many commands on their way, and requests in all."""
+    """The number of clients, their pipeline depth, and the total number of requests."""
 
     clients: int
     pipeline: int
@@ -56,7 +56,7 @@ class Load:
 
     @property
     def label(self) -> str:
-        """As the documentation writes it."""
+        """The load in the manual's notation, such as `c=50 P=16`."""
         return f"c={self.clients} P={self.pipeline}"
 
 
@@ -65,13 +65,13 @@ LOADS = (Load(1, 1, 5_000), Load(50, 1, 50_000), Load(50, 16, 200_000))
 
 @attrs.frozen(kw_only=True)
 class Sample:
-    """What was seen in one run of one command."""
+    """The measurements of one run of one command."""
 
     requests_per_s: float
     p50_ms: float
     p99_ms: float
-    leader_us: float = 0.0  # of processor time a request, of the node that is asked
-    follower_us: float | None = None  # of another node, on average
+    leader_us: float = 0.0  # processor time per request on the node that the clients use
+    follower_us: float | None = None  # the average of the other nodes
 
 
 @attrs.frozen(kw_only=True)
@@ -83,7 +83,7 @@ class System:
     others: Sequence[Program] = ()
 
     def measure(self, command: str, load: Load) -> Sample:
-        """One run, and what it took of the processors."""
+        """Run the load once, and add the processor time per request to its sample."""
         before = self._processor_s()
         sample = self.execute(command, load)
         leader, *followers = (
@@ -104,7 +104,7 @@ class ConsistencyCheck:
     command: str
     load: str
     samples: Mapping[str, Sample]  # by system
-    ratios: Mapping[str, float]  # of its requests a second to redis-server's
+    ratios: Mapping[str, float]  # each system's throughput divided by redis-server's
 
 
 @attrs.frozen(kw_only=True)
@@ -113,13 +113,13 @@ class Throughput:
 
     comparisons: tuple[ConsistencyCheck, ...]
     rounds: int
-    fdatasync_ms: float  # the median time of one on this disk, before anything ran
-    missing: str = ""  # what would have been measured, too
+    fdatasync_ms: float  # the median on this disk, measured before the servers start
+    missing: str = ""  # a note about a system that is not installed
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """One row a command, load and system."""
-        header = ("", "", "req/s", "p50/p99 ms", "of redis", "leader us", "follower us")
+        """Format a row for each command, load and system."""
+        header = ("", "", "req/s", "p50/p99 ms", "vs redis", "leader us", "follower us")
         rows = [
             (
                 f"{each.command} {each.load}",
@@ -134,18 +134,18 @@ class Throughput:
             for system, sample in each.samples.items()
         ]
         return [
-            "Three nodes, asked at the leader, beside one redis-server (appendfsync always);",
-            f"values of {VALUE_BYTES} bytes, {KEYS} keys, median of {self.rounds} rounds in turns;",
-            "processor time a request, of the leader and of a follower.",
+            "Three nodes, with clients on the leader, and one redis-server (appendfsync always);",
+            f"values of {VALUE_BYTES} bytes, {KEYS} keys, median of {self.rounds} rounds;",
+            "processor time per request on the leader and on a follower.",
             f"An fdatasync of {SYNC_BYTES} bytes takes {self.fdatasync_ms:.2f} ms here.",
             *([self.missing] if self.missing else []),
             *table(header, rows),
         ]
 
     def svg(self) -> str:
-        """The ratios, as a picture."""
+        """Return a bar chart of the ratios, as SVG."""
         return picture(
-            "Requests a second, as a share of one redis-server that syncs every write",
+            "Requests per second, relative to one redis-server that syncs every write",
             {
                 f"{each.command}, {each.load}": [
                     Bar(system, ratio) for system, ratio in each.ratios.items() if system != REDIS
@@ -163,7 +163,7 @@ def measure(
     leto: Path | None,
     others: Mapping[str, Path | None],
 ) -> Throughput:
-    """Run everything."""
+    """Start all systems, and compare them for each load and command."""
     with contextlib.ExitStack() as running:
         scratch = running.enter_context(scratch_directory(parent))
         fdatasync_ms = time_fdatasync(scratch)
@@ -208,7 +208,7 @@ def _compare(
     asked = {
         name: system
         for name, system in systems.items()
-        if name != ETCD or load.pipeline == 1  # clients of etcd wait for each answer
+        if name != ETCD or load.pipeline == 1  # the etcd client does not pipeline
     }
     in_turns = [
         {name: system.measure(command, load) for name, system in asked.items()}
@@ -225,7 +225,7 @@ def _compare(
 
 
 def _median(samples: list[Sample]) -> Sample:
-    """The sample in the middle, whole, so that its latencies belong to its requests a second."""
+    """Return the sample with the median throughput, so that all figures come from one run."""
     return sorted(samples, key=lambda sample: sample.requests_per_s)[len(samples) // 2]
 
 
@@ -236,10 +236,10 @@ def redis_benchmark(port: int, command: str, load: Load) -> Sample:
 
 
 def run_redis_benchmark(port: int, load: Load, further_arguments: Sequence[str]) -> Sample:
-    """Run redis-benchmark once, with further flags and the command that it is to send.
+    """Run redis-benchmark once; `further_arguments` has extra flags and the command to send.
 
     Raises:
-        Failure: the node answered with an error, or not at all.
+        Failure: The server replied with an error, or timed out.
     """
     arguments = [installed("redis-benchmark"), "-h", HOST, "-p", str(port), "--csv"]
     arguments += ["-c", str(load.clients), "-P", str(load.pipeline), "-n", str(load.requests)]
@@ -260,7 +260,7 @@ def run_redis_benchmark(port: int, load: Load, further_arguments: Sequence[str])
 
 
 def _ask_etcd(port: int, command: str, load: Load) -> Sample:
-    """The same through etcd's HTTP gateway, which takes a part of its time."""
+    """Run a load through etcd's HTTP gateway, whose overhead is included in the result."""
     value = "x" * VALUE_BYTES
     began = time.perf_counter()
     taken_s = etcd.ask_many(
@@ -283,7 +283,7 @@ def _ask_etcd(port: int, command: str, load: Load) -> Sample:
 
 
 def time_fdatasync(directory: Path) -> float:
-    """The median milliseconds that the disk takes to keep one small write."""
+    """Return the median duration of an `fdatasync` after a small write, in milliseconds."""
     taken_ms: list[float] = []
     with (directory / "fdatasync").open("wb", buffering=0) as file:
         for _ in range(SYNCS):
@@ -299,14 +299,18 @@ def main() -> int:
     flags = parser(__doc__)
     flags.add_argument("--rounds", type=int, default=3, metavar="N", help="default: 3")
     flags.add_argument(
-        "--quick", action="store_true", help="one load only, that of 50 clients with 16 each"
+        "--quick", action="store_true", help="run only 50 clients with pipelines of 16"
     )
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this program instead")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
     flags.add_argument(
-        "--compiled", type=Path, metavar="PATH", help="measure this program `leto`, too"
+        "--compiled", type=Path, metavar="PATH", help="also measure this compiled `leto`"
     )
-    flags.add_argument("--earlier", type=Path, metavar="PATH", help="the same of another release")
-    flags.add_argument("--svg", type=Path, metavar="PATH", help="draw the ratios into this file")
+    flags.add_argument(
+        "--earlier", type=Path, metavar="PATH", help="also measure this earlier release of `leto`"
+    )
+    flags.add_argument(
+        "--svg", type=Path, metavar="PATH", help="write a chart of the ratios to this file"
+    )
     arguments = flags.parse_args()
 
     def measure_and_draw() -> Throughput:

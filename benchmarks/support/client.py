@@ -1,8 +1,7 @@
-"""A client of one node: redis-py, typed, on one connection, and never trying again.
+"""A typed wrapper around redis-py, with one connection to one node and no retries.
 
-Responsible for telling apart what a caller must tell apart: a command that was
-never sent, one that was refused for certain, and one whose fate is unknown.
-Retrying would hide exactly that, so redis-py's own retries are off.
+It distinguishes three failures: a command was never sent, it was rejected, or its outcome is
+unknown. Retries would hide that difference, so redis-py's own are disabled.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,26 +14,26 @@ from redis.exceptions import BusyLoadingError
 from redis.retry import Retry
 
 HOST = "127.0.0.1"
-# A node answers everything within 4 s; what takes longer is a node that does not answer.
+# A healthy node replies to every command within 4 s.
 TIMEOUT_S = 5.0
 
 Argument = str | bytes | int
 
 
 class NotSent(Exception):
-    """There is no connection, so the node cannot have seen the command."""
+    """An error for a failed connection attempt: the node cannot have received the command."""
 
 
 class Refused(Exception):
-    """The node says that it did not do it."""
+    """An error for a command that the node rejected without applying it."""
 
 
 class Unknown(Exception):
-    """Nobody can say whether it was done: no answer, or one that says so."""
+    """An error for a command with an unknown outcome: it got no reply, or the reply UNKNOWN."""
 
 
 class _Executor(Protocol):
-    """The part of a redis-py client that is used here; its own has no types."""
+    """Type annotations for the part of redis-py that this module uses."""
 
     def execute_command(self, *args: Argument) -> object: ...
 
@@ -44,15 +43,15 @@ class _Pipeline(_Executor, Protocol):
 
 
 class _Redis(_Executor, Protocol):
-    def pipeline(self, transaction: bool) -> _Pipeline: ...  # noqa: FBT001 - redis-py's own
+    def pipeline(self, transaction: bool) -> _Pipeline: ...  # noqa: FBT001 - redis-py's signature
     def close(self) -> None: ...
 
 
 class Client:
-    """One connection to one node. Replies are as redis-py gives them, with text decoded.
+    """One connection to one node. Replies are those of redis-py, with strings decoded.
 
     Raises:
-        NotSent: nobody listens on this port.
+        NotSent: The connection failed.
     """
 
     def __init__(self, port: int, *, host: str = HOST, timeout_s: float = TIMEOUT_S) -> None:
@@ -63,7 +62,7 @@ class Client:
                 socket_timeout=timeout_s,
                 socket_connect_timeout=timeout_s,
                 retry=Retry(NoBackoff(), 0),
-                single_connection_client=True,  # connects here and now
+                single_connection_client=True,  # connects immediately
                 decode_responses=True,
             )
         except (redis.ConnectionError, redis.TimeoutError, redis.ResponseError) as error:
@@ -82,15 +81,15 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Close the connection; after `Unknown` there is nothing else to do with it."""
+        """Close the connection. It must not be reused after `Unknown`."""
         self._redis.close()
 
     def call(self, *arguments: Argument) -> object:
-        """Send one command and wait for its reply.
+        """Send one command, and return its reply.
 
         Raises:
-            Refused: the node answered with an error that means "not done".
-            Unknown: it may or may not have been done.
+            Refused: The node rejected the command.
+            Unknown: The command may or may not have been applied.
         """
         try:
             return self._redis.execute_command(*arguments)
@@ -98,11 +97,11 @@ class Client:
             raise _fate(error) from error
 
     def call_many(self, commands: Sequence[Sequence[Argument]]) -> Sequence[object]:
-        """Send commands as one pipeline and wait for all replies.
+        """Send commands as one pipeline, and return all replies.
 
         Raises:
-            Refused: the first error among the replies means "not done".
-            Unknown: some may or may not have been done.
+            Refused: The first error among the replies is a rejection.
+            Unknown: Some commands may or may not have been applied.
         """
         pipeline = self._redis.pipeline(transaction=False)
         for command in commands:
@@ -113,33 +112,33 @@ class Client:
             raise _fate(error) from error
 
     def information(self, section: str) -> Mapping[str, object]:
-        """One section of INFO, by field."""
+        """Return the fields of one section of INFO."""
         reply = self.call("INFO", section)
         return fields(reply)
 
 
 def fields(reply: object) -> Mapping[str, object]:
-    """A reply of fields by name, as INFO gives them, and as some of its fields are themselves."""
-    assert isinstance(reply, dict), f"fields were asked for, and {reply!r} came"
+    """Assert that a reply is a mapping, such as INFO or a nested field of it, and return it."""
+    assert isinstance(reply, dict), f"expected a mapping, got {reply!r}"
     return cast("Mapping[str, object]", reply)
 
 
 def elements(reply: object) -> Sequence[object]:
-    """A reply of several elements."""
-    assert isinstance(reply, list), f"a list was asked for, and {reply!r} came"
+    """Assert that a reply is a list, and return it."""
+    assert isinstance(reply, list), f"expected a list, got {reply!r}"
     return cast("Sequence[object]", reply)
 
 
 def number(reply: object) -> int:
-    """A reply that is a number."""
-    assert isinstance(reply, int), f"a number was asked for, and {reply!r} came"
+    """Assert that a reply is an integer, and return it."""
+    assert isinstance(reply, int), f"expected an integer, got {reply!r}"
     return reply
 
 
 def _fate(error: redis.RedisError) -> Refused | Unknown:
-    """What an error says about the command: only an answer can be a refusal."""
+    """Classify a redis-py error. Only an error reply from the node can be a rejection."""
     answered = isinstance(error, redis.ResponseError | BusyLoadingError)
-    # redis-py cuts the prefixes that it knows; UNKNOWN is not among them.
+    # redis-py strips the error codes that it knows, but leaves UNKNOWN in the message.
     if answered and not str(error).startswith("UNKNOWN"):
         return Refused(str(error))
     return Unknown(str(error))

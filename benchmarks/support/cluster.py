@@ -1,8 +1,7 @@
-"""A cluster of three nodes on free ports of 127.0.0.1, and a redis-server beside it.
+"""Leto clusters and redis-server processes on free ports of 127.0.0.1.
 
-Responsible for starting, killing and restarting them, and for finding out who
-leads, in which term, and whether everybody serves. It asks through commands that
-every client may send.
+This module starts, kills and restarts nodes. It finds the leader, the terms and whether the nodes
+are ready with ordinary client commands.
 """
 
 import contextlib
@@ -30,13 +29,13 @@ from benchmarks.support.processes import Failure, Program, free_ports, wait_unti
 NODES = 3
 ETCD_PACKAGE: Final = "etcd-server"
 _PACKAGES: Final = {"redis-benchmark": "redis-tools", "etcd": ETCD_PACKAGE}
-READY_WITHIN_S = 60.0  # a restart reads a million keys before it serves
+READY_WITHIN_S = 60.0  # a restarting node may have to load a million keys
 ASK_WITHIN_S = 1.0
 
 
 @attrs.frozen(kw_only=True)
 class Node:
-    """One node: a process of `leto`, its ports and its data."""
+    """A `leto` process, with its client port and data directory."""
 
     name: str
     port: int
@@ -44,11 +43,11 @@ class Node:
     directory: Path
 
     def client(self) -> Client:
-        """A new connection to it."""
+        """Open a new connection to the node."""
         return Client(self.port)
 
     def execute(self, *arguments: str) -> object | None:
-        """One command on a connection of its own; None when it has no answer to it now."""
+        """Send one command on a new connection, and return its reply, or None if it fails."""
         try:
             with Client(self.port, timeout_s=ASK_WITHIN_S) as client:
                 return client.call(*arguments)
@@ -57,50 +56,50 @@ class Node:
 
     @property
     def leads(self) -> bool:
-        """Does it say that it is the leader?"""
+        """True if the node reports that it is the leader."""
         reply = self.execute("ROLE")
         return reply is not None and elements(reply)[0] == "master"
 
     @property
     def serves(self) -> bool:
-        """Does it answer a linearizable read? Then it hears a leader and has caught up with it."""
+        """True if the node serves a linearizable read, so it has a leader and has caught up."""
         return self.execute("EXISTS", "") == 0
 
     @property
     def term(self) -> int:
-        """Its current term."""
+        """The node's current term."""
         with self.client() as client:
             return term_of(client)
 
     @property
     def disk_bytes(self) -> int:
-        """The size of its data."""
+        """The total size of the node's data files."""
         sizes: list[int] = []
         for path in self.directory.rglob("*"):
-            with contextlib.suppress(FileNotFoundError):  # compacted meanwhile
+            with contextlib.suppress(FileNotFoundError):  # compaction may have deleted the file
                 sizes.append(path.stat().st_size if path.is_file() else 0)
         return sum(sizes)
 
 
 @attrs.frozen
 class Cluster:
-    """Three nodes."""
+    """A cluster of three nodes."""
 
     nodes: Sequence[Node]
 
     def start(self) -> None:
-        """Start every node, as if for the first time or again, and wait until all serve."""
+        """Start or restart every node, and wait until all are ready."""
         for node in self.nodes:
             node.program.start()
         self.wait_ready()
 
     def kill(self) -> None:
-        """End every node as a power cut ends its processes."""
+        """Kill every node with SIGKILL."""
         for node in self.nodes:
             node.program.kill()
 
     def wait_ready(self) -> None:
-        """Wait until one leads, two follow it as voters, and all serve."""
+        """Wait until there is a leader, all nodes are voters, and all serve reads."""
         wait_until("three nodes that serve", self._is_ready, timeout_s=READY_WITHIN_S)
 
     def _is_ready(self) -> bool:
@@ -109,14 +108,14 @@ class Cluster:
         return self.has_voters(NODES) and all(node.serves for node in self.nodes)
 
     def has_voters(self, count: int) -> bool:
-        """Does the leader know of so many voters?"""
+        """Return whether there is a leader that reports exactly `count` voters."""
         leader = next((node for node in self.nodes if node.leads), None)
         reply = leader.execute("INFO", "raft") if leader is not None else None
         return reply is not None and len(voters(fields(reply))) == count
 
     @property
     def leader(self) -> Node:
-        """The node that leads now, waiting for one if need be."""
+        """The current leader. This waits for an election if there is none."""
         leading: list[Node] = []
 
         def somebody_leads() -> bool:
@@ -128,17 +127,17 @@ class Cluster:
 
     @property
     def terms(self) -> dict[str, int]:
-        """The current term of each node by name; a term that has grown is an election."""
+        """The current term of each node, by name. An increase means that an election started."""
         return {node.name: node.term for node in self.nodes}
 
 
 def term_of(client: Client) -> int:
-    """The current term of the node at the other end."""
+    """Return the current term of the node that the client is connected to."""
     return number(client.information("raft").get("term"))
 
 
 def voters(raft: Mapping[str, object]) -> list[object]:
-    """The members that vote, by the section `raft` of INFO: `member0:name=id1,role=voter,...`."""
+    """Return the voters in the reply to `INFO raft`: `member0:name=id1,role=voter,...`."""
     members = [fields(value) for name, value in raft.items() if name.startswith("member")]
     return [member for member in members if member["role"] == "voter"]
 
@@ -157,9 +156,10 @@ def scratch_directory(parent: Path | None) -> Generator[Path]:
 def three_nodes(
     scratch: Path, *flags: str, leto: Path | None = None, launcher: Sequence[str] = ()
 ) -> Generator[Cluster]:
-    """A cluster that serves, with further flags, of this Leto or of another one.
+    """Start three nodes with extra flags, yield them once ready, and stop them afterwards.
 
-    `launcher` is a command that runs each node, such as `prlimit`. All are gone afterwards.
+    `leto` is the path of another installation. `launcher` is a command that runs each node, such as
+    `prlimit`.
     """
     ports = free_ports(2 * NODES)
     founder = ports[0]
@@ -178,7 +178,7 @@ def three_nodes(
         yield cluster
     except Failure as failure:
         ends = "\n".join(f"{node.name}:\n{node.program.last_lines()}" for node in nodes)
-        raise Failure(f"{failure}\nThe last that the nodes said:\n{ends}") from failure
+        raise Failure(f"{failure}\nThe end of each node's log:\n{ends}") from failure
     finally:
         for node in nodes:
             node.program.stop()
@@ -186,7 +186,7 @@ def three_nodes(
 
 @contextlib.contextmanager
 def one_node(scratch: Path, leto: Path | None = None) -> Generator[Node]:
-    """A cluster of one that serves; gone afterwards."""
+    """Start a single-node cluster, yield its node once ready, and stop it afterwards."""
     port, peer_port = free_ports(2)
     node = _node("id1", port, peer_port, port, scratch, _command(leto))
     node.program.start()
@@ -201,7 +201,7 @@ def one_node(scratch: Path, leto: Path | None = None) -> Generator[Node]:
 def another_node(
     cluster: Cluster, scratch: Path, *flags: str, leto: Path | None = None, number: int = NODES + 1
 ) -> Generator[Node]:
-    """A node that is about to join a cluster once it is started; gone afterwards."""
+    """Yield a node that joins the cluster when the caller starts it, and stop it afterwards."""
     port, peer_port = free_ports(2)
     founder = cluster.leader.port
     command = [*_command(leto), *flags]
@@ -216,11 +216,11 @@ def another_node(
 def with_learners(
     cluster: Cluster, scratch: Path, *flags: str, count: int, leto: Path | None
 ) -> Generator[list[Node]]:
-    """Further nodes that hold all data and serve clients, but have no vote."""
+    """Add `count` learners, which replicate all data and serve clients, but do not vote."""
     with contextlib.ExitStack() as running:
         nodes: list[Node] = []
         for place in range(NODES + 1, NODES + 1 + count):
-            # Started at once: until then its ports are free, and another node might draw them, too.
+            # Start each node immediately, or the next one might pick the same free ports.
             node = running.enter_context(
                 another_node(cluster, scratch, *flags, leto=leto, number=place)
             )
@@ -240,10 +240,10 @@ def with_learners(
 
 
 def _command(leto: Path | None) -> Sequence[str]:
-    """What starts a node: this Leto, or another program of that name."""
+    """Return the command that starts a node of the imported Leto, or of the one at `leto`."""
     if leto is None:
         return [sys.executable, "-m", "leto_adapters.command_line"]
-    # It is to run its own modules, not those that this program was shown.
+    # Unset PYTHONPATH, so that the other installation imports its own modules.
     return ["env", "-u", "PYTHONPATH", str(leto)]
 
 
@@ -270,7 +270,7 @@ class RedisServer:
 
 @contextlib.contextmanager
 def redis_server(scratch: Path, *, syncs: bool = True) -> Generator[RedisServer]:
-    """A redis-server that, like Leto, syncs before it answers a write, unless it need not."""
+    """Run a redis-server. With `syncs`, it syncs each write before replying, as Leto does."""
     (port,) = free_ports(1)
     directory = scratch / "redis"
     directory.mkdir()
@@ -296,15 +296,15 @@ def _answers(port: int) -> bool:
 
 
 def has_etcd() -> bool:
-    """Whether etcd can be measured, too."""
+    """Return whether etcd is installed."""
     return shutil.which("etcd") is not None
 
 
 def installed(program: str) -> str:
-    """Where a program is that Leto is measured with.
+    """Return the path of an external program.
 
     Raises:
-        Failure: it is not installed; the message says what to install.
+        Failure: The program is not installed. The message names its Debian package.
     """
     path = shutil.which(program)
     if path is None:

@@ -1,7 +1,6 @@
-"""A cluster of three etcd nodes, as it is installed, on free ports of 127.0.0.1.
+"""A three-node etcd cluster with default settings, on free ports of 127.0.0.1.
 
-Responsible for starting them with their default settings and for finding out who leads.
-It asks through etcd's HTTP gateway, as its users without gRPC do.
+All requests go through etcd's HTTP gateway, so no gRPC client is needed.
 """
 
 import asyncio
@@ -27,7 +26,7 @@ ASK_WITHIN_S = 1.0
 
 @attrs.frozen(kw_only=True)
 class EtcdNode:
-    """One node: a process of `etcd` and its port of clients."""
+    """An `etcd` process and its client port."""
 
     name: str
     port: int
@@ -35,18 +34,18 @@ class EtcdNode:
 
     @property
     def leads(self) -> bool:
-        """Does it say that it is the leader?"""
+        """True if the node reports that it is the leader."""
         status = self._post("/v3/maintenance/status", {})
         header = cast("dict[str, str]", status.get("header", {}))
         return bool(header) and header.get("member_id") == status.get("leader")
 
     @property
     def serves(self) -> bool:
-        """Does it answer a linearizable read?"""
+        """True if the node serves a linearizable read."""
         return "header" in self._post("/v3/kv/range", {"key": _encoded("a")})
 
     def _post(self, path: str, content: dict[str, str]) -> dict[str, object]:
-        """Its answer; empty if it has none now."""
+        """Send a POST request, and return the JSON response, or an empty dict on failure."""
         request = urllib.request.Request(
             f"http://{HOST}:{self.port}{path}", json.dumps(content).encode()
         )
@@ -58,25 +57,25 @@ class EtcdNode:
 
 
 def put(key: str, value: str, *, keep: bool = False) -> bytes:
-    """The bytes of an HTTP request that writes.
+    """Encode an HTTP request that writes a key.
 
-    The node closes the connection behind its answer, unless it is to `keep` it.
+    The node closes the connection after its response, unless `keep` is set.
     """
     return _request("put", {"key": _encoded(key), "value": _encoded(value)}, keep=keep)
 
 
 def get(key: str) -> bytes:
-    """The bytes of an HTTP request that reads, linearizably."""
+    """Encode an HTTP request for a linearizable read."""
     return _request("range", {"key": _encoded(key)}, keep=True)
 
 
 def ask_many(
     port: int, *, clients: int, requests: int, request_of: Callable[[int], bytes]
 ) -> list[float]:
-    """The seconds that each answer took, to so many clients, each of which waits for its own.
+    """Send requests from concurrent clients without pipelining; return each latency in seconds.
 
     Raises:
-        Failure: an answer was not that all is well.
+        Failure: A response was not a success.
     """
     numbers, taken_s = iter(range(requests)), list[float]()
 
@@ -88,7 +87,7 @@ def ask_many(
             head = await reader.readuntil(b"\r\n\r\n")
             length = re.search(rb"Content-Length: (\d+)", head)
             if not head.startswith(b"HTTP/1.1 200") or length is None:
-                raise Failure(f"etcd answers {head!r}")
+                raise Failure(f"unexpected response from etcd: {head!r}")
             await reader.readexactly(int(length[1]))
             taken_s.append(time.perf_counter() - began)
         writer.close()
@@ -109,7 +108,7 @@ def _request(name: str, content: dict[str, str], *, keep: bool) -> bytes:
 
 @contextlib.contextmanager
 def three_etcd_nodes(scratch: Path) -> Generator[Sequence[EtcdNode]]:
-    """A cluster that serves; its processes are gone afterwards."""
+    """Start three etcd nodes, yield them once ready, and stop them afterwards."""
     etcd = installed("etcd")
     ports = free_ports(2 * NODES)
     names = [f"etcd{place + 1}" for place in range(NODES)]

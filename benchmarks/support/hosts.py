@@ -1,7 +1,7 @@
-"""Machines on this one: each has an address, a disk and a clock of its own, and all can be broken.
+"""Emulated machines for fault injection, each with its own address, disk and clock.
 
-Responsible for network namespaces on one bridge, for a small file system in memory, and for
-libfaketime, which steps a process's wall clock. Linux, as root; nothing of it is left behind.
+A machine is a network namespace on a shared bridge, with a small tmpfs as its disk. libfaketime
+shifts its wall clock. This needs root on Linux, and removes everything afterwards.
 """
 
 import contextlib
@@ -26,16 +26,16 @@ CLOCK_LIBRARIES = "/usr/lib/*/faketime/libfaketime.so.1"
 
 @attrs.define(kw_only=True)
 class Host:
-    """One of up to nine machines. `move` writes `moves`."""
+    """One of up to nine machines. `moves` counts its address changes."""
 
     number: int
-    directory: Path  # its disk
-    clock: Path  # what libfaketime reads
+    directory: Path  # the mount point of its disk
+    clock: Path  # the file from which libfaketime reads the clock offset
     moves: int = 0
 
     @property
     def address(self) -> str:
-        """Where it is reached now."""
+        """The machine's current IP address."""
         return f"{NETWORK}.{self.number + 10 * (self.moves % 20)}"
 
     @property
@@ -43,7 +43,7 @@ class Host:
         return f"leto{self.number}"
 
     def create(self) -> None:
-        """Plug it in."""
+        """Create the network namespace, the disk and the clock file."""
         outside, inside = f"letov{self.number}", "eth0"
         _ip("netns", "add", self._namespace)
         _ip("link", "add", outside, "type", "veth", "peer", inside, "netns", self._namespace)
@@ -56,7 +56,7 @@ class Host:
         self.step_clock(0)
 
     def destroy(self) -> None:
-        """Leave nothing behind, however far `create` has come."""
+        """Remove the namespace, the link and the disk, even if `create` failed partway."""
         for command in (
             ("ip", "netns", "del", self._namespace),
             ("ip", "link", "del", f"letov{self.number}"),
@@ -65,7 +65,7 @@ class Host:
             subprocess.run(command, check=False, capture_output=True)
 
     def inside(self, command: Sequence[str]) -> list[str]:
-        """The command line that runs a command there."""
+        """Return a command line that runs `command` on this machine."""
         clock = [
             f"LD_PRELOAD={library}"
             for library in glob.glob(CLOCK_LIBRARIES)  # noqa: PTH207 - an absolute pattern
@@ -74,54 +74,54 @@ class Host:
         clock += ["FAKETIME_CACHE_DURATION=1"]
         return ["ip", "netns", "exec", self._namespace, "env", *clock, *command]
 
-    # --- what may happen to it ------------------------------------------------------------
+    # --- faults ---------------------------------------------------------------------------
 
     def unplug(self) -> None:
-        """Nothing reaches it, and it reaches nothing."""
+        """Disconnect the machine from the network."""
         _ip("link", "set", f"letov{self.number}", "down")
 
     def plug_in(self) -> None:
-        """Undo that."""
+        """Reconnect the machine after `unplug`."""
         _ip("link", "set", f"letov{self.number}", "up")
 
     def ignore(self, other: "Host") -> None:
-        """Send nothing to another one, though that sends on."""
+        """Drop the packets to `other`. Packets in the opposite direction still arrive."""
         _ip("-n", self._namespace, "route", "add", "blackhole", f"{other.address}/32")
 
     def heed(self) -> None:
-        """Undo that."""
+        """Stop dropping packets after `ignore`."""
         _ip("-n", self._namespace, "route", "flush", "type", "blackhole")
 
     def move(self) -> None:
-        """Have another address, as a container does that starts anew."""
+        """Change the IP address, as happens to a recreated container."""
         before = self.address
         self.moves += 1
         _ip("-n", self._namespace, "addr", "del", f"{before}/24", "dev", "eth0")
         _ip("-n", self._namespace, "addr", "add", f"{self.address}/24", "dev", "eth0")
 
     def fill_disk(self) -> None:
-        """Somebody else takes all the room that there is."""
+        """Fill the disk with an unrelated file."""
         with contextlib.suppress(OSError), (self.directory / FILLER).open("wb") as filler:
             while True:
                 filler.write(bytes(1 << 20))
 
     def make_room(self) -> None:
-        """Undo that."""
+        """Delete the file that `fill_disk` wrote."""
         (self.directory / FILLER).unlink(missing_ok=True)
 
     def empty_disk(self) -> None:
-        """Everything on it is lost."""
+        """Delete everything on the disk."""
         for path in self.directory.iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
 
     def step_clock(self, seconds: int) -> None:
-        """Show another time than the world's, from now on."""
+        """Set the offset of the machine's wall clock from the real time."""
         self.clock.write_text(f"{seconds:+d}s\n")
 
 
 @contextlib.contextmanager
 def hosts(count: int, scratch: Path) -> Generator[list[Host]]:
-    """So many machines, on one network with this one."""
+    """Create `count` machines that this one can reach, and remove them afterwards."""
     if os.geteuid() != 0 or shutil.which("ip") is None:
         raise Failure("machines are made with network namespaces: run it as root, with iproute2")
     made = [
@@ -142,7 +142,7 @@ def hosts(count: int, scratch: Path) -> Generator[list[Host]]:
 
 
 def can_step_clocks() -> bool:
-    """Whether libfaketime is installed."""
+    """Return whether libfaketime is installed."""
     return bool(glob.glob(CLOCK_LIBRARIES))  # noqa: PTH207 - an absolute pattern
 
 

@@ -1,13 +1,12 @@
-"""What writers were told, and whether the nodes agree with it afterwards.
+"""A record of the outcome of each write, and a check of the nodes' data against it.
 
-Responsible for the judgement, and for nothing that starts, kills or connects: so
-it can be shown to find what it looks for. Every attempt to write has a key of its
-own, written once and never again, which makes the rules simple:
+This module does no I/O, so it can be tested alone. Each write has a unique key, which keeps the
+rules simple:
 
-1. what was acknowledged is there, on every node;
-2. what was certainly refused is nowhere;
-3. what nobody knows about is there or not, but on all nodes alike;
-4. nothing else is there.
+1. An acknowledged write exists on every node.
+2. A rejected write exists on no node.
+3. A write with an unknown outcome exists on all nodes or on none.
+4. No other key exists.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -15,11 +14,11 @@ from enum import Enum
 
 import attrs
 
-SHOWN_MAX = 5  # examples in one sentence
+SHOWN_MAX = 5  # example keys per violation
 
 
 class RequestOutcome(Enum):
-    """What a writer was told about one attempt."""
+    """The outcome of one write, as its client saw it."""
 
     ACKNOWLEDGED = "acknowledged"
     REFUSED = "refused"
@@ -28,40 +27,40 @@ class RequestOutcome(Enum):
 
 @attrs.define
 class Ledger:
-    """Every attempt of one writer and what it was told; the writer writes it."""
+    """The outcome of each write, by key."""
 
     fates: dict[str, RequestOutcome] = attrs.Factory(dict[str, RequestOutcome])
 
     def count(self, fate: RequestOutcome) -> int:
-        """How often it was told this."""
+        """Return the number of writes with this outcome."""
         return sum(told is fate for told in self.fates.values())
 
     def keys(self, fate: RequestOutcome) -> list[str]:
-        """The keys of the attempts that ended so."""
+        """Return the keys of the writes with this outcome."""
         return [key for key, told in self.fates.items() if told is fate]
 
 
 @attrs.frozen(kw_only=True)
 class Found:
-    """What one node holds at the end."""
+    """The data on one node at the end of a run."""
 
     node: str
-    values: Mapping[str, str]  # of the keys that anybody tried to write
-    keys: int  # that it holds, by its own count
+    values: Mapping[str, str]  # for the keys that a writer tried to set
+    keys: int  # the node's DBSIZE
 
 
 def value_of(key: str) -> str:
-    """The only value that is ever written to a key."""
+    """Return the only value that is ever written to this key."""
     return f"value of {key}"
 
 
 def merged(ledgers: Iterable[Ledger]) -> Ledger:
-    """All writers' attempts; no two of them share a key."""
+    """Combine the ledgers of several writers, whose keys are disjoint."""
     return Ledger({key: fate for ledger in ledgers for key, fate in ledger.fates.items()})
 
 
 def violations(ledger: Ledger, founds: Sequence[Found]) -> list[str]:
-    """The rules that were broken, a sentence for each rule and node."""
+    """Return a message for each rule that a node violates."""
     acknowledged, refused = (
         ledger.keys(RequestOutcome.ACKNOWLEDGED),
         ledger.keys(RequestOutcome.REFUSED),
@@ -71,19 +70,19 @@ def violations(ledger: Ledger, founds: Sequence[Found]) -> list[str]:
         lost = [key for key in acknowledged if key not in found.values]
         appeared = [key for key in refused if key in found.values]
         altered = [key for key, value in found.values.items() if value != value_of(key)]
-        sentences += _sentence(found.node, "lacks what was acknowledged", lost)
-        sentences += _sentence(found.node, "holds what was certainly refused", appeared)
-        sentences += _sentence(found.node, "holds a value that nobody wrote", altered)
+        sentences += _sentence(found.node, "lacks acknowledged writes", lost)
+        sentences += _sentence(found.node, "holds rejected writes", appeared)
+        sentences += _sentence(found.node, "holds values that were never written", altered)
         if found.keys != len(found.values):
             sentences.append(
-                f"{found.node} counts {found.keys} keys, but {len(found.values)} of those that"
-                " were written"
+                f"{found.node} counts {found.keys} keys, but only {len(found.values)} of them"
+                " came from the writers"
             )
     return sentences + _disagreements(founds)
 
 
 def _disagreements(founds: Sequence[Found]) -> list[str]:
-    """Rule 3: the nodes may not differ, not even about what nobody knows."""
+    """Check that all nodes have the same keys, including those with unknown outcomes (rule 3)."""
     sentences: list[str] = []
     for found in founds[1:]:
         first = founds[0]

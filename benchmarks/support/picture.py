@@ -1,4 +1,4 @@
-"""Bars in an SVG file, for the manual."""
+"""SVG bar charts for the manual."""
 
 from collections.abc import Mapping, Sequence
 from html import escape
@@ -11,14 +11,14 @@ _COLOURS = ("#3b6ea5", "#d98032", "#6a9a58")
 
 @attrs.frozen
 class Bar:
-    """How much of the whole something has."""
+    """One bar: the name of its series, and its value."""
 
     name: str
     share: float
 
 
 def picture(title: str, groups: Mapping[str, Sequence[Bar]]) -> str:
-    """A group of bars for each label; a bar that is as long as the picture is wide is the most."""
+    """Return an SVG chart with a group of bars for each label, scaled to the largest value."""
     most = max((bar.share for bars in groups.values() for bar in bars), default=1.0)
     names = list(dict.fromkeys(bar.name for bars in groups.values() for bar in bars))
     lines, y = [_text(0, 16, title, "bold")], 2 * _LINE

@@ -1,7 +1,7 @@
-"""Processes that are started, waited for and ended, and the time that all of it may take.
+"""Child processes, free ports and time limits for the benchmarks.
 
-Responsible for leaving nothing behind: whatever ends a command - its end, Ctrl-C,
-a failure, its own time limit - the processes that it started are gone afterwards.
+A timeout or SIGTERM raises an exception, as Ctrl-C does, so that a benchmark always gets to stop
+the processes that it started.
 """
 
 import contextlib
@@ -21,7 +21,7 @@ import attrs
 
 from benchmarks.support.client import HOST
 
-# Below the ports that Linux lends to outgoing connections: nobody takes one while its node is down.
+# Below Linux's ephemeral range, so no outgoing connection takes a port while its node is down.
 PORTS = range(20_000, 30_000)
 TERMINATE_WITHIN_S = 5.0
 POLL_S = 0.02
@@ -29,22 +29,22 @@ _USER_TICKS_FIELD = 11  # `utime` in /proc/PID/stat, counted from the field afte
 
 
 class Failure(Exception):
-    """The measurement cannot go on; the message says why."""
+    """An error that prevents the measurement from continuing."""
 
 
 @attrs.define(kw_only=True)
 class Program:
-    """A command line that can be started more than once. `start` and `end` write `process`."""
+    """A command that can be started repeatedly. `process` is None while it is stopped."""
 
     name: str
     command: Sequence[str]
-    log: Path  # of everything that it prints
+    log: Path  # receives stdout and stderr
     process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Start it; its output is appended to the log."""
+        """Start the process, appending its output to the log."""
         with self.log.open("ab") as output:
-            # In a group of its own, so that Ctrl-C reaches only us, and we end it in order.
+            # A separate process group keeps Ctrl-C from the child, so that we can stop it cleanly.
             self.process = subprocess.Popen(
                 self.command,
                 stdin=subprocess.DEVNULL,
@@ -55,25 +55,25 @@ class Program:
 
     @property
     def pid(self) -> int:
-        """The process that runs now."""
+        """The id of the running process."""
         assert self.process is not None, f"{self.name} has not been started"
         return self.process.pid
 
     def check_alive(self) -> None:
-        """See that it still runs.
+        """Check that the process has not exited unexpectedly.
 
         Raises:
-            Failure: it has ended by itself.
+            Failure: The process has exited.
         """
         if self.process is not None and self.process.poll() is not None:
             raise Failure(f"{self.name} ended with {self.process.returncode}:\n{self.last_lines()}")
 
     def kill(self) -> None:
-        """End it as `kill -9` does."""
+        """Kill the process with SIGKILL."""
         self._end(signal.SIGKILL)
 
     def stop(self) -> None:
-        """End it in good order; if it does not hear, end it all the same."""
+        """Stop the process with SIGTERM, and kill it if it does not exit in time."""
         self._end(signal.SIGTERM)
 
     def _end(self, number: signal.Signals) -> None:
@@ -88,14 +88,14 @@ class Program:
         self.process = None
 
     def last_lines(self, count: int = 10) -> str:
-        """The end of its log; nothing if it was never started."""
+        """Return the last lines of the log, or an empty string if there is no log."""
         if not self.log.exists():
             return ""
         lines = self.log.read_text(errors="replace").splitlines()[-count:]
         return "\n".join(f"    {line}" for line in lines)
 
     def memory_bytes(self) -> int:
-        """What it holds in memory now (resident)."""
+        """Return the current resident set size of the process."""
         status = Path(f"/proc/{self.pid}/status").read_text()
         line = next(line for line in status.splitlines() if line.startswith("VmRSS:"))
         return int(line.split()[1]) * 1024
@@ -115,7 +115,7 @@ class Program:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports on which nobody listens, chosen at random so that two commands seldom meet."""
+    """Return unused ports, chosen at random so that concurrent benchmarks rarely collide."""
     free: list[int] = []
     with contextlib.ExitStack() as held:
         while len(free) < count:
@@ -129,7 +129,7 @@ def free_ports(count: int) -> list[int]:
 
 @contextlib.contextmanager
 def time_limit(seconds: int) -> Generator[None]:
-    """Raise `Failure` inside the block when it takes longer, or when somebody sends SIGTERM."""
+    """Raise `Failure` in the block after `seconds`, or `SystemExit` on SIGTERM."""
 
     def give_up(number: int, _frame: FrameType | None) -> NoReturn:
         if number == signal.SIGALRM:
@@ -146,13 +146,13 @@ def time_limit(seconds: int) -> Generator[None]:
 
 
 def wait_until(what: str, holds: Callable[[], bool], *, timeout_s: float) -> None:
-    """Ask again and again.
+    """Poll `holds` until it returns True. `what` describes the condition for the error message.
 
     Raises:
-        Failure: it did not come true in time.
+        Failure: The timeout expired.
     """
     give_up_at = time.monotonic() + timeout_s
     while not holds():
         if time.monotonic() > give_up_at:
-            raise Failure(f"after {timeout_s:g} s, not yet: {what}")
+            raise Failure(f"timed out after {timeout_s:g} s waiting for: {what}")
         time.sleep(POLL_S)

@@ -1,8 +1,6 @@
-"""What a command prints: tables for people, JSON for programs.
+"""The flags, time limit and output formats (text and JSON) that all benchmarks share.
 
-Responsible for the frame that all commands share: their flags, their time limit,
-and exit codes: 0 for seen and well, 1 for a promise that was broken, 2 for a
-measurement that could not be made.
+The exit code is 0 for success, 1 if a guarantee was violated, and 2 if the measurement failed.
 """
 
 import argparse
@@ -24,20 +22,20 @@ REDIS = "redis-server"  # the heading of its column
 
 
 class Result(attrs.AttrsInstance, Protocol):
-    """What a command found: an attrs value, so that its fields are its JSON."""
+    """A benchmark's result. It is an attrs class, whose fields become the JSON output."""
 
     @property
     def violations(self) -> Sequence[str]:
-        """The promises that were broken, a sentence each."""
+        """A message for each guarantee that was violated."""
         ...
 
     def lines(self) -> Sequence[str]:
-        """The same for people."""
+        """Format the result as lines of text."""
         ...
 
 
 def parser(description: str | None) -> argparse.ArgumentParser:
-    """The flags that every command has."""
+    """Return an argument parser with the flags that all benchmarks share."""
     flags = argparse.ArgumentParser(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -59,7 +57,7 @@ def add_installations_flag(flags: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="[NAME=]PATH",
-        help="measure this program `leto` instead of the imported one; can be repeated",
+        help="measure this `leto` executable instead of the imported one; can be repeated",
     )
 
 
@@ -73,7 +71,7 @@ def installations_by_name(flag_values: Sequence[str]) -> dict[str, Path | None]:
 
 
 def run(measure: Callable[[], Result], *, as_json: bool, within_s: int) -> int:
-    """Measure, print, and say how it went as an exit code."""
+    """Run a measurement under a time limit, print its result, and return the exit code."""
     try:
         with time_limit(within_s):
             result = measure()
@@ -87,18 +85,18 @@ def run(measure: Callable[[], Result], *, as_json: bool, within_s: int) -> int:
 
 
 def as_text(result: Result) -> str:
-    """The result for people; what was broken comes last, where the eye is."""
+    """Format a result as text, with the violations last so that they are easy to see."""
     broken = [f"VIOLATION: {violation}" for violation in result.violations]
     return "\n".join([*result.lines(), *broken])
 
 
 def as_document(result: Result) -> str:
-    """The result for programs."""
+    """Format a result as JSON."""
     return json.dumps(attrs.asdict(result), indent=2, default=str)
 
 
 def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
-    """Columns as wide as their widest cell; the first to the left, numbers to the right."""
+    """Format a text table whose columns, except for the first, are aligned to the right."""
     widths = [max(len(row[column]) for row in [header, *rows]) for column in range(len(header))]
     return [_line(row, widths) for row in [header, *rows]]
 
@@ -118,15 +116,15 @@ def _line(row: Sequence[str], widths: Sequence[int]) -> str:
 
 
 def seconds(value: float) -> str:
-    """A duration for people."""
+    """Format a duration in seconds or milliseconds."""
     return f"{value:.2f} s" if value >= 1 else f"{value * 1000:.0f} ms"
 
 
 def middle(values: Sequence[float]) -> float:
-    """The median; 0 when there is nothing."""
+    """Return the median, or 0 if there are no values."""
     return median(values) if values else 0.0
 
 
 def mebibytes(size_bytes: int) -> str:
-    """A size for people."""
+    """Format a size in MiB."""
     return f"{size_bytes / 2**20:.0f} MiB"

@@ -1,4 +1,4 @@
-"""A living leader whose links are reset stays the leader, and serves nearly as much."""
+"""A leader whose links are reset stays the leader, and keeps most of its throughput."""
 
 import attrs
 import pytest

@@ -1,4 +1,4 @@
-"""The judge of `make bench` finds what it looks for, and nothing else."""
+"""The ledger of the failover benchmark reports each violation, and no false ones."""
 
 import pytest
 
@@ -24,16 +24,19 @@ def test_a_write_of_unknown_fate_may_be_there_or_not(names):
 @pytest.mark.parametrize(
     "founds, sentence",
     [
-        ([found("id1", "u")], "id1 lacks what was acknowledged: 1 keys, such as a"),
-        ([found("id1", "a", "r")], "id1 holds what was certainly refused: 1 keys, such as r"),
-        ([found("id1", "a", keys=2)], "id1 counts 2 keys, but 1 of those that were written"),
+        ([found("id1", "u")], "id1 lacks acknowledged writes: 1 keys, such as a"),
+        ([found("id1", "a", "r")], "id1 holds rejected writes: 1 keys, such as r"),
+        (
+            [found("id1", "a", keys=2)],
+            "id1 counts 2 keys, but only 1 of them came from the writers",
+        ),
         (
             [found("id1", "a"), found("id2", "a", "u")],
             "id1 and id2 differ about: 1 keys, such as u",
         ),
         (
             [Found(node="id1", values={"a": "another"}, keys=1)],
-            "id1 holds a value that nobody wrote: 1 keys, such as a",
+            "id1 holds values that were never written: 1 keys, such as a",
         ),
     ],
 )
@@ -46,7 +49,7 @@ def test_each_broken_rule_is_found(founds, sentence):
 def test_every_node_is_judged_not_only_the_first():
     sentences = violations(LEDGER, [found("id1", "a"), found("id2")])
 
-    assert "id2 lacks what was acknowledged: 1 keys, such as a" in sentences
+    assert "id2 lacks acknowledged writes: 1 keys, such as a" in sentences
 
 
 def test_ledgers_of_several_writers_add_up():
