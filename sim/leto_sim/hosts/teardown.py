@@ -80,7 +80,9 @@ def _close_tasks(loop: asyncio.AbstractEventLoop, *, leak: bool) -> None:
         for task in sorted(asyncio.all_tasks(loop), key=hash):
             coroutine: Any = task.get_coro()
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # noqa: SLF001
-            for _ in range(0 if leak else _CLOSE_ATTEMPTS_MAX):
+            # A running coroutine ends when its thread is unwound. Closing it can crash Python 3.11.
+            is_running = getattr(coroutine, "cr_running", False)
+            for _ in range(0 if leak or is_running else _CLOSE_ATTEMPTS_MAX):
                 with suppress(BaseException):
                     coroutine.close()
             if getattr(coroutine, "cr_suspended", False) or leak:
