@@ -23,10 +23,10 @@ class Database:
     """A list of numbers in SQLite. As with real files, a restored copy has other bytes."""
 
     def __init__(self):
-        self.db = sqlite3.connect(":memory:", isolation_level=None)
+        self.db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
         self.db.execute("create table t(a)")
 
-    def __del__(self):
+    def __del__(self):  # the garbage collector may call this in any thread
         self.db.close()
 
     def apply(self, command):
