@@ -186,9 +186,10 @@ class RaftWalk(Walk):
         )
 
     def _inject(self, host: Host, fault: Callable[..., faults.Fault], *arguments: object) -> None:
-        """Inject `fault(index of the host, *arguments)`, and log it."""
-        victim = self._nemesis.machines.index(host)
-        self._nemesis.log_and_inject(fault(victim, *arguments))
+        """Inject `fault(index of the host, *arguments)`, unless the host has been destroyed."""
+        if not host.is_gone:
+            victim = self._nemesis.machines.index(host)
+            self._nemesis.log_and_inject(fault(victim, *arguments))
 
     def _request(self, process: Process | None, make_event: Callable[[int], ev.Event]) -> None:
         """Send the request `make_event(request_id)` to a node, unless the node is None (down)."""
