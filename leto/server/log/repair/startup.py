@@ -33,6 +33,7 @@ from leto.server.log.repair.replace_request import ReplaceRequest
 from leto.server.log.repair.state import (
     DAMAGED_PREFIX,
     LAST_REPAIR_FILE,
+    PARTIAL_RECORD_FILE,
     REPLACING_FILE,
     RepairRecord,
     RepairState,
@@ -90,6 +91,8 @@ class Startup:
 
     def _open_log(self) -> DiskJobs[_Outcome]:
         """Boot from the files, unless they are damaged or a replacement has already begun."""
+        if any(file.name == PARTIAL_RECORD_FILE for file in self._files):
+            yield (Delete(PARTIAL_RECORD_FILE),)
         if any(file.name == REPLACING_FILE for file in self._files):
             return (yield from self._resume_replacement())
         self._state.last = yield from self._read_record(LAST_REPAIR_FILE)

@@ -1,8 +1,9 @@
 """The state of a node's repair, and the files in its data directory that record it.
 
-    replacing     the node is to be replaced, and must not run under its old id
-    last-repair   the last replacement or rewrite, kept for the operator
-    damaged-*     the old log and snapshot, kept until the new member has caught up
+    replacing       the node is to be replaced, and must not run under its old id
+    last-repair     the last replacement or rewrite, kept for the operator
+    repair.partial  one of those two while it is being written; deleted at the next start
+    damaged-*       the old log and snapshot, kept until the new member has caught up
 
 Older releases ignore these files.
 """
@@ -21,7 +22,7 @@ from leto.wire import ClusterId
 REPLACING_FILE: Final = "replacing"
 LAST_REPAIR_FILE: Final = "last-repair"
 DAMAGED_PREFIX: Final = "damaged-"
-_TEMPORARY_FILE: Final = "repair.partial"
+PARTIAL_RECORD_FILE: Final = "repair.partial"
 
 
 @attrs.frozen(kw_only=True)
@@ -40,10 +41,10 @@ class RepairRecord:
         text = json.dumps(attrs.asdict(self)).encode()
         content = b"%b\n%08x\n" % (text, crc32(text))
         return (
-            WriteAt(_TEMPORARY_FILE, 0, content),
-            Truncate(_TEMPORARY_FILE, len(content)),
-            SyncFile(_TEMPORARY_FILE),
-            Rename(_TEMPORARY_FILE, file),
+            WriteAt(PARTIAL_RECORD_FILE, 0, content),
+            Truncate(PARTIAL_RECORD_FILE, len(content)),
+            SyncFile(PARTIAL_RECORD_FILE),
+            Rename(PARTIAL_RECORD_FILE, file),
             SyncDirectory(),
         )
 

@@ -62,6 +62,18 @@ def test_the_repair_stays_visible_after_a_restart(world, machines):
     assert "repaired" in condition_names(victim)
 
 
+def test_a_record_that_a_crash_has_cut_short_is_deleted(world, machines):
+    victim = machines[2]
+    victim.kill()
+    victim.files["repair.partial"] = bytearray(b'{"count": 1, ')
+
+    victim.start()
+    world.run(500)
+
+    assert "repair.partial" not in victim.files
+    assert_is_voter_with_all_data(victim, machines)
+
+
 def test_a_node_with_a_damaged_snapshot_rejoins(world, machines):
     victim = machines[2]
     assert world.client(victim).execute("SNAPSHOT") == OK
