@@ -291,9 +291,11 @@ class AccessControl:
         A script's request is prefixed with the user's name, so that the state machine checks the
         script's commands too. While `_uses_boot_acl` is true, this node has just restarted and has
         only provisional users. A denial with the reason "option" (a forbidden option of SORT) is
-        not recorded in ACL LOG.
+        not recorded in ACL LOG. A node that acts as the user may still set its writes' deadline.
         """
-        if isinstance(command, ErrorReply):
+        if isinstance(command, ErrorReply) or (
+            connection.identity.is_node and _is_raft_subcommand(request, b"DEADLINE")
+        ):
             return command, request
         # Every argument may be a key, and this check cannot yield to other clients.
         if len(request) > ARGUMENTS_MAX:
@@ -433,7 +435,11 @@ def _guard_protected_mode(command: Command | ErrorReply, request: Request) -> Ch
 
 def _is_raft_prove(request: Request) -> bool:
     """Return whether the request is RAFT PROVE, with which another node authenticates."""
-    return [arg.upper() for arg in request[:2]] == [b"RAFT", b"PROVE"]
+    return _is_raft_subcommand(request, b"PROVE")
+
+
+def _is_raft_subcommand(request: Request, subcommand: bytes) -> bool:
+    return [arg.upper() for arg in request[:2]] == [b"RAFT", subcommand]
 
 
 def _is_node_itself(connection: ClientState) -> bool:

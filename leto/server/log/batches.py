@@ -27,6 +27,7 @@ Invariants:
        one batch. Every node can therefore accept every entry.
     4. A snapshot does not show which batches it contains, so restoring one leaves the outcome of
        the in-flight batches unknown.
+    5. A write whose connection has an *append deadline* enters the log by that time, or never.
 """
 
 from collections.abc import Callable
@@ -88,6 +89,7 @@ class Batch:
     """A sequence of pending writes, and the reads between them, in the order of execution."""
 
     __slots__ = (
+        "append_timeout_ms",
         "batch_id",
         "bodies",
         "closed_loop_count",
@@ -113,7 +115,8 @@ class Batch:
         self.unpacked_bytes_max = (
             0  # an upper bound on the data that its dumps and large writes add
         )
-        # `WriteBatcher.seal` sets the next three attributes.
+        # `WriteBatcher.seal` sets the next four attributes.
+        self.append_timeout_ms = 0  # the time after sealing within which it may enter the log
         self.batch_id = 0
         self.term: Term = 0  # the only term in which the batch may be proposed
         self.sent_at: Micros = 0
@@ -202,6 +205,7 @@ class WriteBatcher:
         self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
         self._last_batch_id = 0  # the id of the last sealed batch
         self._last_id_before_acl_change = 0  # batches up to this id predate the last ACL change
+        self.has_append_deadlines = False  # some connection has had one
         self.applied_term: Term = 0  # the term of the last applied entry
         self._expected_clients = BatchLinger(WRITES)
         self._lingering_since: Micros | None = None  # when the open batch began to wait for more
@@ -279,6 +283,33 @@ class WriteBatcher:
             self.add(write, body, may_grow=may_grow)
         return write
 
+    def set_append_deadline(self, connection: Requester, deadline: Micros) -> None:
+        """Let the writes of a connection enter the log only until this monotonic time."""
+        connection.append_deadline = deadline
+        self.has_append_deadlines = True
+
+    def reject_overdue(self) -> None:
+        """Reject the writes in the open batch whose append deadline has passed.
+
+        If `has_append_deadlines` is set, this must precede `seal` in the same turn.
+        """
+        if self._append_time_left_us(self.open_batch.pending_replies) < 0:
+            self._rebuild_open_batch(
+                lambda write: (
+                    errors.NOT_PROPOSED if self._append_time_left_us([write]) < 0 else None
+                ),
+                self.open_batch,
+            )
+
+    def _append_time_left_us(self, pending_replies: list[PendingReply]) -> Micros:
+        """Return the time within which these writes must enter the log if they are sent now."""
+        time_left_us = APPEND_TIMEOUT_MS * 1000
+        for pending in pending_replies:
+            deadline = pending.connection.append_deadline
+            if deadline is not None and isinstance(pending, PendingWrite):
+                time_left_us = min(time_left_us, deadline - self._turn.now)
+        return time_left_us
+
     def stop_expecting(self, client: Requester) -> None:
         """Stop delaying the open batch for this client's next write, because it is blocked."""
         self._expected_clients.stop_expecting(client)
@@ -320,6 +351,11 @@ class WriteBatcher:
         self.open_batch = batch.split_off(self._limits.batch_bytes_max)
         self._last_batch_id += 1
         batch.batch_id, batch.term, batch.sent_at = self._last_batch_id, term, self._turn.now
+        batch.append_timeout_ms = (
+            self._append_time_left_us(batch.pending_replies) // 1000
+            if self.has_append_deadlines
+            else APPEND_TIMEOUT_MS
+        )
         self._in_flight[batch.batch_id] = batch
         return batch
 

@@ -26,7 +26,7 @@ from leto.resp import ErrorReply
 from leto.server.compat.takeover import LeadershipRequester
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.batches import APPEND_TIMEOUT_MS, check_current_permissions
+from leto.server.log.batches import check_current_permissions
 from leto.wire import BatchRejected, ForwardedBatch, RejectionCode
 
 if TYPE_CHECKING:
@@ -88,17 +88,17 @@ class Forwarder:
         if batches.applied_term != status.current_term:
             return
         if not batches.has_in_flight:
+            if batches.has_append_deadlines:
+                batches.reject_overdue()
             if not (self._may_send() and self._ensure_leader_supports_forwarding(leader)):
                 return
             if (linger_until := batches.linger_deadline(self._turn.now)) is not None:
                 self._linger_timer.set_if_earlier(linger_until)
                 return
-            self._last_sent_batch_id, self._sent_on_connection = (
-                batches.seal(status.current_term).batch_id,
-                None,
-            )
+            sealed = batches.seal(status.current_term)
+            self._last_sent_batch_id, self._sent_on_connection = sealed.batch_id, None
             self._acl_fingerprint = self._admission.users_fingerprint()
-            self._append_deadline_ms = self._log_clock.log_time_ms() + APPEND_TIMEOUT_MS
+            self._append_deadline_ms = self._log_clock.log_time_ms() + sealed.append_timeout_ms
         if (
             connection != self._sent_on_connection
             and (batch := batches.find_in_flight(self._last_sent_batch_id)) is not None

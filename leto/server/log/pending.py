@@ -69,6 +69,7 @@ class Requester(typing.Protocol):
     # The state of `leto.server.log.batch_linger` for this client's writes and reads.
     reply_rounds: list[int]
     is_closed_loop: list[bool]
+    append_deadline: Micros | None  # when its writes must be in the log, if it has set a time
 
     def schedule_flush(self) -> None:
         """Schedule the sending of replies, because a pending reply may have become ready."""
@@ -135,6 +136,7 @@ class InternalRequester(Requester):
         """
         self.unbatched_reads = deque[PendingRead]() if unbatched_reads is None else unbatched_reads
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
+        self.append_deadline: Micros | None = None
 
     def schedule_flush(self) -> None:
         """Do nothing, because there is no connection to flush."""

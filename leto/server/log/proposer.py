@@ -35,7 +35,7 @@ from leto.server.host.host import Host
 from leto.server.host.links import Links
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.batches import APPEND_TIMEOUT_MS, Batch
+from leto.server.log.batches import Batch
 from leto.server.log.entries import decode_requests, encode_entry, replace_requests
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.raft_driver import RaftDriver
@@ -176,6 +176,8 @@ class Proposer:
             return  # the log time is unknown until the entries of earlier terms are applied
         if self._forwarded_queue:
             self._reject_overdue()
+        if self._batches.has_append_deadlines:
+            self._batches.reject_overdue()
         if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
             return  # leadership is being transferred; the next leader will propose the batches
         if (
@@ -347,11 +349,13 @@ class Proposer:
     def _requeue_if_overdue(self, draft: EntryDraft, stamp_ms: int) -> bool:
         """Give up on an entry if one of its batches is past its deadline; return whether it is.
 
-        This node's own batch must enter the log within `APPEND_TIMEOUT_MS` of the entry's
+        This node's own batch must enter the log within its `append_timeout_ms` of the entry's
         timestamp, `stamp_ms`. Forwarded batches carry their own deadlines.
         """
         deadlines_ms = [_append_deadline_ms(batch) for _, batch in draft.forwarded_batches]
-        if self._log_clock.stamp_ms() <= min([stamp_ms + APPEND_TIMEOUT_MS, *deadlines_ms]):
+        if draft.own_batch is not None:
+            deadlines_ms.append(stamp_ms + draft.own_batch.append_timeout_ms)
+        if not deadlines_ms or self._log_clock.stamp_ms() <= min(deadlines_ms):
             return False
         self._log_clock.on_entry_lost(stamp_ms)
         self._requeue_or_reject(draft, errors.NOT_PROPOSED, RejectionCode.LATER, is_transient=True)

@@ -16,7 +16,8 @@ Reading order:
 - `redirect` decides which shard serves a request, and `proxy` relays requests to that shard.
 - `request_router` chooses between this shard, the proxy and several shards.
 - `proxy` runs on `calls` (and `blocking_call`), which retry along `routes`. `inbound` is its other
-  end. `scatter` merges the replies of several shards.
+  end, and `remote_deadline` limits how late a write is applied there. `scatter` merges the replies
+  of several shards.
 - `shared_state` keeps users, functions and settings equal in all shards, and `shared_changes`
   serves the commands that change them.
 - `manager` wires these parts together and serves their commands. `info` provides INFO fields and

@@ -11,15 +11,18 @@ Invariant: the callback of each `send_requests` is called once, either with all 
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, TypeAlias
 
 import attrs
 
+from leto.raft.types import Micros
 from leto.resp import ErrorReply, Reply, ReplyParser, ReplySplitter, Request, encode_requests
 from leto.server.host.connection_table import Endpoint
 from leto.server.host.host import Host
 from leto.server.host.secret import AuthExchange
 from leto.server.host.timers import Timer
+from leto.server.sharding.remote_deadline import RAFT_DEADLINE, RemoteDeadline
 from leto.server.world import ConnectionDialled, ConnectionId
 
 ANY_SHARD: Final = 0
@@ -29,6 +32,7 @@ CLIENT_ID: Final = (b"CLIENT", b"ID")
 RAFT_PROXY: Final = (b"RAFT", b"PROXY")
 """The start of the setup request of a proxy: see `leto.server.sharding.inbound`."""
 
+_OPTIONAL_SETUP: Final = (RAFT_PROXY, RAFT_DEADLINE)  # nodes of older releases do not know them
 _HANDSHAKE_TIMEOUT_US: Final = 2_000_000
 
 
@@ -51,7 +55,8 @@ class _PendingRequest:
 
     requests: Sequence[Request]
     on_response: ResponseCallback
-    replies: list[bytes]
+    submitted_at: Micros
+    replies: list[bytes] = attrs.Factory(list)
 
 
 def parse_reply(reply: bytes) -> Reply:
@@ -65,7 +70,8 @@ class ShardConnection(Endpoint):
     """A pipelined RESP connection to a node of another shard, which is dialled on creation.
 
     `setup_requests`, such as SELECT, are sent as part of the handshake. They must succeed, except
-    for `RAFT PROXY`, which nodes of older releases do not know.
+    for those that nodes of older releases do not know. If `RAFT DEADLINE` is among them, the
+    connection sets a deadline for its writes; see `leto.server.sharding.remote_deadline`.
     """
 
     def __init__(
@@ -85,7 +91,9 @@ class ShardConnection(Endpoint):
         self._connection: ConnectionId | None = None
         self._splitter = ReplySplitter()
         self._sent: deque[_PendingRequest] = deque()
-        self._unsent: list[_PendingRequest] = []  # queued until the handshake is complete
+        # These wait for the handshake, or for a reading of the other node's clock.
+        self._unsent: list[_PendingRequest] = []
+        self._write_deadline: RemoteDeadline | None = None
         self._timer = Timer(host.timers, lambda: self.fail("no answer in time"))
         self._timer.set_in(_HANDSHAKE_TIMEOUT_US)
         self._dial_id = host.connection_table.dial(
@@ -100,10 +108,9 @@ class ShardConnection(Endpoint):
     def send_requests(self, requests: Sequence[Request], on_response: ResponseCallback) -> None:
         """Send requests together after the handshake, and pass the replies to `on_response`."""
         assert not self.is_closed, "cannot send requests on a closed connection"
+        self._unsent.append(_PendingRequest(requests, on_response, self._host.turn.now))
         if self.is_ready:
-            self._transmit(requests, on_response)
-        else:
-            self._unsent.append(_PendingRequest(requests, on_response, []))
+            self._transmit_unsent()
 
     def retire(self) -> None:
         """Close the connection as soon as all its requests have their replies."""
@@ -170,21 +177,53 @@ class ShardConnection(Endpoint):
             "`fail` does not call the handshake callbacks"
         )
         for request, reply in zip(self._handshake, map(parse_reply, replies), strict=True):
-            if isinstance(reply, ErrorReply) and request[:2] != RAFT_PROXY:
+            if isinstance(reply, ErrorReply) and request[:2] not in _OPTIONAL_SETUP:
                 self.fail(reply.message)
                 return
             if request == CLIENT_ID and isinstance(reply, int):
                 self.client_id = reply
+            elif request == RAFT_DEADLINE and isinstance(reply, int):
+                self._write_deadline = RemoteDeadline(reply, self._host.turn.now)
         self.is_ready = True
         self._timer.set(None)
+        self._transmit_unsent()
+
+    # --- sending ---
+
+    def _transmit_unsent(self) -> None:
+        """Send the queued requests, after renewing the deadline of writes if that is due.
+
+        The deadline stays as it is while requests are unanswered, because it applies to them too.
+        """
+        deadline = self._write_deadline
+        if deadline is not None and self._unsent and not self._sent:
+            submitted_at = self._unsent[0].submitted_at
+            if deadline.must_read_clock(submitted_at):
+                self._transmit([RAFT_DEADLINE], partial(self._on_clock_reading, deadline))
+                return
+            if (renewal := deadline.renew(submitted_at)) is not None:
+                self._transmit([renewal], partial(self._on_clock_reading, deadline))
         unsent, self._unsent = self._unsent, []
         for pending in unsent:
             self._transmit(pending.requests, pending.on_response)
 
+    def _on_clock_reading(
+        self, deadline: RemoteDeadline, response: list[bytes] | ConnectionFailure
+    ) -> None:
+        """Record the other node's reply to RAFT DEADLINE, and send the requests that await it."""
+        if isinstance(response, ConnectionFailure):
+            return
+        remote_now = parse_reply(response[0])
+        if isinstance(remote_now, int):
+            deadline.record_clock(remote_now, self._host.turn.now)
+            self._transmit_unsent()
+        else:
+            self.fail("the node does not accept a deadline")
+
     def _transmit(self, requests: Sequence[Request], on_response: ResponseCallback) -> None:
         """Write requests to the socket, and queue the callback for their replies."""
         assert self._connection is not None, "cannot transmit before the connection is established"
-        self._sent.append(_PendingRequest(requests, on_response, []))
+        self._sent.append(_PendingRequest(requests, on_response, self._host.turn.now))
         self._host.connection_table.transmit(self._connection, encode_requests(list(requests)))
 
     # --- events from the connection table: see `Endpoint` ---

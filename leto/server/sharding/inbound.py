@@ -9,6 +9,9 @@ that the sender believes this shard to own. This node then helps the sender to r
   are rejected too, so that the sender can repeat them in their order.
 - A command that concerns the whole shard, such as KEYS, is rejected if the sender does not know of
   a split. It would otherwise take a part of the keys for all of them.
+
+With `RAFT DEADLINE`, the sender limits how late its writes may enter the log; see
+`leto.server.sharding.remote_deadline`.
 """
 
 from collections.abc import Sequence
@@ -21,6 +24,8 @@ from leto.kv.errors import NOT_AN_INTEGER
 from leto.resp import OK, ErrorReply, Reply, Request, encode_reply, parse_integer
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
+from leto.server.host.turn import Turn
+from leto.server.log.batches import WriteBatcher
 from leto.server.log.pending import PendingReply
 
 EXECUTED_MARK: Final = "LETO-EXECUTED "
@@ -50,7 +55,9 @@ def is_script_result(machine: KeyValueMachine, request: Request) -> bool:
 class InboundProxyConnections:
     """The client connections that come from the proxies of other nodes."""
 
-    def __init__(self, machine: KeyValueMachine) -> None:
+    def __init__(self, turn: Turn, batches: WriteBatcher, machine: KeyValueMachine) -> None:
+        self._turn = turn
+        self._batches = batches
         self._machine = machine
         self._senders: dict[ClientConnection, _RemoteProxy] = {}
 
@@ -65,6 +72,15 @@ class InboundProxyConnections:
         connection.client_mode = ClientMode.SHARD
         self._senders[connection] = _RemoteProxy(parsed_slots_end)
         return OK
+
+    def set_deadline(self, connection: ClientConnection, args: Request) -> Reply:
+        """Serve RAFT DEADLINE [time]: return this node's monotonic time, and set any deadline."""
+        if args:
+            deadline = parse_integer(args[0])
+            if deadline is None:
+                return NOT_AN_INTEGER
+            self._batches.set_append_deadline(connection, deadline)
+        return self._turn.now
 
     def forget(self, connection: ClientConnection) -> None:
         """Forget a connection that has been closed or reset."""

@@ -224,7 +224,7 @@ class ShardProxy:
     ) -> None:
         self.routes = Routes(host, log.admission, gossip)
         self.own_pool = ConnectionPool(self.routes, None)  # for the node's own requests
-        self.inbound = InboundProxyConnections(machine)
+        self.inbound = InboundProxyConnections(host.turn, log.batches, machine)
         self._host = host
         self._log = log
         self._machine = machine

@@ -20,6 +20,7 @@ from leto.server.host.host import Host
 from leto.server.log.admission import AdmissionControl
 from leto.server.sharding.connection import CLIENT_ID, RAFT_PROXY, ShardConnection
 from leto.server.sharding.gossip import ShardGossip
+from leto.server.sharding.remote_deadline import RAFT_DEADLINE
 
 _FIRST_READS_MAX: Final = 16
 
@@ -124,6 +125,8 @@ class ConnectionPool:
         if needs_user:
             self._unknown_users.pop(shard_id, None)
         setup_requests: list[Request] = [CLIENT_ID, (*RAFT_PROXY, b"%d" % route.slots.stop)]
+        if self.client is not None:  # the node's own writes may be applied at any time
+            setup_requests.append(RAFT_DEADLINE)
         if protocol != RESP2:
             setup_requests.append((b"HELLO", b"3"))
         if db_index:

@@ -6,7 +6,9 @@ from leto.kv.sharding.shard_map import CROSS_SLOT
 from leto.resp import OK, Double, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
 from leto.server.log import errors
+from leto.server.sharding import remote_deadline
 from leto.server.sharding.gossip import gossip_request
+from leto.server.sharding.inbound import InboundProxyConnections
 from leto.server.sharding.proxy import OVERTAKEN
 from leto.server.world import DiskSpaceMeasured, Port
 
@@ -27,6 +29,13 @@ def ask(world, client, *commands):
     client.send(*commands)
     world.run(200)
     return client.received()
+
+
+def lose_connections_silently(divided):
+    """Break the connections from the old shard to the new leader; neither end notices it."""
+    for end in divided.new_leader.ends.values():
+        if end.other is not None and end.other.machine in divided.old:
+            end.other.other = end.other = None
 
 
 def test_a_pipeline_is_answered_in_order_by_both_groups(client, world):
@@ -244,13 +253,53 @@ def test_a_client_does_not_wait_for_ever_on_a_connection_that_is_lost_in_silence
 ):
     client.send(f"BLPOP d {timeout_s}")
     world.run(10)
-    for end in divided.new_leader.ends.values():
-        if end.other is not None and end.other.machine in divided.old:
-            end.other.other = end.other = None
+    lose_connections_silently(divided)
 
     world.run(within_ms)
 
     assert [errors.UNKNOWN] == client.received()
+
+
+@pytest.mark.parametrize("user", ["default", "restricted"])
+@pytest.mark.parametrize("pause_ms, value", [(5_000, b"late"), (8_500, b"first")])
+def test_a_write_that_waits_at_the_other_shard_is_applied_in_time_or_never(
+    divided, client, world, user, pause_ms, value
+):
+    if user == "restricted":
+        assert OK == client.execute("ACL SETUSER restricted on >pw ~a +set")
+        assert OK == client.execute("AUTH restricted pw")
+    assert OK == client.execute("SET a first")
+    world.run(2_500)
+    assert OK == divided.execute(divided.new_leader, f"CLIENT PAUSE {pause_ms} WRITE")
+    client.send("SET a late")
+    lose_connections_silently(divided)
+
+    world.run(pause_ms + 100)
+
+    assert [errors.UNKNOWN] == client.received()
+    assert value == divided.execute(divided.new_leader, "GET a")
+
+
+def test_a_connection_that_was_idle_reads_the_other_clock_again(
+    divided, client, world, monkeypatch
+):
+    monkeypatch.setattr(remote_deadline, "_CLOCK_READING_AGE_MAX_US", 100_000)
+    assert OK == client.execute("WATCH a")
+    world.run(200)
+    orders = divided.old[1].orders
+    orders.clear()
+
+    assert (OK,) == ask(world, client, "MULTI", "SET a 1", "EXEC")[-1]
+
+    sent = [order.data for order in orders if b"DEADLINE" in getattr(order, "data", b"")]
+    assert encode_request(remote_deadline.RAFT_DEADLINE) == sent[0]
+
+
+def test_a_node_of_an_older_release_gets_writes_without_a_deadline(divided, client, monkeypatch):
+    unknown = ErrorReply("ERR unknown subcommand")
+    monkeypatch.setattr(InboundProxyConnections, "set_deadline", lambda *_: unknown)
+
+    assert [1, 2] == [client.execute("INCR d"), client.execute("INCR d")]
 
 
 def test_a_node_with_a_full_disk_does_not_return_the_moved_of_its_leader(undivided, world):
