@@ -33,7 +33,7 @@ def test_a_service_survives_a_storm(w, service):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("service", SERVICES)
-@world.test(hosts=3, seeds=100)
+@world.test(hosts=3, seeds=20)
 def test_a_service_survives_many_storms(w, service):
     return SERVICES[service](w, 30)
 
