@@ -31,6 +31,7 @@ import attrs
 import cattrs
 
 from leto_sim.aliases import property_title
+from leto_sim.levels import WALKS
 from leto_sim.search.mutants.catalog import LevelSettings, Mutant, MutantCatalog, MutantError
 from leto_sim.search.mutants.seeds import run_level_seed
 from leto_sim.search.process_pool import collect_garbage_rarely
@@ -40,6 +41,7 @@ CORE_ASSERTION_PROPERTY: Final = "no assertion fails in the Raft core"
 # Violated if the mutated code makes the simulator itself raise an exception.
 RUN_COMPLETES: Final = "the simulation finishes without an exception"
 _HEAD_START_SECONDS: Final = 3.0  # a walk finds most of its bugs before one long seed would end
+_OWN_WALK_HEAD_START_SECONDS: Final = 30.0  # that walk is known to find the bug
 _SECONDS_MAX: Final = 1_800.0
 _SECONDS_MIN: Final = 1e-6  # a timeout of 0 would disable the timer
 
@@ -242,10 +244,11 @@ def run_seeds(job: SearchJob) -> SearchResult:
     """Run seeds until a property is violated, or the seeds or the time run out.
 
     The mutant's own simulation level shares the processor time equally with the covering levels
-    (others that exercise its files), which get a head start.
+    (others that exercise its files). The walks get a head start, and the mutant's own the longest.
     """
     searches = [_LevelSearch(level, -_HEAD_START_SECONDS) for level in job.covering_levels]
-    searches.append(_LevelSearch(job.level, 0))
+    own_head_start = _OWN_WALK_HEAD_START_SECONDS if job.level.name in WALKS else 0
+    searches.append(_LevelSearch(job.level, -own_head_start))
     cpu_start, failure = time.process_time(), None
     # With mutated code, a single seed may take minutes or never end.
     with (
