@@ -1,4 +1,4 @@
-"""What the entries of the API reference refer to: other definitions, and private names."""
+"""Find the definitions and private names that an entry of the API reference mentions."""
 
 import re
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""What a report says about two replicas that differ."""
+"""The description of two diverged replicas in a failure report."""
 
 from leto_sim import CommandWorkload, Scenario, simulate
 from leto_sim.checkers.divergence import Replica, describe_divergence

@@ -1,4 +1,4 @@
-"""What clients that rely on expiry or scripts complain of."""
+"""The checks of key expiry and of scripts at the server level."""
 
 from random import Random
 
