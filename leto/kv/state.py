@@ -298,13 +298,20 @@ class KeyValueState:
 
     @property
     def has_unfreed_values(self) -> bool:
-        """True if deleted values are still waiting to be freed."""
+        """True if deleted values or expired keys are still waiting to be freed."""
         return self._databases.has_unfreed_values
 
-    def free_in_steps(self) -> Steps[None]:
-        """Free all deleted values in steps, without waiting for requests to trigger it."""
+    def free_in_steps(self, is_in_use: Callable[[], bool] = lambda: False) -> Steps[None]:
+        """Free all deleted values and expired keys in steps, without waiting for more log entries.
+
+        Deleting an expired key changes the keyspace, although no client can see that. So expired
+        keys wait while `is_in_use` reports that a fork exists, or that an entry is partly applied.
+        """
         while self.has_unfreed_values:
-            self._databases.free_some()
+            if is_in_use():
+                self._databases.free_some()
+            else:
+                self._databases.sweep()
             yield
 
     def track_dirty_keys(self, dirty_keys: DirtyKeys | None) -> None:

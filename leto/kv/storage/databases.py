@@ -262,9 +262,9 @@ class Databases:
 
     @property
     def has_unfreed_values(self) -> bool:
-        """True if deleted values are still waiting to be freed."""
+        """True if deleted values or expired keys are still waiting to be freed."""
         for keyspace in self._keyspaces.values():  # noqa: SIM110 - `any` is slower
-            if keyspace.unfreed_count:
+            if keyspace.has_unfreed_values:
                 return True
         return False
 
@@ -272,6 +272,11 @@ class Databases:
         """Free a bounded amount of deleted data in each database, including the internal ones."""
         for keyspace in self._keyspaces.values():
             keyspace.free_some()
+
+    def sweep(self) -> None:
+        """Do what `free_some` does, and also delete a bounded number of expired keys."""
+        for keyspace in self._keyspaces.values():
+            keyspace.sweep()
 
     def count_expired_elements(self, unix_ms: int) -> int:
         """Count the elements of collections that expire by that time."""

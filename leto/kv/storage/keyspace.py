@@ -251,8 +251,13 @@ class Keyspace:
         return self._lazy_free.unfreed_count
 
     @property
+    def has_unfreed_values(self) -> bool:
+        """True if `sweep` has work to do: expired keys to delete, or deleted values to free."""
+        return self._expiry.unswept_count + self._lazy_free.unfreed_count > 0
+
+    @property
     def memory_bytes(self) -> int:
-        """An estimate of the memory that the keys, values and expiry times use."""
+        """An estimate of the memory of the keys, values and expiry times, also unswept ones."""
         return (
             self._stored_bytes
             + self._key_count * KEY_OVERHEAD_BYTES
@@ -630,9 +635,9 @@ class Keyspace:
             self.stamp_ms = stamp_ms
             if self._expiry.keys:
                 self._hide_expired_keys()
-        if self._generation < _FORK_GENERATION and (
+        if (
             self._expiry.unswept_count or self._lazy_free.unfreed_count
-        ):
+        ) and self._generation < _FORK_GENERATION:
             self.sweep()
 
     def collections_with_expired_elements(self, unix_ms: int) -> Iterator[tuple[bytes, Collection]]:

@@ -12,7 +12,7 @@ Reading order:
 - `acl_command` serves ACL, `boot_acl` provides the users until a leader is known, and
   `cluster_config` replicates CONFIG SET.
 - `eviction` evicts keys when memory runs short, which `victims` chooses by the statistics of
-  `usage_tracker` and `read_reports`.
+  `usage_tracker` and `read_reports`. `lazy_free` frees deleted values and expired keys.
 - `consistency_check` compares the data of all nodes, and `memory_limit` derives `maxmemory`.
   `keyspace_info` and `keyspace_stats` provide INFO's fields about keys.
 """

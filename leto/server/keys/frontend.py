@@ -27,6 +27,7 @@ from leto.server.keys.interceptors import Interceptors
 from leto.server.keys.key_clients import KeyValueClientTable
 from leto.server.keys.keyspace_info import KeyspaceInfo
 from leto.server.keys.keyspace_stats import KeyspaceStats
+from leto.server.keys.lazy_free import LazyFree
 from leto.server.keys.leader_proxy import PROXIED_REQUEST, LeaderProxy
 from leto.server.keys.memory_limit import MemoryLimit
 from leto.server.keys.routing import Router
@@ -49,7 +50,6 @@ if TYPE_CHECKING:
     from leto.server.log.log import ReplicatedLog
     from leto.server.log.member import FrontendMessage, LocalMember
     from leto.server.world import ConnectionId, ProcessUsage
-    from leto.steps import Steps
     from leto.wal import Opened
 
 
@@ -74,10 +74,10 @@ class KeyValueFrontend(AdminFrontend):
         self._host = host
         self._log = log
         self._machine = machine
-        # The next two are created in `on_boot`.
+        # The next three are created in `on_boot`.
         self._consistency_check: ConsistencyCheck | None = None
         self._boot_acl: BootAcl | None = None
-        self._is_freeing = False  # a background job is freeing deleted values
+        self._lazy_free: LazyFree | None = None
         self._keyspace_events = ""  # the classes of keyspace events that this node publishes
         self._shard_manager = shard_manager = ShardManager(host, log, machine)
         self._blocked_clients = BlockedClients(
@@ -207,6 +207,7 @@ class KeyValueFrontend(AdminFrontend):
         """Create the parts that need a booted member, and start loading the ACL users."""
         host, log, restored = self._host, self._log, opened.restored
         self._health_monitor.start()
+        self._lazy_free = LazyFree(host, log, self._machine, member)
         self._consistency_check = ConsistencyCheck(host, log, self._machine, member, self.status)
         member.start_consistency_check = self._consistency_check.start
         self._shard_manager.router.clients = self.clients.connected.values()
@@ -258,14 +259,8 @@ class KeyValueFrontend(AdminFrontend):
         self._blocked_clients.serve_ready_keys()
         if self._eviction.is_enabled:
             self._eviction.update()
-        if self._machine.has_unfreed_values and not self._is_freeing:
-            self._is_freeing = True
-            self._host.background.add(self._lazy_free())
-
-    def _lazy_free(self) -> Steps[None]:
-        """Free large deleted values incrementally, as a background job."""
-        yield from self._machine.free_in_steps()
-        self._is_freeing = False
+        if self._machine.has_unfreed_values and self._lazy_free is not None:
+            self._lazy_free.start()
 
     def on_restored(self) -> None:
         """Update eviction, blocked clients, client-side caches and the boot ACL after a restore.

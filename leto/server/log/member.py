@@ -264,6 +264,11 @@ class LocalMember(LinkListener):
             if not driver.events:
                 return
 
+    @property
+    def is_building_entry(self) -> bool:
+        """True while this node builds an entry over several turns, as when it runs long scripts."""
+        return self._proposer.is_building_entry
+
     def on_disk_failure(self, reason: str) -> None:
         """Report a failed disk job to the Raft core, which will then stop."""
         self._events.append(WriteFailed(reason))

@@ -121,6 +121,11 @@ class Proposer:
         # Triggers a turn when the open batch has lingered long enough.
         self._linger_timer = Timer(host.timers, lambda: None)
 
+    @property
+    def is_building_entry(self) -> bool:
+        """True while an entry is being built over several turns."""
+        return self._build_steps is not None
+
     def end_term(self) -> None:
         """Drop the forwarded batches and any partly built entry on losing leadership."""
         self._build_steps = None

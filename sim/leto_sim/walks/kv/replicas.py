@@ -188,7 +188,10 @@ def check_memory_estimate(machine: KeyValueMachine, restored: KeyValueMachine) -
     """Fail unless a machine estimates the same memory use as one that has restored its state.
 
     An estimate that drifts would in the end reject all writes, or let the node run out of memory.
+    Both first free their expired keys, as a server does in the background.
     """
+    run_steps(machine.free_in_steps())
+    run_steps(restored.free_in_steps())
     if machine.memory_bytes != restored.memory_bytes:
         explanation = f"{machine.memory_bytes} bytes are {restored.memory_bytes} after a restore"
         raise PropertyViolated(MEMORY_ADDS_UP, explanation)
