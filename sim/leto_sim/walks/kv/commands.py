@@ -11,6 +11,7 @@ import attrs
 from leto import steps
 from leto.kv import Command, Kind, command_for, find_command
 from leto.resp import Request
+from leto.server import Server  # noqa: F401 - importing it registers the server's own commands
 from leto_sim.walks.kv.cases import load_cases, parse_case
 from leto_sim.walks.kv.transcripts import Step, load_transcripts, parse_transcript
 from leto_sim.workloads.redis_grammar import (

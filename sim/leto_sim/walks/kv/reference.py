@@ -261,14 +261,15 @@ def read_checked_contents(machine: KeyValueMachine, now_ms: int) -> Contents:
     """Read all keys as a client would, and fail if one of them is expired or empty.
 
     Each key's content is (value, expiry time, stream metadata, type name). Only a stream, which has
-    metadata, may be empty.
+    metadata, may be empty. While HOLDEXPIRY is in effect, a key rightly outlives its expiry time.
     """
     contents: dict[Key, tuple[object, ...]] = {}
     for db_index, keyspace in list(machine.keyspaces()):
+        may_expire = keyspace.expiry_paused_until_ms <= now_ms
         for key in list(keyspace) if keyspace.key_count else ():
             content = contents[db_index, key] = _read_key_content(machine, db_index, key, now_ms)
             expires_at_ms = machine.key_expires_at_ms(db_index, key)
-            is_expired = expires_at_ms is not None and expires_at_ms < now_ms
+            is_expired = may_expire and expires_at_ms is not None and expires_at_ms < now_ms
             if is_expired or (content[0] in ((), []) and not content[2]):
                 explanation = f"at {now_ms}, {key!r} of database {db_index} holds {content}"
                 raise PropertyViolated(NO_DEAD_KEYS, explanation)
