@@ -40,7 +40,7 @@ from leto.kv.types.streams.references import ACKED, DELREF, POLICIES, trim_by_po
 from leto.kv.types.streams.value import Stream, decode_entry_fields
 from leto.levels import COMMAND_LEVEL, PORTABLE_PRODUCERS_LEVEL, REDIS_8_LEVEL
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
-from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_or_defer
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, iter_chunks, run_or_defer, start_steps
 
 command = CommandGroup("stream")
 
@@ -79,7 +79,7 @@ _OPTION_LEVELS: Final = OptionLevels(
     "Append an entry to a stream",
     option_levels=_OPTION_LEVELS,
 )
-def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
+def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     """Append an entry, trim the stream, and return the entry's id.
 
     The request's id allows a range from `lowest_new_id` to `highest_new_id`, and the entry gets the
@@ -114,9 +114,20 @@ def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     stream.expire_idempotent_ids(stamp_ms)
     if options.producer:
         stream.add_idempotent_id(options.producer, options.idempotent_id, new_id)
+    if options.examines_entries:
+        return start_steps(_finish_xadd_in_steps(keyspace, key, stream, options))
     options.trim(keyspace, stream)
     keyspace.save_collection(key, stream)
     return format_id(new_id)
+
+
+def _finish_xadd_in_steps(
+    keyspace: Keyspace, key: bytes, stream: Stream, options: "_Options"
+) -> Steps[Reply]:
+    """Trim a stream by DELREF or ACKED, save it, and return the id of the entry just added."""
+    yield from options.trim_in_steps(keyspace, stream)
+    keyspace.save_collection(key, stream)
+    return format_id(stream.last_id)
 
 
 def split_off_producer(request: Request) -> tuple[Request, Request]:
@@ -177,15 +188,22 @@ def xidmprecord(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     "Delete the oldest entries of a stream",
     option_levels=_OPTION_LEVELS,
 )
-def xtrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+def xtrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     options = _Options(keyspace.command_level)
     options.read(arguments, is_adding=False)
     key = arguments[1]
     stream = keyspace.get_for_update(key, Stream)
-    trimmed = options.trim(keyspace, stream)
-    if trimmed:
-        keyspace.save_collection(key, stream)
-    return trimmed
+
+    def trim_and_save() -> "Steps[Reply]":
+        if options.examines_entries:
+            trimmed_count = yield from options.trim_in_steps(keyspace, stream)
+        else:
+            trimmed_count = options.trim(keyspace, stream)
+        if trimmed_count:
+            keyspace.save_collection(key, stream)
+        return trimmed_count
+
+    return start_steps(trim_and_save())
 
 
 @attrs.define
@@ -317,28 +335,38 @@ class _Options:
             return [legacy_id]
         return [auto_idempotent_id(fields_and_values), legacy_id]
 
+    @property
+    def examines_entries(self) -> bool:
+        """True if the policy must look at each entry, which needs `trim_in_steps`, not `trim`."""
+        return self.policy in {DELREF, ACKED}
+
+    def _count_excess_entries(self, stream: Stream) -> int:
+        """Count the entries that are beyond MAXLEN or before MINID."""
+        if self.length_max is not None:
+            return max(len(stream) - self.length_max, 0)
+        return 0 if self.min_id is None else stream.entries.count_before(self.min_id)
+
+    def trim_in_steps(self, keyspace: Keyspace, stream: Stream) -> Steps[int]:
+        """Trim the stream with DELREF or ACKED, and return the number of entries removed.
+
+        DELREF also removes the entries from the groups' pending lists, and ACKED removes only
+        entries that every group has acknowledged. Here `~` only applies the limit.
+        """
+        if self.limit and self.limit < min(len(stream), _APPROXIMATE_TRIM_ENTRIES):
+            return 0
+        count, end_id = self._count_excess_entries(stream), self.min_id or AFTER_LAST_ID
+        if self.is_approximate:
+            limit = (_APPROXIMATE_TRIM_LIMIT if self.limit is None else self.limit) or count
+            count = min(count, limit)
+        return (yield from trim_by_policy(keyspace, stream, self.policy, count, end_id))
+
     def trim(self, keyspace: Keyspace, stream: Stream) -> int:
         """Trim the stream by MAXLEN or MINID, and return the number of entries removed.
 
-        DELREF also removes the entries from the groups' pending lists, and ACKED removes only
-        entries that every group has acknowledged. Approximate trimming (`~`) removes at most
-        `limit` entries (None means the default, and 0 no limit), normally in multiples of
-        `_APPROXIMATE_TRIM_ENTRIES`.
+        Approximate trimming (`~`) removes at most `limit` entries (None means the default, and 0 no
+        limit), normally in multiples of `_APPROXIMATE_TRIM_ENTRIES`.
         """
-        count = 0
-        if self.length_max is not None:
-            count = max(len(stream) - self.length_max, 0)
-        elif self.min_id is not None:
-            count = stream.entries.count_before(self.min_id)
-        # These policies examine each entry, so `~` only applies the limit.
-        if self.policy in {DELREF, ACKED}:
-            if self.limit and self.limit < min(len(stream), _APPROXIMATE_TRIM_ENTRIES):
-                return 0
-            if self.is_approximate:
-                count = min(
-                    count, (_APPROXIMATE_TRIM_LIMIT if self.limit is None else self.limit) or count
-                )
-            return trim_by_policy(stream, self.policy, count, self.min_id or AFTER_LAST_ID)
+        count = self._count_excess_entries(stream)
         if self.is_approximate:
             # Round by entry count, not by storage blocks, which may differ on a restored node.
             limit = (_APPROXIMATE_TRIM_LIMIT if self.limit is None else self.limit) or count

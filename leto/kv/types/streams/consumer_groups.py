@@ -152,15 +152,22 @@ def _xgroup_createconsumer(keyspace: Keyspace, arguments: Request, stamp_ms: int
     "delete; 5.0.0",
     "Delete a consumer and return how many entries it had pending",
 )
-def _xgroup_delconsumer(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+def _xgroup_delconsumer(
+    keyspace: Keyspace, arguments: Request, _stamp_ms: int
+) -> Reply | Incremental[Reply]:
     """Delete a consumer (argument 4) from a group of the key (2); return its pending count."""
     stream, group = _get_group_for_update(keyspace, arguments)
     if arguments[4] not in group.consumers:
         return 0
-    pending_count = stream.remove_consumer(group, arguments[4])
+    pending_count = len(group.consumers[arguments[4]].pending)
     keyspace.charge_work(_WORK_PER_DELIVERY * pending_count)
-    keyspace.save_collection(arguments[2], stream)
-    return pending_count
+
+    def remove_and_save() -> Steps[Reply]:
+        yield from stream.remove_consumer(group, arguments[4])
+        keyspace.save_collection(arguments[2], stream)
+        return pending_count
+
+    return run_or_defer(remove_and_save(), pending_count)
 
 
 @command("XGROUP DESTROY key group", "delete; 5.0.0", "Delete a consumer group")

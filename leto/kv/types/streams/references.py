@@ -12,7 +12,7 @@ from leto.kv.commands.options import read_integer_in_range
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.types.streams.records import ID_BYTES, StreamId, read_id
+from leto.kv.types.streams.records import FIRST_ID, ID_BYTES, StreamId, next_id, read_id
 from leto.kv.types.streams.value import Stream
 from leto.resp import Reply, Request
 from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, run_or_defer
@@ -24,29 +24,41 @@ DELREF: Final = b"DELREF"  # delete the entry and its references
 ACKED: Final = b"ACKED"  # delete the entry only if it has no references
 POLICIES: Final = (KEEPREF, DELREF, ACKED)
 
+_WORK_PER_LOOKUP: Final = 50
+
 _NOT_FOUND: Final = -1
 _DELETED: Final = 1
 _STILL_REFERENCED: Final = 2
 
 
-def trim_by_policy(stream: Stream, policy: bytes, count: int, end_id: StreamId) -> int:
+def trim_by_policy(
+    keyspace: Keyspace, stream: Stream, policy: bytes, count: int, end_id: StreamId
+) -> Steps[int]:
     """Delete up to `count` of the oldest entries before `end_id`, as far as `policy` allows.
 
-    Return the number of deleted entries.
+    Return the number of deleted entries. Each entry needs a lookup in the stream and in each group.
     """
-    ids_to_delete: list[StreamId] = []
-    for record in stream.entries:
-        stream_id = record[:ID_BYTES]
-        if len(ids_to_delete) == count or stream_id >= end_id:
+    if policy == ACKED:  # the entries that a group has not read need not be examined
+        end_id = min([end_id, *[next_id(group.last_id) for group in stream.groups.values()]])
+    max_deleted_id, first_id = stream.max_deleted_id, FIRST_ID
+    lookups_per_entry = 1 + len(stream.groups)
+    deleted_count = lookups_since_pause = 0
+    while deleted_count < count:
+        record = next(stream.entries.between(first_id, end_id), None)
+        if record is None:
             break
-        if policy == DELREF or not _is_referenced(stream, stream_id):
-            ids_to_delete.append(stream_id)
-    max_deleted_id = stream.max_deleted_id
-    for stream_id in ids_to_delete:
-        _delete(stream, stream_id, policy)
+        stream_id = record[:ID_BYTES]
+        if _delete(stream, stream_id, policy) == _DELETED:
+            deleted_count += 1
+        first_id = next_id(stream_id)
+        keyspace.charge_work(_WORK_PER_LOOKUP * lookups_per_entry)
+        lookups_since_pause += lookups_per_entry
+        if lookups_since_pause >= ELEMENTS_PER_STEP:
+            lookups_since_pause = 0
+            yield
     # Trimming does not count as a deletion that leaves a gap.
     stream.max_deleted_id = max_deleted_id
-    return len(ids_to_delete)
+    return deleted_count
 
 
 def _is_referenced(stream: Stream, stream_id: StreamId) -> bool:

@@ -19,6 +19,7 @@ from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Collection
 from leto.kv.types.streams.producers import Producers
 from leto.kv.types.streams.records import FIRST_ID, ID_BYTES, Records, StreamId
 from leto.resp import INTEGER_MAX, Request, Simple
+from leto.steps import Steps, iter_small_chunks
 
 UNKNOWN: Final = -1  # an unknown count or time, as in Redis
 
@@ -274,17 +275,15 @@ class Stream(Collection):
         consumer.seen_ms = stamp_ms
         return consumer
 
-    def remove_consumer(self, group: ConsumerGroup, consumer_name: bytes) -> int:
-        """Remove a consumer and its pending entries, and return the number of those entries."""
-        consumer = group.consumers.get(consumer_name)
-        if consumer is None:
-            return 0
-        pending = list(consumer.pending)
-        for stream_id in pending:
-            self.acknowledge(group, stream_id)
+    def remove_consumer(self, group: ConsumerGroup, consumer_name: bytes) -> Steps[None]:
+        """Remove a consumer and its pending entries in steps."""
+        pending = group.consumers[consumer_name].pending.copy()
+        for stream_ids in iter_small_chunks(pending):
+            for stream_id in stream_ids:
+                self.acknowledge(group, stream_id)
+            yield
         del group.consumers[consumer_name]
         self.size_bytes -= _name_overhead_bytes(consumer_name)
-        return len(pending)
 
     def deliver(self, group: ConsumerGroup, delivery: Delivery) -> None:
         """Record a delivery or release in the pending lists, replacing the entry's previous one."""
