@@ -70,6 +70,7 @@ from leto.kv.storage.databases import (
     FlushHook,
     ScriptRecord,
 )
+from leto.kv.storage.meter import ResourceMeter, session_reply_bytes
 from leto.kv.storage.prng import Prng
 from leto.kv.transactions import (
     Read,
@@ -250,7 +251,8 @@ class KeyValueMachine(KeyValueState):
             self.session_table(),
             strip_routing_key(request, self.command_level),
             partial(
-                _execute_without_pausing,
+                _execute_for_session,
+                self.meter,
                 self._build_inner_command_executor(prefixed_request),
                 db_index,
             ),
@@ -637,8 +639,18 @@ def _execute_if_supported(
     return execute(db_index, request)
 
 
-def _execute_without_pausing(execute: Execute, db_index: int, request: Request) -> Reply:
-    return run_to_end(execute(db_index, request))
+def _execute_for_session(
+    meter: ResourceMeter, execute: Execute, db_index: int, request: Request
+) -> Reply:
+    """Execute a session's write without pausing, and reserve the memory for copying its reply.
+
+    Raises:
+        CommandError: The request is on trial, and the copies would not fit in memory.
+    """
+    reply = run_to_end(execute(db_index, request))
+    if meter.temporary_bytes_left is not None:
+        meter.reserve_temporary(session_reply_bytes(reply))
+    return reply
 
 
 def deny_growth(request: Request, error: ErrorReply) -> Request:

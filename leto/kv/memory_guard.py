@@ -33,6 +33,10 @@ _ENTRY_WORK_MAX: Final = 40_000_000  # several seconds; after this, no more tria
 _SCRIPT_OVERDRAFT_BYTES: Final = 1 << 20
 
 _STRING_READERS: Final = frozenset({"get", "getdel", "getex", "getset", "mget", "set"})
+# With a count, these return any number of elements.
+_COUNTED_POPS: Final = frozenset(
+    b"LPOP RPOP SPOP ZPOPMIN ZPOPMAX LMPOP ZMPOP BLMPOP BZMPOP".split()
+)
 # The writes of these groups store at most the members of their keys, each at this multiple of its
 # size, including temporary values.
 _MEMBER_GROUPS: Final = frozenset({"geo", "set", "sorted-set"})
@@ -58,7 +62,9 @@ def needs_trial(meter: ResourceMeter, request: Request, *, is_queued: bool = Fal
         return False
     if command.name == "session":
         inner_request = session_inner_request(request)
-        return bool(inner_request) and needs_trial(meter, inner_request)
+        return bool(inner_request) and (
+            _may_pop_many(inner_request) or needs_trial(meter, inner_request)
+        )
     if returns_string(command):
         is_returned = command.name != "set" or b"GET" in map(bytes.upper, request[3:])
         return meter.has_paged_strings and is_returned
@@ -67,6 +73,15 @@ def needs_trial(meter: ResourceMeter, request: Request, *, is_queued: bool = Fal
     copies_elements = command.group == "stream" and "fast" not in command.flags
     is_slow_read = command.kind is Kind.READ and "fast" not in command.flags
     return is_queued and (is_slow_read or copies_elements or command.needs_memory_check is not None)
+
+
+def _may_pop_many(request: Request) -> bool:
+    """Return whether a request is a pop with more arguments than a key, such as a count.
+
+    A plain pop needs no trial, because its reply takes the place of the elements that it removes.
+    A session, however, also encodes and decodes the reply, which takes several times as much.
+    """
+    return bool(request[2:]) and request[0].upper() in _COUNTED_POPS
 
 
 def returns_string(command: Command) -> bool:

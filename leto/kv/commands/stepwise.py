@@ -70,6 +70,11 @@ def build_reply_from_parts(
     return IncrementalAggregate(map(make_reply, chain(((),), map(tuple, parts))), join_steps)
 
 
+def charge_elements(keyspace: Keyspace, count: int) -> None:
+    """Charge the work for `count` elements, for a command that arranges its own steps."""
+    keyspace.charge_work(_WORK_PER_ELEMENT * count)
+
+
 def reserve_elements(keyspace: Keyspace, count: int, element_bytes: int) -> None:
     """Reserve memory for a temporary container of `count` elements, or raise `CommandError`.
 

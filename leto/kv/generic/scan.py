@@ -25,6 +25,7 @@ _DEFAULT_COUNT: Final = 10  # the same as in Redis
 # A larger COUNT is reduced to this, so that it cannot block other clients.
 _COUNT_MAX: Final = 10_000
 _WORK_PER_ELEMENT: Final = 10
+_ELEMENT_BYTES: Final = 200  # the tuples, dict item and formatted score of one scanned element
 # Python's int() limits the number of digits.
 _CURSOR: Final = re.compile(rb"(?:[+-]?[0-9]{1,4000})?")
 _CURSOR_LIMIT: Final = 2**64
@@ -68,7 +69,9 @@ def scan_elements(
         raise
     scanned = value.scan_sorted() if keyspace.command_level >= ORDERED_SCANS_LEVEL else None
     if scanned is None:
-        cursor, scanned = value.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
+        count = options.get_int("COUNT", _DEFAULT_COUNT)
+        keyspace.meter.reserve_temporary(_ELEMENT_BYTES * min(count, len(value)))
+        cursor, scanned = value.scan(cursor, count)
     else:
         cursor = 0
     keyspace.charge_work(_WORK_PER_ELEMENT * len(scanned))

@@ -34,6 +34,8 @@ _INPUT_REPEATS_MAX: Final = 2
 
 _REFERENCE_BYTES: Final = 16  # in a list, and in the tuple that is built from it
 _OBJECT_BYTES: Final = 56
+_ENCODING_BYTES: Final = 300  # for each member of a reply; `bytes.join` needs 80 for each piece
+_SESSION_COPIES: Final = 2  # of each string: the encoded one, and the decoded one
 
 
 @attrs.frozen
@@ -71,10 +73,16 @@ class ResourceMeter:
         self.growth_bytes_left = 0
         self.refusal: ErrorReply | None = None
         self.has_paged_strings = False
+        self._original: ResourceMeter | None = None  # set on a copy
 
     def copy(self) -> "ResourceMeter":
-        """Return a meter with the current limits for reads, for work that continues later."""
+        """Return a meter with the current limits for reads, for work that continues later.
+
+        The copy's refusals are also recorded in this meter. Otherwise a request could pass its
+        trial with an error reply, and then be applied without any limit.
+        """
         copy = ResourceMeter()
+        copy._original = self._original or self
         copy.temporary_bytes_left = self.temporary_bytes_left
         copy.has_paged_strings = self.has_paged_strings
         return copy
@@ -133,18 +141,29 @@ class ResourceMeter:
     def _raise_refusal(self, error: ErrorReply) -> NoReturn:
         """Remember `error` as the reason for an exceeded limit, and end the command with it."""
         self.refusal = error
+        if self._original is not None:
+            self._original.refusal = error
         raise CommandError(error)
+
+
+def session_reply_bytes(reply: Reply) -> int:
+    """Estimate the memory that a session needs to encode a reply, store it and decode it again."""
+    if isinstance(reply, bytes):
+        return _ENCODING_BYTES + _SESSION_COPIES * len(reply)
+    return _ENCODING_BYTES + sum(map(session_reply_bytes, _members_of(reply)))
 
 
 def reply_memory_bytes(reply: Reply) -> int:
     """Estimate the memory of a reply, as if it shared no strings with the data."""
     if isinstance(reply, bytes):
         return _REFERENCE_BYTES + len(reply)
-    members: tuple[Reply, ...] = ()
+    return _OBJECT_BYTES + sum(map(reply_memory_bytes, _members_of(reply)))
+
+
+def _members_of(reply: Reply) -> tuple[Reply, ...]:
+    """Return the members or pairs of an aggregate reply. A scalar has none."""
     if isinstance(reply, tuple):
-        members = reply
-    elif isinstance(reply, SetReply):
-        members = reply.members
-    elif isinstance(reply, MapReply | PairsReply):
-        members = reply.pairs
-    return _OBJECT_BYTES + sum(map(reply_memory_bytes, members))
+        return reply
+    if isinstance(reply, SetReply):
+        return reply.members
+    return reply.pairs if isinstance(reply, MapReply | PairsReply) else ()

@@ -20,7 +20,7 @@ computed from the registers (Ertl, *New cardinality estimation algorithms for Hy
 
 import math
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, TypeAlias, TypeGuard
 
 from leto.kv import errors
@@ -112,8 +112,10 @@ def pfmerge(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
 
     def merge() -> Steps[Reply]:
         registers = yield from _merge(keyspace, arguments[1:])
-        ranks = {index: rank for index, rank in enumerate(registers) if rank}
-        value = _encode(ranks)
+        if _may_be_sparse(_REGISTERS - registers.count(0)):
+            value = _encode({index: rank for index, rank in enumerate(registers) if rank})
+        else:  # a dict of all ranks would take more than a megabyte
+            value = _encode_dense(registers)
         keyspace.meter.reserve_growth(len(value) - len(keyspace.get(arguments[1]) or b""))
         keyspace.replace(arguments[1], value)
         return OK
@@ -226,11 +228,20 @@ def _decode_sparse(value: bytes | None) -> _Ranks:
 
 def _encode(ranks: _Ranks) -> bytes:
     """Encode registers in the sparse format if they fit, and otherwise in the dense format."""
-    if 2 * len(ranks) < _SPARSE_BYTES_MAX and max(ranks.values(), default=0) <= _SPARSE_RANK_MAX:
+    if _may_be_sparse(len(ranks)) and max(ranks.values(), default=0) <= _SPARSE_RANK_MAX:
         sparse = _SPARSE_HEADER + b"".join(_encode_sparse_runs(ranks))
         if len(sparse) <= _SPARSE_BYTES_MAX:
             return sparse
-    registers = [ranks.get(index, 0) for index in range(_REGISTERS)]
+    return _encode_dense([ranks.get(index, 0) for index in range(_REGISTERS)])
+
+
+def _may_be_sparse(used_register_count: int) -> bool:
+    """Return whether so few registers are not zero that the sparse format is worth trying."""
+    return 2 * used_register_count < _SPARSE_BYTES_MAX
+
+
+def _encode_dense(registers: Iterable[int]) -> bytes:
+    """Encode the ranks of all registers in the dense format."""
     quads = zip(*[iter(registers)] * 4, strict=True)
     packed_quads = [a | b << 6 | c << 12 | d << 18 for a, b, c, d in quads]
     return _DENSE_HEADER + b"".join([packed.to_bytes(3, "little") for packed in packed_quads])

@@ -19,7 +19,7 @@ from leto.kv.commands.options import (
     read_multi_pop,
     read_options,
 )
-from leto.kv.commands.stepwise import build_reply, run_stepwise
+from leto.kv.commands.stepwise import build_reply, charge_elements, run_stepwise
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.chunked_list import ChunkedList
@@ -33,6 +33,7 @@ command = CommandGroup("list")
 _OVERHEAD_BYTES: Final = 50  # per element: a bytes object and its slot in a chunk
 # A search only compares elements, so its steps can be larger.
 _SCANNED_PER_STEP: Final = 20 * ELEMENTS_AT_ONCE
+_POPPED_BYTES: Final = 16  # per popped element: its references in a list and in the reply
 
 
 class List(Collection):
@@ -178,6 +179,8 @@ def pop_elements(
     list_ = keyspace.get_for_update(key, List)
     index = 0 if left else -1
     popped = tuple([list_.remove(index) for _ in range(min(count, len(list_)))])
+    if count > 1:
+        charge_elements(keyspace, len(popped))
     keyspace.save_collection(key, list_)
     return popped
 
@@ -191,10 +194,13 @@ def _pop_many(keyspace: Keyspace, key: bytes, count: int, *, left: bool) -> Step
     existing = keyspace.get_collection(key, List)
     if existing is None or min(count, len(existing)) <= ELEMENTS_AT_ONCE:
         return None
+    popped_count = min(count, len(existing))
+    keyspace.meter.reserve_temporary(_POPPED_BYTES * popped_count)
+    charge_elements(keyspace, popped_count)
 
     def pop_in_steps() -> "Steps[Reply]":
         list_ = keyspace.get_for_update(key, List)
-        indices = repeat(0 if left else -1, min(count, len(list_)))
+        indices = repeat(0 if left else -1, popped_count)
         popped = yield from collect(map(list_.remove, indices))
         keyspace.save_collection(key, list_)
         reply = tuple(popped)

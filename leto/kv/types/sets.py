@@ -184,7 +184,7 @@ def spop(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
         return errors.SYNTAX
     count = read_integer_in_range(options[0], 0, errors.NOT_POSITIVE) if options else 1
     existing = keyspace.get_collection(key, Set)
-    popped_count = min(count, 0 if existing is None else len(existing))
+    popped_count = reserve_sample(keyspace, count, 0 if existing is None else len(existing))
     return run_stepwise(
         keyspace, _pop_random(keyspace, key, count, has_count=bool(options)), popped_count
     )

@@ -19,7 +19,7 @@ from leto.kv.memory_guard import needs_trial, returns_string
 from leto.kv.script_effects import has_script
 from leto.kv.storage.meter import Headroom
 from leto.levels import COMMAND_LEVEL
-from leto.resp import IncrementalAggregate
+from leto.resp import ErrorReply, IncrementalAggregate
 from leto.steps import Incremental, run_steps
 
 KB = 1024
@@ -116,6 +116,9 @@ def check(machine, command, request, wrap=None):
         assert cost.work <= 100 * arg_count, what
     headroom_bytes = HEADROOM.growth_bytes + HEADROOM.temporary_bytes
     limit_bytes = headroom_bytes + STEP_BYTES + base_bytes + SCRIPT_BYTES * (wrap is in_script)
+    if wrap is None and not needs_trial(machine.meter, request):
+        # Such a write never runs on a fork. So a node frees what it removes, unlike this test.
+        limit_bytes += max(0, -cost.growth_bytes)
     assert cost.peak_bytes <= limit_bytes, what
     explained_calls = ARGUMENT_CALLS * arg_count + CALLS_PER_WORK_UNIT * cost.work
     assert cost.calls <= BASE_CALLS + explained_calls + STEP_CALLS * cost.steps, what
@@ -144,3 +147,62 @@ def test_a_command_stays_within_what_it_was_admitted_for(machine, command):
 @pytest.mark.parametrize("command", data_commands(), ids=lambda command: command.name)
 def test_a_command_stays_within_what_it_was_admitted_for_on_large_values(large_machine, command):
     check_command(large_machine, command, plain_count=12, wrapped_count=2, repeats_max=10)
+
+
+def words(command):
+    return tuple(command.encode().split())
+
+
+@pytest.mark.parametrize(
+    "wrap,command",
+    [
+        (in_transaction, "HGETALL hash:large"),
+        (in_transaction, "XRANGE stream:large - +"),
+        (in_session, "LPOP list:large 2000"),
+        (in_session, "SPOP set:large 4000"),
+        (in_session, "ZMPOP 1 sorted-set:large MIN COUNT 4000"),
+        (in_script, "ZPOPMIN sorted-set:large 4000"),
+    ],
+)
+def test_a_write_whose_reply_does_not_fit_is_rejected_before_it_is_logged(machine, wrap, command):
+    request, node = wrap(words(command)), machine.fork()
+    assert has_script(request) or needs_trial(machine.meter, request)
+
+    (logged,) = run_steps(machine.prepare(STAMP_MS, 1 << 25).rewrite_requests([request]))
+    reply = node.apply(logged, STAMP_MS)
+
+    assert isinstance(reply, ErrorReply)
+    assert "OOM" in reply.message
+    assert machine.data_bytes == node.data_bytes
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "XTRIM stream:large MAXLEN 0 DELREF",
+        "XADD stream:large ACKED MAXLEN 0 * field value",
+        "XGROUP DELCONSUMER stream:large group consumer",
+    ],
+)
+def test_a_command_that_visits_many_stream_entries_runs_in_steps(machine, command):
+    node = machine.fork()
+    node.apply(words("XREADGROUP GROUP group consumer COUNT 1 STREAMS stream:large >"), STAMP_MS)
+
+    started = node.begin(words(command), STAMP_MS)
+
+    assert sum(1 for _ in started.steps) >= 4
+
+
+def test_a_pop_frees_the_members_while_it_builds_its_reply():
+    node = KeyValueMachine()
+    tracemalloc.start()
+    try:
+        node.apply((b"ZADD", b"key", *[b"%d" % (index // 2) for index in range(12_000)]), STAMP_MS)
+        old_bytes, _ = tracemalloc.get_traced_memory()
+        tracemalloc.reset_peak()
+        node.apply(words("ZPOPMIN key 6000"), STAMP_MS)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert peak_bytes < 1.5 * old_bytes

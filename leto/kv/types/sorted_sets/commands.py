@@ -56,6 +56,7 @@ SCORE: Final = struct.Struct(">d")  # the format of a score in `SortedSet.dump`
 # The tuple, its float and its slot in `IndexedScores`. Entries depend on this estimate, so a packed
 # member counts the same.
 _ENTRY_OVERHEAD_BYTES: Final = ELEMENT_OVERHEAD_BYTES + 96
+_POPPED_BYTES: Final = 128  # per popped member: the pair and the score in the reply
 _LISTPACK_MEMBERS_MAX: Final = 128  # Redis's default for `zset-max-listpack-entries`
 
 
@@ -482,6 +483,7 @@ def pop_members(keyspace: Keyspace, key: bytes, count: int, *, highest: bool) ->
     count = min(count, len(sorted_set))
     if not count:
         return []
+    keyspace.meter.reserve_temporary(_POPPED_BYTES * count)
     start = len(sorted_set) - count if highest else 0
     entries = yield from sorted_set.pop_rank_range(start, start + count)
     keyspace.save_collection(key, sorted_set)
