@@ -69,6 +69,11 @@ def _iter_then_call(chunks: Iterator[bytes], on_end: Callable[[], None]) -> Iter
     on_end()
 
 
+def _never() -> bool:
+    """Return False. This is the default for `is_in_use` in `free_in_steps`."""
+    return False
+
+
 def _ignore_shard_map_change(_args: Request) -> None:
     """Do nothing. This is the default for `on_shard_map_changed`."""
 
@@ -301,7 +306,7 @@ class KeyValueState:
         """True if deleted values or expired keys are still waiting to be freed."""
         return self._databases.has_unfreed_values
 
-    def free_in_steps(self, is_in_use: Callable[[], bool] = lambda: False) -> Steps[None]:
+    def free_in_steps(self, is_in_use: Callable[[], bool] = _never) -> Steps[None]:
         """Free all deleted values and expired keys in steps, without waiting for more log entries.
 
         Deleting an expired key changes the keyspace, although no client can see that. So expired
