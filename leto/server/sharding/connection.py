@@ -56,7 +56,7 @@ class _PendingRequest:
     requests: Sequence[Request]
     on_response: ResponseCallback
     submitted_at: Micros
-    replies: list[bytes] = attrs.Factory(list)
+    replies: list[bytes] = attrs.field(factory=list)
 
 
 def parse_reply(reply: bytes) -> Reply:
