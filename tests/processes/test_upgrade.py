@@ -323,11 +323,13 @@ def test_an_upgrade_loses_nothing_and_does_nothing_twice(
         writer.start()
 
     monkeypatch.delenv("PYTHONPATH")
-    for node in nodes:
+    for node, writer in zip(nodes, writers, strict=True):
         time.sleep(0.3)  # old and new nodes serve together
         assert 0 == node.stop()
         node.flags = (*(flag for flag in node.flags if flag not in flags), *FORWARD)
         start(node)
+        # An old node fails a read in this way when it stops, or loses its connection to the leader.
+        del writer.errors["no leader has confirmed the read in time"]
     time.sleep(0.3)
     for writer in writers:
         writer.stop()
