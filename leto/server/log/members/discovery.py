@@ -15,7 +15,7 @@ from typing import Final
 
 from leto.raft.status import Status
 from leto.raft.types import Micros
-from leto.resp import Reply
+from leto.resp import ErrorReply, Reply
 from leto.server.addresses import Address, parse_address
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
@@ -100,11 +100,16 @@ class PeerDiscovery:
     def _on_response(self, reply: Reply) -> None:
         """Process the reply to a probe, then move on to the next address.
 
-        A blank node belongs to no cluster yet, so its reply is ignored.
+        A blank node belongs to no cluster yet, so its reply is ignored. An address that asks for a
+        password counts as confirmed: without a secret, more probes would only add to its count of
+        NOAUTH errors.
         """
+        assert self._probe is not None, "got a reply although no probe is running"
         result = parse_probe_result(reply)
         if result is not None and not result.is_blank:
             self._handle_probe_result(result)
+        elif isinstance(reply, ErrorReply) and reply.message.startswith("NOAUTH"):
+            self._mark_confirmed(self._probe.address)
         self._schedule_next_probe()
 
     def _schedule_next_probe(self) -> None:
@@ -160,7 +165,7 @@ class PeerDiscovery:
             self._probed.setdefault(result.leader_address, False)
 
     def _mark_confirmed(self, address: str) -> None:
-        """Record that a -join address leads to this cluster, so it needs no further probes."""
+        """Stop probing a -join address, as long as this node has a leader and all its links."""
         self._unconfirmed_addresses = tuple(
             [unconfirmed for unconfirmed in self._unconfirmed_addresses if unconfirmed != address]
         )

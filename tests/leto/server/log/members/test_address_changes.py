@@ -166,3 +166,19 @@ def test_an_address_at_which_the_member_is_not_found_is_not_recorded(world):
     assert {"id1": 15379, "id2": 25379} == places(founder)
     (warning,) = founder.messages("member not reachable at its advertised address")
     assert ("id2", "connection refused") == (warning["peer"], warning["reason"])
+
+
+def test_nodes_without_a_secret_stop_probing_a_join_address_that_asks_for_a_password(world):
+    client = world.client(world.cluster()[0])
+    assert OK == client.execute("CONFIG SET requirepass p")
+    assert OK == client.execute("AUTH p")
+    for machine in world.machines[1:]:
+        machine.kill()
+        machine.start()
+    world.run(15_000)
+    errors_before = client.execute("INFO errorstats")
+
+    world.run(25_000)
+
+    assert b"NOAUTH" in errors_before
+    assert errors_before == client.execute("INFO errorstats")
