@@ -59,6 +59,7 @@ class ServerMachine:
     peer_port: int = 15379  # a change takes effect at the server's next start
     process: Process | None = None
     incarnation: ServerIncarnation | None = None  # the observer of the current process
+    stray_process: Process | None = None  # another server that holds the peer port meanwhile
     incarnation_count: int = 0
     command_level: int = COMMAND_LEVEL  # the level that its latest incarnation advertises
     may_stop: bool = False  # an exit is expected: a stop was requested, or the disk failed
@@ -357,6 +358,7 @@ class ServerCluster:
         """
         if machine.process is not None or machine.is_gone:
             return
+        self._end_stray_server(machine)
         self.network.restore_power(machine.host)
         for deletion in machine.deletions:
             deletion.remove_file_before_start(machine.directory)
@@ -404,6 +406,30 @@ class ServerCluster:
         if machine.disk_space is not FreeSpace.ENOUGH:
             self.set_disk_space(machine, machine.disk_space)
 
+    def start_stray_server(self, machine: ServerMachine, settings: Settings) -> None:
+        """Run an empty server that is not one of the cluster's, while the machine's own is down.
+
+        It ends when that server starts again, or the power is cut. The checkers do not observe it.
+        """
+        rng = stream(self.scenario.seed, "stray", machine.name, machine.incarnation_count)
+        server = Server(settings, rng)
+        process = machine.stray_process = self._new_process(
+            settings.name, machine.host, server, machine.clock, self.event_recorder
+        )
+        process.disk_queue = DiskQueue(
+            SimulatedDirectory(), self.scheduler, rng, self.disk_timing, process.deliver
+        )
+        self.network.listen(process.sockets, Port.CLIENT, settings.listen)
+        self.network.listen(process.sockets, Port.PEER, settings.peer_bind)
+        self.log_event(f"{settings.name} starts at {settings.peer_bind} with -join {settings.join}")
+        process.start()
+
+    def _end_stray_server(self, machine: ServerMachine) -> None:
+        """Kill the machine's stray server, unless it has none or that has exited by itself."""
+        process, machine.stray_process = machine.stray_process, None
+        if process is not None and not process.has_ended:
+            process.kill()
+
     def _limit_advertised_level(
         self, sender: ServerMachine, process: Process, order: Transmit
     ) -> bytes:
@@ -437,6 +463,7 @@ class ServerCluster:
 
     def cut_power(self, machine: ServerMachine) -> None:
         """Cut the machine's power, which ends its process and may lose unsynced data."""
+        self._end_stray_server(machine)
         process = self._end_incarnation(machine)
         if process is None:
             self.network.cut_power(None, machine.host)
@@ -496,6 +523,17 @@ class ServerCluster:
         """Give the machine a new peer port, which its server uses from its next start."""
         machine.peer_port += 1
         self.log_event(f"{machine.name} will move to {machine.peer_address} at its next start")
+
+    def change_host(self, machine: ServerMachine) -> None:
+        """Give a machine whose server is down a new IP address, also in every -join setting."""
+        old_address = machine.client_address
+        machine.host = f"10.0.3.{len(self._name_by_host) + 1}"
+        self._name_by_host[machine.host] = machine.name
+        self.addresses[self.addresses.index(old_address)] = machine.client_address
+        for any_machine in self.machines:
+            if any_machine.join is not None:
+                any_machine.join = any_machine.join.replace(old_address, machine.client_address)
+        self.log_event(f"{machine.name} moves to {machine.host}")
 
     def run_client(
         self,

@@ -7,6 +7,7 @@ They use the simulated network, the disks and the checkers of `leto_sim.server_l
 - `limits`: the limits and options that a seed may choose.
 - `cluster`: the simulated servers, and how they must recover in the end.
 - `operator`: the operator who changes the membership at any time.
+- `stray_server`: a server that is started by mistake at a member's address.
 - `connection`: a client's connection, and the rules for any reply.
 - `operations`: the commands that clients send, and the ways to wrap them.
 - `reference`: the model that predicts each reply.

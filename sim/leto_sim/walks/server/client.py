@@ -22,7 +22,9 @@ from typing import Final
 
 import attrs
 
+from leto.kv.storage.databases import ENTRY_FULL_REASON
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
+from leto.server import Limits
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.expiry_client import EXPIRES_IN_TIME
 from leto_sim.server_level.redis_client import request_outcome_of
@@ -54,6 +56,8 @@ _EXPECTED_ERRORS: Final = (
     "needs every node to support command level",
     "RAFT UPGRADE",
 )
+# Errors for a write, or a script's effects and reply, that exceed `Limits.write_bytes_max`.
+_SIZE_ERRORS: Final = ("bytes, but the limit is", ENTRY_FULL_REASON)
 
 
 class Feature(Enum):
@@ -119,6 +123,8 @@ class Client:
         self.features = features
         self.result_count = 0
         self._model = model
+        write_bytes_max = cluster.scenario.limits.write_bytes_max
+        self._has_low_write_limit = write_bytes_max < Limits().write_bytes_max
         self._position = 0  # the reference model's position that the last operation read or wrote
         # A read of the watched key, and the replies that it may have had at the time of WATCH.
         self._watched: tuple[Request, Sequence[Reply]] | None = None
@@ -244,13 +250,15 @@ class Client:
         """
         operation, reply = attempt.operation, replies[-1]
         for read, cached_reply in attempt.outdated:
-            # The key may have returned to its old value, which an earlier request has cached anew.
+            # Check again that the cached reply is out of date. Since this request was sent, the key
+            # may have changed back to its old value, and an earlier read may have cached it again.
             if (read, cached_reply) in self._outdated_since(attempt.node_applied_position):
                 raise self._violation(
                     PUSHES_ARRIVE, operation, f"a result, but has not invalidated the cached {read}"
                 )
         is_aborted = attempt.is_watched and (reply is None or reply is NULL_ARRAY)
-        outcome = RequestOutcome.REJECTED if is_aborted else outcome_of(reply)
+        is_rejected = is_aborted or self._is_expected_size_error(reply)
+        outcome = RequestOutcome.REJECTED if is_rejected else outcome_of(reply)
         if outcome is RequestOutcome.REJECTED and operation.wrapping is not Wrapping.SESSION:
             if operation.position is not None:
                 raise self._violation(
@@ -272,6 +280,14 @@ class Client:
         self.result_count += 1
         if Feature.CACHE in self.features or Feature.BROADCAST_CACHE in self.features:
             self._cache_results(operation, results)
+
+    def _is_expected_size_error(self, reply: Reply) -> bool:
+        """Return whether a reply rejects a write as too large, in a walk with a lowered limit."""
+        return (
+            self._has_low_write_limit
+            and isinstance(reply, ErrorReply)
+            and any(fragment in reply.message for fragment in _SIZE_ERRORS)
+        )
 
     def _check_write(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
         """Check that a write is committed, has the expected results, and keeps the client's order.

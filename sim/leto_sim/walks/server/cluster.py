@@ -45,12 +45,14 @@ class TurnRecorder(EventRecorder):
     Attributes:
         last_process: The name of the process that took the last turn.
         last_signature: The signature of that turn.
+        expected_errors: The beginnings of the errors that the injected faults may make servers log.
     """
 
     def __init__(self, journal: Journal) -> None:
         super().__init__(journal)
         self.last_process = ""
         self.last_signature: frozenset[object] = frozenset()
+        self.expected_errors: tuple[str, ...] = _EXPECTED_ERRORS
         self._signature: set[object] = set()
 
     def on_action(self, process: Process, action: world.ServerEvent | world.ServerAction) -> None:
@@ -68,7 +70,7 @@ class TurnRecorder(EventRecorder):
         elif type(action) is world.LogLine:
             self._signature.add(action.event)
             if action.level is world.LogLevel.ERROR and not action.event.startswith(
-                _EXPECTED_ERRORS
+                self.expected_errors
             ):
                 raise PropertyViolated(NO_ERROR_LOGGED, f"{action}", node=process.name)
         else:
@@ -126,7 +128,8 @@ class WalkedCluster(ServerLevelRun):
     def bootstrap_without_last_node(self) -> None:
         """Keep the last node down until RAFT FOUND WITHOUT has created the cluster.
 
-        Do nothing unless each node's -join lists all nodes, and the others are a majority.
+        Do nothing unless each node's -join lists all nodes, and the others are a majority. The
+        operator first names the wrong nodes: an unknown one, a majority, or one that is running.
 
         Raises:
             PropertyViolated: They create it unasked, although the silent node could have data.
@@ -135,7 +138,12 @@ class WalkedCluster(ServerLevelRun):
         if not self.cluster.scenario.join_lists_all_nodes or len(early_machines) <= 1:
             return
         self.cluster.kill(late_machine)
-        self._run_for(_SHORT_WAIT_US)
+        addresses = self.cluster.addresses
+        for wrong_addresses in (f"{late_machine.host}:1", " ".join(addresses[1:]), addresses[1]):
+            self._run_for(_SHORT_WAIT_US // 3)
+            command = f"RAFT FOUND WITHOUT {wrong_addresses}"
+            self.server_operator.send_expecting_rejection(early_machines[0], command)
+        self.run_until(lambda: self.server_operator.has_no_pending_change, "no reply to RAFT FOUND")
         if self.leaders():
             explanation = f"a cluster is created although {late_machine.name} has never responded"
             raise PropertyViolated(ONE_CLUSTER, explanation)
@@ -166,11 +174,14 @@ class WalkedCluster(ServerLevelRun):
         return bool(names)
 
     def heal(self) -> None:
-        """End all faults, upgrade any old node, and wait for a forced recovery to finish."""
+        """End all faults, upgrade any old node, and wait for a forced recovery or a move to end."""
         self.operator.lose_quorum(())  # no victims: cancel any pending loss of quorum
         self.cluster.upgrade()
         self.nemesis.heal_all()
         self.run_until(lambda: not self.operator.is_recovering, "the survivors do not recover")
+        self.run_until(
+            lambda: not self.server_operator.is_moving_host, "a node's new host is not recorded"
+        )
 
     @property
     def has_installed_snapshot(self) -> bool:

@@ -22,6 +22,7 @@ from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.walks.scenario import Step, WalkScenario
 from leto_sim.walks.server.cluster import TurnRecorder, WalkedCluster
 from leto_sim.walks.server.limits import HEARTBEAT_US
+from leto_sim.walks.server.stray_server import draw_stray_settings
 from leto_sim.walks.walk import Walk, action
 from leto_sim.world.result import PropertyViolated, RunResult
 from leto_sim.world.time import MS
@@ -211,6 +212,26 @@ class ClusterWalk(Walk):
         if self._may_destroy_disks:
             self._inject_at_victim(rng, faults.MoveServer, _draw_downtime_us(rng))
 
+    @action(share=0.3)
+    def move_to_new_host(self, rng: Random) -> None:
+        """Restart a random server at a new IP address without JOIN, in walks that may lose data."""
+        if self._may_destroy_disks and not self._is_fault_free:
+            self._operator.move_to_new_host(self._choose_victim(rng))
+
+    @action(share=0.2)
+    def start_stray_server(self, rng: Random) -> None:
+        """Crash a random server, and run a misconfigured one at its address until it restarts.
+
+        Not with shards: `disaster-walk` covers other clusters next to them.
+        """
+        victim, cluster = self._choose_victim(rng), self._cluster
+        if self._is_fault_free or victim.process is None or cluster.scenario.planned_splits:
+            return
+        self._inject_fault(faults.Crash(cluster.machines.index(victim), draw_duration_us(rng)))
+        self._turn_recorder.expected_errors += ("TWO CLUSTERS",)
+        cluster.start_stray_server(victim, draw_stray_settings(rng, cluster, victim))
+        self.wait(rng)
+
     @action(share=0.5, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
         """Destroy a quorum permanently, in walks that may lose data.
@@ -388,7 +409,7 @@ class ClusterWalk(Walk):
         if self._cluster.scenario.repairs and not self._is_fault_free:
             self._operator.delete_file(self._choose_victim(rng), draw_duration_us(rng))
 
-    @action(share=0.5)
+    @action(share=0.5, weight=1.5)
     def disturb_repair(self, rng: Random) -> None:
         """Crash a server whose data is damaged or being repaired, or hang or damage its disk."""
         machines = self._cluster.machines
@@ -398,12 +419,13 @@ class ClusterWalk(Walk):
             disturbances: Sequence[faults.ServerFault] = (
                 faults.Crash(victim, 1),
                 faults.CutPower(victim, 1),
+                faults.CutPowerWhileSaving(victim, 1),
                 faults.StallDisk(victim, draw_duration_us(rng)),
                 faults.DamageDisk(victim, faults.DiskDamage.FLIPPED, dies=False),
             )
-            self._inject_fault(rng.choices(disturbances, weights=(2, 2, 2, 1))[0])
+            self._inject_fault(rng.choices(disturbances, weights=(2, 2, 2, 2, 1))[0])
 
-    @action(share=0.8)
+    @action(share=0.8, weight=2)
     def damage_disk(self, rng: Random) -> None:
         """Corrupt the stored data of a random server, in walks that may lose data."""
         if self._may_destroy_disks:

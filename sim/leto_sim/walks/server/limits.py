@@ -119,6 +119,9 @@ _MEMBERSHIP_LIMITS: Final[_Choices] = {
     "FILE_CHECK_INTERVAL_US": (None, 6 * HEARTBEAT_US, 20 * HEARTBEAT_US),
     "FILE_CHECK_READ_BYTES": (None, 500),
     "FILE_CHECK_PAUSE_US": (None, 100),
+    # How often another cluster at a member's address is probed, and when it counts as gone.
+    "_PROBE_INTERVAL_US": (2 * HEARTBEAT_US,),
+    "_GONE_AFTER_US": (8 * HEARTBEAT_US,),
 }
 _KEY_VALUE_LIMITS: Final[_Choices] = {
     "hang_up_percent": (None, None, 15),  # of the clients that have just sent something
@@ -135,6 +138,8 @@ SERVER_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,
     **_MEMBERSHIP_LIMITS,
     **_KEY_VALUE_LIMITS,
+    # The effects of a few scripts then fill an entry, so that a batch is logged only in part.
+    "server.write_bytes_max": (None, None, None, 500),
     "write_mode": (*[None] * 7, 1, 2, 3),  # an index into `_WRITE_MODES`
     "older_level": (*[None] * 30, *range(1, COMMAND_LEVEL)),
 }
@@ -160,8 +165,6 @@ CONNECTION_LIMITS: Final[_Choices] = {
         for name, choices in _COMMON_LIMITS.items()
         if name not in _LIMITS_THAT_FAIL_REQUESTS
     },
-    # A peer without the password probes for ever. More frequent probes would leave no node idle.
-    "_IDLE_INTERVAL_US": (None,),
     "raft.trailing_entries": (0,),
     "requires_password": (None, None, None, 1),
     "tracked_keys_max": (None, None, 1, 2),

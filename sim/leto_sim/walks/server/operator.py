@@ -32,6 +32,17 @@ class RecklessOperator(ServerOperator):
         super().__init__(cluster)
         self._connections: list[Connection] = []
         self._leave_requested: set[str] = set()
+        self._moved_address = ""  # a node's new peer address, until the cluster has committed it
+
+    @property
+    def is_moving_host(self) -> bool:
+        """True if a node has moved to a new host, and the cluster has not committed that yet."""
+        if self._moved_address:
+            committed = self._cluster.checker_set.configurations.last_committed()
+            assert committed is not None, "only a member of a formed cluster moves"
+            if any(member.address == self._moved_address for member in committed.members):
+                self._moved_address = ""
+        return bool(self._moved_address)
 
     @property
     def has_no_pending_change(self) -> bool:
@@ -39,7 +50,7 @@ class RecklessOperator(ServerOperator):
         self._connections = [
             connection for connection in self._connections if connection.pending_count
         ]
-        return super().has_no_pending_change and not self._connections
+        return super().has_no_pending_change and not (self._connections or self.is_moving_host)
 
     @property
     def is_idle(self) -> bool:
@@ -87,6 +98,10 @@ class RecklessOperator(ServerOperator):
         command = rng.choice(_MISTAKES).format(
             name=subject.name, host=subject.host, peer_address=subject.peer_address
         )
+        self.send_expecting_rejection(via, command)
+
+    def send_expecting_rejection(self, via: ServerMachine, command: str) -> None:
+        """Send a command to the server `via`, and fail the run unless it is rejected."""
 
         def check_rejected(replies: Sequence[Reply]) -> None:
             if not isinstance(replies[0], ErrorReply):
@@ -94,6 +109,24 @@ class RecklessOperator(ServerOperator):
                 raise PropertyViolated(MISTAKES_REJECTED, explanation, node=via.name)
 
         self.send(via, command, on_replies=check_rejected)
+
+    def move_to_new_host(self, machine: ServerMachine) -> None:
+        """Restart a server at a new IP address, which the other nodes must find out by themselves.
+
+        Do nothing unless all nodes are running with intact disks and know each other's addresses.
+        """
+        cluster, configuration = self._cluster, self.stable_configuration
+        are_all_informed = all(
+            member_machine.has_started
+            and not member_machine.needs_repair
+            and member_machine.process_and_incarnation[1].status.configuration == configuration
+            for member_machine in cluster.machines
+        )
+        if are_all_informed and len(cluster.machines) > 1:
+            cluster.kill(machine)
+            cluster.change_host(machine)
+            self._moved_address = machine.peer_address
+            cluster.start(machine)
 
     def remove(self, machine: ServerMachine, via: ServerMachine) -> None:
         """Send LEAVE to the server `via` to remove `machine`, and expect that machine to exit."""
