@@ -150,6 +150,13 @@ class ClusterWalk(Walk):
         self._operator.send_mistake(rng, self._choose_server(rng), self._choose_victim(rng))
 
     @action(share=0.3)
+    def monitor(self, rng: Random) -> None:
+        """Ask a server for its state, as monitoring does, preferably one that needs a repair."""
+        damaged_machines = [machine for machine in self._cluster.machines if machine.needs_repair]
+        machine = rng.choice(damaged_machines or [self._choose_victim(rng)])
+        self._operator.send(machine, rng.choice(("INFO", "INFO health", "INFO raft")))
+
+    @action(share=0.3)
     def snapshot(self, rng: Random) -> None:
         """Tell a random server to take a snapshot."""
         self._operator.send(self._choose_victim(rng), "SNAPSHOT")
@@ -179,8 +186,11 @@ class ClusterWalk(Walk):
         """Make a random node a voter or a learner, or change its election priority.
 
         Do so only in a walk that may change the membership at any time (a reckless one).
+
+        The priority is never 0. The manual warns that this can leave two voters without a leader
+        for ever, and later steps may remove or demote all other nodes.
         """
-        name, priority = self._choose_victim(rng).name, rng.randrange(3)
+        name, priority = self._choose_victim(rng).name, rng.randint(1, 3)
         changes = (f"ROLE {name} VOTER", f"ROLE {name} LEARNER", f"PRIORITY {name} {priority}")
         if self._may_change_members_freely:
             self._send_admin_command(rng, f"RAFT {rng.choice(changes)}")
@@ -212,7 +222,7 @@ class ClusterWalk(Walk):
         if self._may_destroy_disks:
             self._inject_at_victim(rng, faults.MoveServer, _draw_downtime_us(rng))
 
-    @action(share=0.3)
+    @action(share=0.5)
     def move_to_new_host(self, rng: Random) -> None:
         """Restart a random server at a new IP address without JOIN, in walks that may lose data."""
         if self._may_destroy_disks and not self._is_fault_free:
@@ -403,7 +413,7 @@ class ClusterWalk(Walk):
         """Make a random server's next disk sync fail, or the reads of its next start."""
         self._inject_at_victim(rng, rng.choice((faults.FailDisk, faults.FailReads)), 1)
 
-    @action(share=0.4, weight=0.5)
+    @action(share=0.4, weight=1.5)
     def delete_file(self, rng: Random) -> None:
         """Delete a segment or the snapshot of a random server, in walks with automatic repair."""
         if self._cluster.scenario.repairs and not self._is_fault_free:
@@ -434,10 +444,14 @@ class ClusterWalk(Walk):
 
     @action(share=1)
     def set_clock(self, rng: Random) -> None:
-        """Make a random machine's wall clock jump forwards or backwards, if the walk allows it."""
+        """Make the wall clock of one machine or of all of them jump, if the walk allows it."""
         if self.scenario.option("has_bad_clocks"):
             by_ms = rng.choice((-1, 1)) * rng.choice((100, 5_000, 60_000))
-            self._inject_at_victim(rng, faults.JumpClock, by_ms)
+            if rng.randrange(3):
+                self._inject_at_victim(rng, faults.JumpClock, by_ms)
+            else:  # their common time server was wrong
+                for index in range(len(self._cluster.machines)):
+                    self._inject_fault(faults.JumpClock(index, by_ms))
 
     @action(share=0.6, weight=1.5)
     def heal(self, _rng: Random) -> None:

@@ -22,14 +22,14 @@ TOKEN: Final = pattern(rb"<#\d+>")
 CHANNEL: Final = b"news"
 
 # For each type of key: its reads, and its writes. `k` is the key, `v` a value that contains the
-# token, `vv` many such values, and `k2` a missing key in the same hash slot.
+# token, `vv` many such values, `m` a unique message, and `k2` a missing key in the same hash slot.
 _COMMANDS: Final[Mapping[str, tuple[Sequence[str], Sequence[str]]]] = {
     "list": (("LRANGE k 0 -1", "LLEN k"), ("RPUSH k v", "RPUSH k v", "LPUSH k vv")),
     "string": (("GET k",), ("SET k v", "SET k v GET", "APPEND k v", "SET k v NX", "DEL k k2")),
     "hash": (("HVALS k",), ("HSET k v v", "HSET k f v", "HSETNX k f v", "UNLINK k k2")),
     "scores": (("ZRANGE k 0 -1",), ("ZADD k 1 v", "ZADD k 2 v")),
     "expiring": (("GET k",), ("SET k v PX 20 GET", "SET k v NX PX 200", "SET k v KEEPTTL")),
-    "channel": ((), (f"PUBLISH {CHANNEL.decode()} v",)),
+    "channel": ((), (f"PUBLISH {CHANNEL.decode()} m",)),
 }
 _MANY: Final = 10  # more than the smallest `ELEMENTS_AT_ONCE`
 _SCRIPT: Final = b"""local out, at = {ARGV[1]}, 2
@@ -174,8 +174,10 @@ class Workload:
         if self._is_sharded:
             keys = (self.keys if wrapping is Wrapping.SESSION else keys)[:1] * command_count
         commands = [
-            self._fill_template(rng.choice(_COMMANDS[self._type_by_key[key]][is_write]), key, token)
-            for key, is_write in zip(keys, write_flags, strict=True)
+            self._fill_template(
+                rng.choice(_COMMANDS[self._type_by_key[key]][is_write]), key, token, command_index
+            )
+            for command_index, (key, is_write) in enumerate(zip(keys, write_flags, strict=True))
         ]
         return Operation(
             token=token,
@@ -186,17 +188,21 @@ class Workload:
             writes=any(write_flags),
         )
 
-    def _fill_template(self, template: str, key: bytes, token: bytes) -> Request:
+    def _fill_template(
+        self, template: str, key: bytes, token: bytes, command_index: int = 0
+    ) -> Request:
         """Return the request for a command template, with its placeholders replaced.
 
         `k` is the key, `k2` a missing key in the same hash slot, `v` a value that contains the
-        operation's token, and `vv` many values.
+        operation's token, and `vv` many values. The message `m` also contains the command's index
+        in its operation, so that a subscriber can tell which message it has received first.
         """
         value = token + self._padding
         replacements = {
             b"k": (key,),
             b"k2": (key + token,),
             b"v": (value,),
+            b"m": (b"%b%d" % (value, command_index),),
             b"vv": (token,) * _MANY,
         }
         return tuple(arg for word in words(template) for arg in replacements.get(word, (word,)))

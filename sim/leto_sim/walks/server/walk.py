@@ -47,6 +47,7 @@ _OTHER_COMMANDS: Final = (
     *("WAITAOF 1 1 10", "MEMORY STATS", "CONFIG GET *max*", "CLIENT PAUSE 20 WRITE", "RANDOMKEY"),
 )
 _ALL_REQUESTS: Final = 100
+_PIPELINED_SCRIPT_COUNT: Final = 6
 _SPLIT_WAIT_TURNS_MAX: Final = 60
 
 
@@ -158,6 +159,15 @@ class ServerWalk(ClusterWalk):
     def send_scripts(self, rng: Random) -> None:
         """Let a random client send Lua scripts."""
         self._send(rng, partial(self._clients.queue_operation, wrapping=Wrapping.SCRIPT))
+
+    @action(share=0.8, weight=2)
+    def send_script_pipeline(self, rng: Random) -> None:
+        """Pipeline more writing scripts than fit into one log entry, if entries are small."""
+        if self.scenario.option("server.write_bytes_max"):
+            client = self._clients.choose(rng, self._choose_server(rng))
+            for _ in range(_PIPELINED_SCRIPT_COUNT):
+                self._clients.queue_operation(rng, client, Wrapping.SCRIPT, writes=True)
+            client.flush()
 
     @action(share=0.3, weight=6)
     def send_in_session(self, rng: Random) -> None:
