@@ -61,6 +61,7 @@ def parse_address(text: str) -> Address | None:
     return Address(host, int(port))
 
 
+@lru_cache(maxsize=64)  # `Settings` parses its addresses at each use
 def parse_partial_address(text: str, default_port: int) -> Address | None:
     """Parse an address whose host or port may be omitted; return None if it is invalid.
 

@@ -131,9 +131,9 @@ class ClientConnectionChecker:
     def on_event(self, event: world.ServerEvent, now: Micros) -> None:
         """Track client connections, their requests and their output backlog."""
         match event:
-            case world.BytesReceived(connection=connection, data=data):
-                if client := self._clients.get(connection):
-                    client.on_request_data(data, now)
+            case world.BytesReceived():  # frequent, and capturing its fields would be slower
+                if client := self._clients.get(event.connection):
+                    client.on_request_data(event.data, now)
             case world.OutputBacklog(connection=connection, unsent_bytes=unsent_bytes):
                 if client := self._clients.get(connection):
                     client.unsent_bytes, client.silent_since = unsent_bytes, now

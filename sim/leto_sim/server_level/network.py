@@ -98,6 +98,7 @@ class Pipe:
     source: "ConnectionEnd"
     target: "ConnectionEnd"
     link: Link
+    link_rng: _LinkRng
     last_arrival: Micros
     unsent: bytearray = attrs.field(factory=bytearray)
     in_flight: int = 0  # bytes in transit, waiting or unread
@@ -351,10 +352,14 @@ class StreamNetwork(Links[str]):
         now = self._scheduler.now
         accept_arrives_at = now + self.draw_delay_us(dial.return_link)
         dialler_end.outgoing = listener_end.incoming = Pipe(
-            dialler_end, listener_end, dial.forward_link, now
+            dialler_end, listener_end, dial.forward_link, self._rng_for(dial.forward_link), now
         )
         listener_end.outgoing = dialler_end.incoming = Pipe(
-            listener_end, dialler_end, dial.return_link, accept_arrives_at
+            listener_end,
+            dialler_end,
+            dial.return_link,
+            self._rng_for(dial.return_link),
+            accept_arrives_at,
         )
         for pipe in (dialler_end.outgoing, listener_end.outgoing):
             self._pipes.setdefault(pipe.link, []).append(pipe)
@@ -417,13 +422,12 @@ class StreamNetwork(Links[str]):
 
     def _send_buffered(self, pipe: Pipe) -> None:
         """Send as much buffered data as the window allows, and finish a close once all is sent."""
-        while pipe.unsent and pipe.in_flight < self.conditions.window_bytes:
-            free_window_bytes = self.conditions.window_bytes - pipe.in_flight
-            size = self._rng_for(pipe.link).draw_chunk_bytes(
-                self.conditions, min(len(pipe.unsent), free_window_bytes)
-            )
-            chunk = bytes(pipe.unsent[:size])
-            del pipe.unsent[:size]
+        conditions, unsent = self.conditions, pipe.unsent
+        while unsent and pipe.in_flight < conditions.window_bytes:
+            free_window_bytes = conditions.window_bytes - pipe.in_flight
+            size = pipe.link_rng.draw_chunk_bytes(conditions, min(len(unsent), free_window_bytes))
+            chunk = bytes(unsent[:size])
+            del unsent[:size]
             self._send(pipe, chunk)
         if pipe.is_closing and not pipe.unsent:
             self._send(pipe, END_OF_STREAM)

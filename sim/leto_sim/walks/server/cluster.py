@@ -4,6 +4,7 @@ These classes reuse the simulation of whole servers, but the walk injects the fa
 """
 
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Any, Final
 
 from leto.raft.types import Micros
@@ -220,6 +221,11 @@ class WalkedServers(WalkedCluster):
     @property
     def shards(self) -> Sequence[Shard]:
         """The shards of the cluster: a single one, since this cluster never splits."""
+        return self._only_shard
+
+    @cached_property
+    def _only_shard(self) -> Sequence[Shard]:
+        """The value of `shards`, which the reference model needs after every change of a node."""
         return [Shard("the only shard", self.cluster.checker_set)]
 
     def _run_final_checks(self) -> None:
