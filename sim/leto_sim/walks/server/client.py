@@ -92,6 +92,7 @@ class _Attempt:
     operation: Operation
     is_retry: bool = False
     is_watched: bool = False
+    is_logged_script: bool = False  # it goes through the log, even if it only reads
     committed_position: int = 0
     node_applied_position: int = 0  # what the client's node had applied
     # Cached reads whose results had changed at that node.
@@ -178,7 +179,8 @@ class Client:
             is_retry: It may repeat an earlier attempt, so its order is not checked.
             is_watched: It is a transaction that follows `queue_watch`.
         """
-        attempt = _Attempt(operation, is_retry, is_watched)
+        is_logged_script = requests[0][0] in (b"EVAL", b"EVALSHA")
+        attempt = _Attempt(operation, is_retry, is_watched, is_logged_script)
         on_replies = partial(self._on_replies, attempt)
         self.connection.queue(Call(requests, on_replies, partial(self._on_sent, attempt)))
 
@@ -400,6 +402,10 @@ class Client:
         operation = attempt.operation
         if Feature.GUEST not in self.features:
             return
+        if attempt.is_logged_script and position:
+            # Its entry may also change the user. Neither request had been answered when the other
+            # was sent, so the script may obey the rules from before that entry.
+            position = self._model.position_at(self._model.states[position].index - 1)
         oldest_state_index = (
             attempt.node_applied_position
             if operation.writes
