@@ -234,9 +234,9 @@ class LocalMember(LinkListener):
     def run(self) -> None:
         """Run the Raft core, submit queued writes and reads, and repeat until no event is left.
 
-        `driver.run` returns whether the core has processed any event. Reads are suspended while a
-        snapshot or an entry is only partly applied. A leader proposes the queued writes, and a
-        follower forwards them. Queued reads share one read barrier (ReadIndex).
+        Reads are suspended while a snapshot or an entry is only partly applied. A leader proposes
+        the queued writes, and a follower forwards them. Queued reads share one read barrier
+        (ReadIndex).
         """
         driver, reads, applier, storage = (
             self.raft_driver,

@@ -205,17 +205,19 @@ class RaftDriver:
     def run(self) -> bool:
         """Apply queued entries, process queued events, and fire the core's timer if it is due.
 
-        Return whether the core has processed any event.
+        Return whether there was any such work, even if it was only a part of an entry.
         """
         # The timer fires at most once per turn. This is False in the node's very first turn.
         is_new_turn = self._turn_number != self._turn.number
         if is_new_turn:
             self._turn_number, self.has_timer_fired = self._turn.number, False
             self._apply_bytes_left = self._limits.apply_bytes_per_call
+        has_worked = False
         if self._apply_queue:
+            has_worked = True
             self._apply_within_budget()
-        has_events = bool(self.events)
-        if has_events:
+        if self.events:
+            has_worked = True
             self._process_events()
         # Check the timer after the events, because they may have moved the deadline.
         if (
@@ -223,10 +225,10 @@ class RaftDriver:
             and self._timer_deadline is not None
             and self._timer_deadline <= self._turn.now
         ):
-            has_events = self.has_timer_fired = True
+            has_worked = self.has_timer_fired = True
             self.events.append(TimerFired())
             self._process_events()
-        return has_events
+        return has_worked
 
     def _process_events(self) -> None:
         """Feed all queued events to the core, perform its actions, and update the deadline.
