@@ -150,7 +150,7 @@ class ReferenceModel:
                 self._delete_evicted(int(request[3]), reply, index)
             # The reply of a script may contain older tokens, but its own comes first.
             elif token := TOKEN.search(b" ".join(request)):
-                self._execute(self._find_operation(token.group()), index)
+                self._execute(self._find_operation(token.group()), index, log)
 
     def _delete_evicted(self, db_index: int, keys: Sequence[Reply], index: Index) -> None:
         """Delete the keys that log entry `index` has evicted, and record the new state."""
@@ -178,8 +178,8 @@ class ReferenceModel:
                     f"the time in entry {index} is {ahead_ms} ms ahead of the true time",
                 )
 
-    def _execute(self, operation: Operation | None, index: Index) -> None:
-        """Execute a client's write that was found in log entry `index`.
+    def _execute(self, operation: Operation | None, index: Index, log: LogReplay) -> None:
+        """Execute a client's write that was found in entry `index` of a shard's log.
 
         Store in `operation` the expected replies and its position, which is the index of the
         resulting state in `states`. Fail the run if the client was told that it was rejected, or if
@@ -196,7 +196,7 @@ class ReferenceModel:
         if operation.rejection is not None:
             explanation = f"{operation} was rejected with {operation.rejection!r}, but is applied in entry {index}"
             raise PropertyViolated(REFUSED_NEVER_APPLIED, explanation)
-        self._check_time_of_write(operation, index)
+        self._check_time_of_write(operation, index, log)
         self.messages += [command[2] for command in operation.commands if command[0] == b"PUBLISH"]
         operation.results = [
             self._run_command(operation.db_index, command) for command in operation.commands
@@ -204,7 +204,7 @@ class ReferenceModel:
         self._record_state(index)
         operation.position = self.position
 
-    def _check_time_of_write(self, operation: Operation, index: Index) -> None:
+    def _check_time_of_write(self, operation: Operation, index: Index, log: LogReplay) -> None:
         """Check that a write's log time is neither before its sending, nor long after its timeout.
 
         The attempts of a session's write cannot be told apart, so it is not checked.
@@ -215,7 +215,9 @@ class ReferenceModel:
         behind_ms = operation.sent_at_ms - log_time_ms
         if lag_max_ms is not None and behind_ms > lag_max_ms:
             raise PropertyViolated(EXPIRES_IN_TIME, f"entry {index} is {behind_ms} ms behind")
-        late_ms = log_time_ms - (operation.given_up_at_ms or log_time_ms)
+        # The model's time is the latest of all shards, which may have advanced since the append.
+        appended_at_ms = log.state_machine.unix_ms
+        late_ms = appended_at_ms - (operation.given_up_at_ms or appended_at_ms)
         if late_ms > batches.APPEND_TIMEOUT_MS + TIME_SLACK_MS:
             explanation = f"{operation} is in entry {index}, {late_ms} ms after the reply UNKNOWN"
             raise PropertyViolated(NO_LATE_WRITES, explanation)
