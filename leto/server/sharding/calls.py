@@ -9,7 +9,7 @@ Invariants:
        and the rejection becomes the reply.
     2. A write that may have been executed is never sent again. Its reply is `UNKNOWN`.
     3. A transaction runs only on the connection that watched its keys. If that connection is gone,
-       EXEC replies null.
+       or a rejected attempt has already used up the watches, EXEC replies null.
 """
 
 from collections.abc import Callable, Sequence
@@ -159,6 +159,9 @@ class ShardCall:
             self._complete([encode_reply(NULL_ARRAY, self._protocol)])
             return
         commands = self._prelude_for(first_request, connection)
+        if first_request.watch_tokens:
+            # Even a rejected EXEC ends the watches there, so a retry must not find them valid.
+            self._pool.begin_watching_on(connection)
         self._in_flight = InFlight(route, connection, requests, len(commands), self._turn.now)
         for request in requests:
             commands += request.commands

@@ -81,6 +81,26 @@ def test_a_transaction_depends_on_the_keys_that_it_watches_there(divided, client
     assert [OK, QUEUED, None, b"other"] == ask(world, client, "MULTI", "SET a 2", "EXEC", "GET a")
 
 
+def test_a_rejected_transaction_is_not_repeated_without_its_watches(undivided, world):
+    undivided.new = undivided.new[:1]  # so that the retry goes to the same node
+    assert OK == undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4")
+    undivided.settle()
+    client, owner = world.client(undivided.old[1]), undivided.new_leader
+    assert OK == client.execute("WATCH a")
+    assert OK == undivided.execute(owner, "SET a other")
+    connections = list(owner.node.status.clients.connected.values())
+    for connection in connections:
+        owner.log.batches.set_append_deadline(connection, 0)
+
+    client.send("MULTI", "SET a 2", "EXEC")
+    for connection in connections:
+        connection.append_deadline = None
+    world.run(200)
+
+    assert [OK, QUEUED, None] == client.received()
+    assert (OK,) == ask(world, client, "MULTI", "SET a 3", "EXEC")[-1]
+
+
 def test_keys_that_are_not_watched_any_more_do_not_matter(divided, client, world):
     assert [OK, OK] == ask(world, client, "WATCH a", "UNWATCH")
     assert OK == divided.execute(divided.new_leader, "SET a other")
