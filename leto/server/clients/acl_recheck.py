@@ -13,11 +13,13 @@ from leto.server.log.pending import PendingRead, PendingReply
 def check_pending(client: ClientState, pending: PendingReply) -> ErrorReply | None:
     """Return the denial of any of the pending requests, or None if all are still allowed.
 
-    A client without a guard is unrestricted, unless the ACL change is closing its connection.
+    A connection that is closing may have lost its user, and its guard is then out of date.
     `pending.transform` is set if the server has replaced the client's request by another one.
     """
+    if client.close_after_reply:
+        return errors.USERS_CHANGED
     if client.guard is None:
-        return errors.USERS_CHANGED if client.close_after_reply else None
+        return None
     if pending.transform is not None:
         # The server has rewritten this request (a transaction or an ACL change), so it cannot be
         # checked again. The client can retry it.

@@ -159,6 +159,10 @@ class AccessControl:
         """
         self._user_source, self._uses_boot_acl = users, is_boot_acl
 
+    def users_fingerprint(self) -> int:
+        """Return a hash of the users by whose rules this node checks requests; 0 if it has none."""
+        return 0 if self._user_source is None else self._user_source.fingerprint
+
     # --- authentication ---
 
     def assign_default_user(self, connection: ClientConnection) -> None:

@@ -8,7 +8,10 @@ These are the users that `RAFT RECOVER` on this node would produce. Until the lo
 clients get LOADING.
 
 The node switches to the state machine's users once it knows a leader and has applied the entries
-that contain those changes.
+that contain those changes, or when a read barrier shows that it has all acknowledged changes.
+
+Invariant: a change that was never committed allows no linearizable read and no write. Writes carry
+the fingerprint of the provisional users, so the leader rejects them unless it has the same users.
 """
 
 from collections.abc import Iterator
@@ -24,6 +27,7 @@ from leto.server.host.host import Host
 from leto.server.host.timers import Timer
 from leto.server.log.cluster_view import ClusterView
 from leto.server.log.entries import batch_spans, decode_requests
+from leto.server.log.log import ReplicatedLog
 from leto.steps import Steps
 
 if TYPE_CHECKING:
@@ -41,6 +45,7 @@ class BootAcl:
     def __init__(
         self,
         host: Host,
+        log: ReplicatedLog,
         access_control: AccessControl,
         users: Users,
         cluster_view: ClusterView,
@@ -48,6 +53,8 @@ class BootAcl:
     ) -> None:
         """Prepare to derive users from `users` and the log that was `restored` from disk."""
         self._access_control = access_control
+        self._reads = log.reads
+        self._batches = log.batches
         self._raft = cluster_view.raft
         self._users = users  # the state machine's users
         snapshot = restored.snapshot
@@ -106,6 +113,7 @@ class BootAcl:
                 _apply_change(users, change)
             self._access_control.use_users(users, is_boot_acl=True)
             self._poll_timer.set_in(_POLL_INTERVAL_US)
+            self._reads.before_next_reads = self._switch_and_recheck
         self._access_control.start_admitting_clients()
 
     def switch_if_caught_up(self) -> None:
@@ -114,18 +122,26 @@ class BootAcl:
         The poll timer runs exactly as long as the provisional users are in force.
         """
         if self._poll_timer.deadline is not None and self._is_caught_up:
-            self._poll_timer.set(None)
-            self._access_control.use_users(self._users)
+            self._switch()
+
+    def _switch(self) -> None:
+        """Use the state machine's users from now on."""
+        self._poll_timer.set(None)
+        self._reads.before_next_reads = None
+        self._access_control.use_users(self._users)
+
+    def _switch_and_recheck(self) -> None:
+        """Switch to the state machine's users, and recheck all connections and queued writes."""
+        self._switch()
+        self._access_control.on_users_changed(None)  # the change has no log timestamp
+        self._batches.on_users_changed()
 
     def _on_poll_timer(self) -> None:
-        """Try to switch to the state machine's users; after the switch, recheck all connections.
-
-        A successful switch cancels the poll timer. The change has no log timestamp, hence the None.
-        """
-        self._poll_timer.set_in(_POLL_INTERVAL_US)
-        self.switch_if_caught_up()
-        if self._poll_timer.deadline is None:
-            self._access_control.on_users_changed(None)
+        """Switch to the state machine's users if the node has caught up, or else poll again."""
+        if self._is_caught_up:
+            self._switch_and_recheck()
+        else:
+            self._poll_timer.set_in(_POLL_INTERVAL_US)
 
 
 def _user_changes_in(data: bytes) -> Iterator[Request]:

@@ -148,7 +148,7 @@ class KeyValueFrontend(AdminFrontend):
             router.immediate_handlers[name] = lambda _, request: diagnostics_reply(request, slowlog)
         leader_proxy.send_to_leader = self.leader_commands.send_to_leader
         self.leader_commands.extra_handlers[PROXIED_REQUEST] = leader_proxy.serve
-        log.admission.users_fingerprint = lambda: machine.users.fingerprint
+        log.admission.users_fingerprint = access_control.users_fingerprint
         machine.memory_headroom = self._memory_limit.headroom
         log.admission.available_memory_bytes = self._memory_limit.available_bytes
         log.applier.set_change_hook(self._tracking.dirty_keys, self._tracking.send_invalidations)
@@ -213,7 +213,9 @@ class KeyValueFrontend(AdminFrontend):
         self._shard_manager.router.clients = self.clients.connected.values()
         self._shard_manager.on_boot(member, restored.entries)
         users = self._machine.users
-        self._boot_acl = BootAcl(host, self.access_control, users, member.cluster_view, restored)
+        self._boot_acl = BootAcl(
+            host, log, self.access_control, users, member.cluster_view, restored
+        )
         host.background.add(self._boot_acl.scan_log(restored.entries))
         self._acl.bootstrap_default_password()
         self._acl.warn_if_open()

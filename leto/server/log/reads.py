@@ -66,6 +66,8 @@ class ReadBatcher:
         log_clock.on_leader_time = self.retry_waiting_reads
         self._stale_reads_until: Micros = 0  # stale reads are expected until then
         self.on_stale_reads_expected: Callable[[], None] = lambda: None
+        # If set, this is called when a barrier has passed, before the reads behind it run.
+        self.before_next_reads: Callable[[], None] | None = None
         self._policy = policy
         self.queued: list[PendingRead] = []  # reads that wait for the next barrier
         self._in_flight: list[PendingRead] = []  # reads that wait for the current barrier
@@ -242,6 +244,8 @@ class ReadBatcher:
         """
         reads, self._in_flight = self._in_flight, []
         if isinstance(outcome, Readable):
+            if self.before_next_reads is not None:
+                self.before_next_reads()
             self._needs_round_trip = self._turn.number != self._requested_in_turn
             self._expected_clients.on_replies_sent(
                 [pending.connection for pending in reads], self._turn.now

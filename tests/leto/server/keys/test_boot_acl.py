@@ -1,9 +1,12 @@
 """The users of a node that has restarted and does not know yet what its cluster has committed."""
 
 import attrs
+import pytest
 
 from leto.resp import OK, ErrorReply
+from leto.server import WriteMode
 from leto.server.admin.health import find_conditions
+from leto.server.keys import boot_acl
 from leto.server.log.errors import LOADING_DISK_FULL
 from leto.server.world import DiskSpaceMeasured
 
@@ -90,6 +93,37 @@ def test_a_change_that_the_cluster_never_committed_counts_only_until_a_leader_is
     assert client.is_closed
     assert WRONG == ask(leader, "AUTH later")
     assert OK == ask(leader, "AUTH old")
+
+
+@pytest.mark.parametrize("rules", ["~a +@all", "~* &* +@all"])
+@pytest.mark.parametrize("command", ["GET a", "SET a overwritten"])
+def test_a_user_whom_the_cluster_never_committed_cannot_use_its_data(
+    world, monkeypatch, command, rules
+):
+    monkeypatch.setattr(boot_acl, "_POLL_INTERVAL_US", 1_000_000)
+    restarted, *others = world.cluster(writes=WriteMode.FORWARD)
+    assert OK == ask(restarted, "SET a secret")
+    for machine in others:
+        machine.holds_disk = True
+    world.client(restarted).send(f"ACL SETUSER eve on >pw {rules}")
+    world.run(5)
+    kill_all(world)
+    restarted.start()
+    restarted.cut_off()
+    for machine in others:
+        machine.holds_disk = False
+        machine.start()
+    leader = world.leader(others)
+    eve = world.client(restarted)
+    assert OK == eve.execute("AUTH eve pw")
+
+    eve.send(command)
+    restarted.unreachable = False
+    world.run(3_000)
+
+    assert all(isinstance(reply, ErrorReply) for reply in eve.received())
+    assert eve.is_closed
+    assert b"secret" == ask(leader, "GET a")
 
 
 def test_until_the_users_are_known_clients_are_told_that_the_node_loads(world):
