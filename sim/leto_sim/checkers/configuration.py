@@ -67,6 +67,18 @@ class ConfigurationChecker:
         """Yield every configuration whose log entry has been committed."""
         return (self.appended_configurations[entry] for entry in self._committed_ids())
 
+    def committed_after(self, index: Index) -> Iterator[Configuration]:
+        """Yield the committed configurations whose entries follow `index`."""
+        return (
+            self.appended_configurations[entry_id]
+            for entry_id in self._committed_ids()
+            if entry_id.index > index
+        )
+
+    def last_committed_index(self) -> Index:
+        """Return the index of the last committed configuration, or 0. O(configurations)."""
+        return max((entry_id.index for entry_id in self._committed_ids()), default=0)
+
     def last_committed(self, until: Index | None = None) -> Configuration | None:
         """Return the last committed configuration, up to index `until`. O(configurations)."""
         entry_ids = [

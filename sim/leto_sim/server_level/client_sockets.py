@@ -15,7 +15,7 @@ from typing import Final
 import attrs
 
 from leto.kv import Command, KeyValueMachine, Kind, command_for
-from leto.raft.types import Micros
+from leto.raft.types import Index, Micros
 from leto.resp import OK, ErrorReply, Reply, ReplyParser, Request, RequestParser
 from leto.server import Limits, world
 from leto.server.sharding.connection import RAFT_PROXY
@@ -55,6 +55,7 @@ class _Client:
     is_proxy: bool = False  # another node, which has yet to pass the replies on to its client
     has_quit: bool = False  # it sent QUIT or a protocol error; later input is ignored
     queued: list[tuple[Request, Reply]] | None = None  # since MULTI; None outside a transaction
+    configuration_index_at_leave: Index = 0  # of the committed one when its last LEAVE arrived
     requests: RequestParser = attrs.field(factory=RequestParser)
     replies: ReplyParser = attrs.field(factory=ReplyParser)
 
@@ -126,14 +127,19 @@ class ClientConnectionChecker:
     _has_skipped_check: bool = (
         False  # the last check was skipped, because the server had been paused
     )
-    _acknowledged_changes: list[Request] = attrs.Factory(list)  # JOIN and LEAVE, in this turn
+    # The JOIN and LEAVE requests that were acknowledged in this turn.
+    _acknowledged_changes: list[tuple[_Client, Request]] = attrs.Factory(list)
 
     def on_event(self, event: world.ServerEvent, now: Micros) -> None:
         """Track client connections, their requests and their output backlog."""
         match event:
             case world.BytesReceived():  # frequent, and capturing its fields would be slower
                 if client := self._clients.get(event.connection):
+                    was_idle = not client.pending
                     client.on_request_data(event.data, now)
+                    if was_idle and client.pending and client.pending[0][:1] == (b"LEAVE",):
+                        index = self.checkers.configurations.last_committed_index()
+                        client.configuration_index_at_leave = index
             case world.OutputBacklog(connection=connection, unsent_bytes=unsent_bytes):
                 if client := self._clients.get(connection):
                     client.unsent_bytes, client.silent_since = unsent_bytes, now
@@ -170,7 +176,7 @@ class ClientConnectionChecker:
             if request:
                 self._check_reply(client, request, reply)
             if reply == OK and request and request[0] in {b"JOIN", b"LEAVE"}:
-                self._acknowledged_changes.append(request)
+                self._acknowledged_changes.append((client, request))
 
     def _check_reply(self, client: _Client, request: Request, reply: Reply) -> None:
         """Check that EXEC runs all queued commands, and that a full node rejects no read."""
@@ -227,8 +233,8 @@ class ClientConnectionChecker:
         timeout than others. A blocking command gets its own timeout on top, and one extension
         (`has_grace_period`).
         """
-        for request in self._acknowledged_changes:
-            self._check_members(request)
+        for client, request in self._acknowledged_changes:
+            self._check_members(client, request)
         self._acknowledged_changes.clear()
         if now < self._next_check_at:
             return
@@ -253,8 +259,11 @@ class ClientConnectionChecker:
                 message = f"has not replied to {request_text} for {format_duration(silent_us)}"
                 raise node_violation(REPLIES_IN_TIME, self._node, message)
 
-    def _check_members(self, request: Request) -> None:
-        """Check that an acknowledged JOIN or LEAVE is reflected in a committed configuration."""
+    def _check_members(self, client: _Client, request: Request) -> None:
+        """Check that an acknowledged JOIN or LEAVE is reflected in a committed configuration.
+
+        A concurrent JOIN may add the node again before the reply to LEAVE is sent.
+        """
         configurations = self.checkers.configurations
         match request:
             case (b"JOIN", address, name):
@@ -268,8 +277,11 @@ class ClientConnectionChecker:
                     message = f"acknowledges that {name.decode()} has joined at {address.decode()}, which is not committed"
                     raise node_violation(JOIN_IS_COMMITTED, self._node, message)
             case (b"LEAVE", name):
-                committed = configurations.last_committed()
-                if committed is not None and committed.named(name.decode()) is not None:
+                candidates = (
+                    configurations.last_committed(),
+                    *configurations.committed_after(client.configuration_index_at_leave),
+                )
+                if all(candidate and candidate.named(name.decode()) for candidate in candidates):
                     raise node_violation(
                         LEAVE_IS_COMMITTED,
                         self._node,
