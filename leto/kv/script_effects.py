@@ -267,6 +267,9 @@ class ScriptEffects:
         `growth_error` is the error for scripts that add data while memory or a disk is full.
         """
         command_name, watched, commands, *rest = request
+        # The fork's time advances only with a request, and a watched key may have expired since.
+        if (expiry_work := self._fork.advance_time(self._stamp_ms)) is not None:
+            yield from expiry_work.steps
         if not self._fork.are_watched_keys_unchanged(watched):
             # WATCH will also fail when this is applied.
             return control_command(command_name, watched, b"", *rest)

@@ -134,6 +134,20 @@ def test_a_transaction_with_a_script_is_done_whole_or_not_at_all(cluster):
     assert replies[1] == NULL_ARRAY
 
 
+@pytest.mark.parametrize("is_watched_before_set, reply", [(True, (1,)), (False, NULL_ARRAY)])
+def test_a_watched_key_has_expired_by_the_time_of_the_entry(cluster, is_watched_before_set, reply):
+    watch = (b"DATABASE", b"0", b"WATCH", b"a")
+    (token_before,) = cluster.leader.read(watch, 0)
+    cluster.do((b"SET", b"a", b"1", b"PX", b"5"))
+    token = token_before if is_watched_before_set else cluster.leader.read(watch, 0)[0]
+    commands = [script("return redis.call('incr', 'b')")]
+    request = control_command(TRANSACTION, *encode_transaction({(0, b"a"): token}, commands))
+
+    replies = cluster.do(request, script("return redis.call('exists', 'b')"))
+
+    assert [reply, int(is_watched_before_set)] == replies
+
+
 def test_a_library_is_loaded_once_and_known_everywhere(cluster):
     source = b"#!lua name=l\nredis.register_function('f', function(k, a) return a[1] end)"
 
