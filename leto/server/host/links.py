@@ -158,7 +158,7 @@ class Links(LinkOwner):
         self.client_addresses = ClientAddresses()
         self.peer_versions = PeerVersions(self.client_addresses.hellos)
         self._newest_links: dict[NodeId, Link] = {}
-        self.rejection_reasons: dict[NodeId, str] = {}  # why each member was last rejected
+        self.rejection_reasons: dict[NodeId, str] = {}  # why members without a link were rejected
         self._rejection_counts = Counter[str]()  # keyed by reason
         self._ever_members: set[NodeId] = set()  # all nodes that have ever been members
         self._members_with_lost_data: set[NodeId] = set()
@@ -526,7 +526,8 @@ class Links(LinkOwner):
         is_joining = peer_hello.blank or link.on_handshake is not None
         rejection = self._check_peer(link, our_hello, peer_hello, is_joining=is_joining)
         if rejection is not None:
-            if self._configuration.member(peer_hello.node_id) is not None:
+            is_member = self._configuration.member(peer_hello.node_id) is not None
+            if is_member and not self.is_up(peer_hello.node_id):
                 self.rejection_reasons[peer_hello.node_id] = rejection
             if self._has_moved_to_other_shard(link, our_hello, peer_hello):
                 if peer_hello.node_id in self._configuration.splitting:

@@ -194,6 +194,19 @@ def test_a_peer_that_starts_anew_replaces_every_link_of_its_former_life(world):
     assert not second.client.is_closed
 
 
+def test_a_late_hello_of_an_earlier_process_is_not_kept_as_the_members_link_error(world):
+    machine, peer, _ = world.cluster()
+    old_hello = peer.consensus.identity.build_hello(blank=False)
+    peer.kill()
+    peer.start()
+    world.run(1_000)
+
+    Stranger(world, machine).say(old_hello)
+
+    assert machine.messages("peer refused")
+    assert b"refused_for" not in world.client(machine).execute("INFO raft")
+
+
 def test_of_two_processes_with_the_data_of_one_node_the_later_one_stays(world):
     founder, other = world.cluster(2)
     copy = world.machine(2, peer_bind=":26379", listen=":6379")
