@@ -59,6 +59,7 @@ class Forwarder:
         self._status = status
         self._links = links
         self._admission = log.admission
+        self._upgrade = log.upgrade
         self._leadership_requester = LeadershipRequester(host)
         self._retry_timer = Timer(host.timers, self.run)
         # Triggers a turn when the open batch has lingered long enough.
@@ -179,7 +180,12 @@ class Forwarder:
                 self._batches.requeue(batch, lambda pending: error if pending.may_grow else None)
 
     def _may_send(self) -> bool:
-        """Return whether writes are queued, no retry delay is running, and the disk works."""
+        """Return whether writes are queued, no retry delay is running, and the disk works.
+
+        A queued change of the command level must also be confirmed.
+        """
+        if self._upgrade.assumed_start is not None and not self._upgrade.confirm_assumed_start():
+            return False
         return (
             self._batches.open_batch.command_count > 0
             and self._retry_timer.deadline

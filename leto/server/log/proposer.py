@@ -183,6 +183,8 @@ class Proposer:
             self._reject_overdue()
         if self._batches.has_append_deadlines:
             self._batches.reject_overdue()
+        if self._upgrade.assumed_start is not None:
+            self._upgrade.confirm_assumed_start()
         if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
             return  # leadership is being transferred; the next leader will propose the batches
         if (

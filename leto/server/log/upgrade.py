@@ -9,18 +9,26 @@ The level is raised only if no member is known to lack it, and only in these cas
 - A write needs control commands, which came before RAFT UPGRADE existed.
 - The operator runs RAFT UPGRADE.
 - The state machine upgrades itself, as that of a program does.
+
+A node that has not joined or caught up yet only assumes that the log is empty. It confirms this
+before it sends the change of the level.
 """
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from leto.control_commands import level_command
 from leto.levels import CONTROL_COMMANDS_LEVEL, TAGGED_VALUES_LEVEL
+from leto.raft.actions import RoleName
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.batches import WriteBatcher
 from leto.server.log.cluster_view import ClusterView
 from leto.server.log.machine import LoggedMachine
+
+if TYPE_CHECKING:
+    from leto.server.log.pending import PendingWrite
 
 
 class Upgrade:
@@ -34,6 +42,8 @@ class Upgrade:
         self._batches = batches
         self._admission = admission
         self._upgrades_itself = machine.upgrades_itself
+        # The latest switch to the newest level that was queued because the log seemed empty.
+        self.assumed_start: PendingWrite | None = None
 
     @property
     def effective_level(self) -> int:
@@ -82,8 +92,27 @@ class Upgrade:
             return rejection
         if level > CONTROL_COMMANDS_LEVEL and not can_start_at_newest:
             return self.upgrade_needed_error(command_name)
-        self._batches.submit([level_command(target_level)])
+        write = self._batches.submit([level_command(target_level)])
+        if can_start_at_newest:
+            self.assumed_start = write
         return None
+
+    def confirm_assumed_start(self) -> bool:
+        """Check `assumed_start` before the queued writes are sent; return whether to go on.
+
+        A follower must first catch up. If the log then has data at an older level, or a member is
+        too old, the queued writes are rejected, because they may rely on the newest level.
+        """
+        cluster_view, machine = self._admission.cluster_view, self._machine
+        assert cluster_view is not None, "only a booted node sends writes"
+        is_queued = self.assumed_start is not None and self.assumed_start.is_unresolved()
+        if not is_queued or machine.command_level >= machine.newest_level:
+            self.assumed_start = None
+        elif cluster_view.raft.role is not RoleName.LEADER and cluster_view.raft.lag:
+            return False
+        elif not self._can_start_at_newest_level(cluster_view):
+            self._batches.reject_unsent(errors.LOADING)
+        return True
 
     def upgrade_needed_error(self, command_name: str) -> ErrorReply:
         """Return the error for a command that needs a higher level than the log seems to have.

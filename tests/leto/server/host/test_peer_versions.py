@@ -94,6 +94,26 @@ def test_a_read_only_follower_passes_a_message_on_once_every_member_knows_publis
 
 
 @pytest.mark.plain
+def test_a_write_at_a_node_that_has_not_joined_yet_does_not_raise_the_level(world, old):
+    old.level = COMMAND_LEVEL - 1
+    leader, _ = world.cluster(2)
+    assert OK == world.client(leader).execute("SET a 1")
+    joiner = world.machine(3, join=1, writes=WriteMode.FORWARD)
+    leader.unreachable = True
+    joiner.start()
+    world.run(10)
+    client = world.client(joiner)
+
+    client.send("HSET h f 1")
+    leader.unreachable = False
+    world.run(2_500)
+
+    assert 1 == leader.node.status.machine.command_level
+    assert [LOADING] == client.received()
+    assert 1 == client.execute("HSET h f 1")
+
+
+@pytest.mark.plain
 def test_a_node_forgets_why_it_has_refused_a_member_that_has_left(world, old):
     old.clear()
     first, second, _ = world.cluster()
