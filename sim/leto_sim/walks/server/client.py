@@ -23,6 +23,7 @@ from typing import Final
 import attrs
 
 from leto.kv.storage.databases import ENTRY_FULL_REASON
+from leto.raft.entries import Command
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
 from leto.server import Limits
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
@@ -36,7 +37,7 @@ from leto_sim.server_level.reply_checker import (
 )
 from leto_sim.walks.server.connection import Call, Connection, words
 from leto_sim.walks.server.operations import CHANNEL, Operation, Wrapping
-from leto_sim.walks.server.reference import ReferenceModel
+from leto_sim.walks.server.reference import GRANT, ReferenceModel
 from leto_sim.world.result import PropertyViolated
 
 REPLY_MATCHES_REFERENCE: Final = "each reply matches a reference model at its log index"
@@ -95,6 +96,8 @@ class _Attempt:
     is_logged_script: bool = False  # it goes through the log, even if it only reads
     committed_position: int = 0
     node_applied_position: int = 0  # what the client's node had applied
+    # The node's log had an unapplied grant of access. Only recorded for stale reads.
+    has_unapplied_grant: bool = False
     # Cached reads whose results had changed at that node.
     outdated: Sequence[tuple[Request, Reply]] = ()
 
@@ -226,6 +229,13 @@ class Client:
         attempt.committed_position = self._model.position
         attempt.node_applied_position = self._model.position_at(applied_index)
         attempt.outdated = self._outdated_since(attempt.node_applied_position)
+        if Feature.GUEST in self.features and Feature.STALE_READS in self.features:
+            attempt.has_unapplied_grant = any(
+                entry.id.index > applied_index
+                and isinstance(entry.payload, Command)
+                and GRANT in entry.payload.data
+                for entry in self.connection.machine.disk.durable_state.log.entries
+            )
         if self._model.true_clock is not None:
             attempt.operation.sent_at_ms = self._model.true_clock.unix_ms
 
@@ -402,6 +412,8 @@ class Client:
         operation = attempt.operation
         if Feature.GUEST not in self.features:
             return
+        if attempt.has_unapplied_grant and not (operation.writes or attempt.is_logged_script):
+            return  # as the manual says, a restarted node uses the users in its own log at first
         if attempt.is_logged_script and position:
             # Its entry may also change the user. Neither request had been answered when the other
             # was sent, so the script may obey the rules from before that entry.
