@@ -150,6 +150,8 @@ class AddressChanges:
                     address=address,
                     reason=reason,
                 )
+                # Its `Hello` may predate the configuration from which it has learned its host.
+                self._links.handshake_with(member.address, lambda _: None)
 
         self._links.handshake_with(address, on_handshake)
 

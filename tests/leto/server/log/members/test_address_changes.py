@@ -168,6 +168,21 @@ def test_an_address_at_which_the_member_is_not_found_is_not_recorded(world):
     assert ("id2", "connection refused") == (warning["peer"], warning["reason"])
 
 
+def test_an_address_that_a_member_no_longer_reports_is_not_tried_again(world):
+    founder, other = world.cluster(2)
+    other.kill()
+    other.settings = attrs.evolve(other.settings, advertise="127.0.0.1:999")
+    other.start()
+    world.run(3_000)
+
+    # The member's address changes while its link stays up, as when it learns its new host.
+    identity = other.consensus.identity
+    identity.settings = attrs.evolve(identity.settings, advertise=None)
+    world.run(31_000)
+
+    assert 2 == len(founder.messages("member not reachable at its advertised address"))
+
+
 def test_nodes_without_a_secret_stop_probing_a_join_address_that_asks_for_a_password(world):
     client = world.client(world.cluster()[0])
     assert OK == client.execute("CONFIG SET requirepass p")
