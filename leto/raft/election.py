@@ -22,6 +22,7 @@ Invariants:
 
 from collections.abc import Callable, Iterable
 
+from leto.raft.configuration import Configuration
 from leto.raft.entries import Entry, Noop
 from leto.raft.events import PeerGone
 from leto.raft.leases import begin_round
@@ -398,16 +399,34 @@ def _is_last_resort(state: State, role: Follower | PreCandidate | Candidate) -> 
     That is possible only while the change to priority 0 may be uncommitted. The voter may then have
     the longest log, and be the only node that can win. It campaigns once a full election timeout
     has passed since it rejected a candidate with an older log (`_log_ahead_since`), and no leader
-    has appeared.
+    has appeared. If there may be no other candidate, that time starts when it loses its leader.
     """
     possible = state.configurations.possible(state.commit_index)
-    members = [c.member(state.node_id) for c in possible if c.is_voter(state.node_id)]
-    if not any(member is not None and member.priority > 0 for member in members):
+    before_change = [c for c in possible if _is_electable(c, state.node_id)]
+    if not before_change:
         return False
     if not isinstance(role, Follower):
         return True  # it already waited before its first attempt
     since = _log_ahead_since(role)
+    if any(_may_be_only_candidate(c, state.node_id) for c in before_change):
+        since = role.leaderless_since
     return since is not None and state.now - since >= state.config.election_timeout_max_us
+
+
+def _is_electable(configuration: Configuration, node_id: NodeId) -> bool:
+    """Return whether a node is a voter with a priority above 0."""
+    member = configuration.member(node_id)
+    return member is not None and member.priority > 0 and configuration.is_voter(node_id)
+
+
+def _may_be_only_candidate(configuration: Configuration, node_id: NodeId) -> bool:
+    """Return whether a node forms a quorum together with the voters that have priority 0.
+
+    The other voters, if there are any, may then be down, or not know yet that they are voters.
+    """
+    return configuration.has_quorum(
+        lambda voter: voter == node_id or not _is_electable(configuration, voter)
+    )
 
 
 def _failover_rank(state: State, dead_leader: NodeId) -> int:
