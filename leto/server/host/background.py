@@ -8,9 +8,12 @@ steps, so a job reads frozen views, and uses the node's live state only in its l
 
 from collections import deque
 from collections.abc import Callable
+from typing import Final
 
 from leto.server.host.timers import Timer, Timers
 from leto.steps import Steps
+
+_STEP_PAUSE_US: Final = 0  # simulations raise it, so that more happens while a short job runs
 
 
 def _always() -> bool:
@@ -28,7 +31,7 @@ class BackgroundJobs:
     def add(self, steps: Steps[None], is_needed: Callable[[], bool] = _always) -> None:
         """Queue a job to start in a later turn. It is cancelled once `is_needed` returns false."""
         self._jobs.append((steps, is_needed))
-        self._step_timer.set_in(0)
+        self._step_timer.set_in(_STEP_PAUSE_US)
 
     def _run_next_step(self) -> None:
         """Run one step of the first job, and move the job to the back unless it has finished.
@@ -42,4 +45,4 @@ class BackgroundJobs:
                 self._jobs.append((steps, is_needed))
                 break
         if self._jobs:
-            self._step_timer.set_in(0)
+            self._step_timer.set_in(_STEP_PAUSE_US)

@@ -144,12 +144,17 @@ class Clients:
         client_index = rng.randrange(len(self._active_clients))
         client = self._active_clients[client_index]
         if client is None or not client.can_send_more:
-            features = [feature for feature in self._features if rng.randrange(3)]
-            if Feature.CACHE in features and Feature.BROADCAST_CACHE in features:
-                features.remove(Feature.BROADCAST_CACHE)
+            features = self._draw_features(rng)
             db_index = rng.choice(self._workload.db_indexes)
             client = self._active_clients[client_index] = self._connect(machine, db_index, features)
         return client
+
+    def _draw_features(self, rng: Random) -> Sequence[Feature]:
+        """Draw the modes of a new connection from those that this seed uses."""
+        features = [feature for feature in self._features if rng.randrange(3)]
+        if Feature.CACHE in features and Feature.BROADCAST_CACHE in features:
+            features.remove(Feature.BROADCAST_CACHE)
+        return features
 
     def suspend(self, client: Client) -> None:
         """Stop choosing a client. It sends its queued requests when resumed, or in the end."""
@@ -194,7 +199,7 @@ class Clients:
 
     def keep_sending(self, rng: Random, machine: ServerMachine) -> None:
         """Start a client at `machine` that sends operations at short intervals for a while."""
-        client = self._connect(machine, self._workload.db_indexes[0])
+        client = self._connect(machine, self._workload.db_indexes[0], self._draw_features(rng))
         interval_us, scheduler = rng.choice((MS, 3 * MS, 10 * MS)), self._cluster.scheduler
 
         def send() -> None:

@@ -78,6 +78,7 @@ _COMMON_LIMITS: Final[_Choices] = {
     "server.snapshot_chunk_interval_us": (None, 100, HEARTBEAT_US),
     "server.apply_bytes_per_call": (None, 1, 300),
     # What counts as long work, which is done in steps.
+    "_STEP_PAUSE_US": (None, MS, 5 * MS),
     "ELEMENTS_AT_ONCE": (None, 8),
     "ELEMENTS_PER_STEP": (None, 4),
     "LONG_BYTES": (None, 300),
