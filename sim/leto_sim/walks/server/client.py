@@ -407,20 +407,18 @@ class Client:
                 state that the server had reached when the request was sent; older states do not
                 count.
             position: The index of the model state that a read returned; older states do not count
-                either. It is ignored for a write.
+                either. It is ignored for a request that goes through the log, because its
+                permissions are checked before it is appended.
         """
         operation = attempt.operation
         if Feature.GUEST not in self.features:
             return
-        if attempt.has_unapplied_grant and not (operation.writes or attempt.is_logged_script):
+        is_logged = operation.writes or attempt.is_logged_script
+        if attempt.has_unapplied_grant and not is_logged:
             return  # as the manual says, a restarted node uses the users in its own log at first
-        if attempt.is_logged_script and position:
-            # Its entry may also change the user. Neither request had been answered when the other
-            # was sent, so the script may obey the rules from before that entry.
-            position = self._model.position_at(self._model.states[position].index - 1)
         oldest_state_index = (
             attempt.node_applied_position
-            if operation.writes
+            if is_logged
             else max(attempt.node_applied_position, position)
         )
         if not any(state.admits_guest for state in self._model.states[oldest_state_index:]):
