@@ -143,6 +143,8 @@ class ReferenceModel:
             if request[0] == DATABASE and request[2] in (LEVEL, CLOCK):
                 self._state_machine.apply(request, self._timestamp_ms)
                 self._advance_time(index)
+                if request[2] == CLOCK:
+                    self._record_state(index)  # the correction itself may have expired keys
             elif request[0] == DATABASE and request[2] == CHANGE_USERS:
                 self._admits_guest = GRANT in request or b"~*" in request
                 self._record_state(index)
