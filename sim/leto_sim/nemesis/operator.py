@@ -203,17 +203,16 @@ class Operator(ABC, Generic[MachineT]):
 
     def may_lose_disk(self, machine: MachineT) -> bool:
         """Return whether a quorum of the voters would keep its data without this machine's disk."""
-        configuration, intact_ids, node_id = (
-            self.stable_configuration,
-            self._intact_node_ids,
-            machine.node_id,
-        )
-        if configuration is None or node_id is None or node_id not in intact_ids:
+        configuration, node_id = self.stable_configuration, machine.node_id
+        if configuration is None or node_id is None or node_id not in self._intact_node_ids:
             return False
         is_member = configuration.member(node_id) is not None
-        return is_member and can_lead(
-            configuration, lambda voter_id: voter_id != node_id and voter_id in intact_ids
-        )
+        return is_member and self._can_lead_without(configuration, machine)
+
+    def _can_lead_without(self, configuration: Configuration, machine: MachineT) -> bool:
+        """Return whether the other machines with intact disks can elect a leader."""
+        other_ids = self._intact_node_ids - {machine.node_id}
+        return can_lead(configuration, other_ids.__contains__)
 
     @property
     def _intact_node_ids(self) -> AbstractSet[NodeId | None]:

@@ -217,17 +217,21 @@ class ServerOperator(Operator[ServerMachine]):
     def _may_damage(self, machine: ServerMachine) -> bool:
         """Return whether the cluster can afford damage to this machine's disk.
 
-        Further damage to a disk that already needs repair is allowed, if it is the only such disk.
+        Further damage to a disk that already needs repair is allowed, if it is the only such disk,
+        and the other voters are still a quorum.
         """
         if self.may_lose_disk(machine):
             return True
         damaged_machines = [
             candidate for candidate in self._cluster.machines if candidate.needs_repair
         ]
+        configuration = self.stable_configuration
         return (
             self._cluster.scenario.repairs
             and damaged_machines == [machine]
             and self.has_no_pending_change
+            and configuration is not None
+            and self._can_lead_without(configuration, machine)
         )
 
     def replace_node(self, machine: ServerMachine) -> None:
