@@ -156,6 +156,7 @@ class StreamNetwork(Links[str]):
         super().__init__(scheduler)
         self.conditions = conditions
         self.on_reset: Callable[[str, str], None] = lambda _one, _other: None  # for recordings
+        self.longest_delay_us: Micros = 0  # of any chunk so far, not counting blocked links
         self._seed = seed
         self._link_rngs: dict[Link, _LinkRng] = {}
         self._powered_off: dict[str, None] = {}  # an ordered set of hosts
@@ -437,7 +438,9 @@ class StreamNetwork(Links[str]):
     def _send(self, pipe: Pipe, chunk: bytes) -> None:
         """Schedule a chunk's arrival after a random delay, but not before earlier chunks."""
         pipe.in_flight += len(chunk)
-        arrival = self._scheduler.now + self.draw_delay_us(pipe.link)
+        delay_us = self.draw_delay_us(pipe.link)
+        self.longest_delay_us = max(self.longest_delay_us, delay_us)
+        arrival = self._scheduler.now + delay_us
         pipe.last_arrival = arrival = max(arrival, pipe.last_arrival)
         self._scheduler.at(arrival, self._on_chunk_arrived, pipe, chunk)
 

@@ -6,9 +6,10 @@ import attrs
 
 from leto_sim.server_level.process import HostClock
 from leto_sim.walks.server.cluster import WalkedCluster
+from leto_sim.world.time import MS
 
 TIME_SLACK_MS: Final = 10  # for rounding, and for the slew of the log's time
-_LAG_PER_LEADER_MS: Final = 20  # the delay of the message that told it its predecessor's time
+_HANDLING_MS: Final = 20  # how long a message may wait at its sender and its receiver
 
 
 @attrs.frozen
@@ -23,8 +24,12 @@ class TrueClock:
 
     @property
     def lag_max_ms(self) -> int | None:
-        """How far the log's time may be behind; None if a new leader's may have been far off."""
+        """How far the log's time may be behind; None if a new leader's may have been far off.
+
+        Each new leader loses the delay of the message that told it its predecessor's time.
+        """
         leader_changes = max(self._run.cluster.checker_set.elections - 1, 0)
         if leader_changes and self._run.has_delayed_messages:
             return None
-        return TIME_SLACK_MS + leader_changes * _LAG_PER_LEADER_MS
+        delay_ms = self._run.cluster.network.longest_delay_us // MS + _HANDLING_MS
+        return TIME_SLACK_MS + leader_changes * delay_ms
