@@ -69,8 +69,9 @@ def codec_of(annotation: Type, level: int = CURRENT_LEVEL) -> Codec:
     try:
         try:
             return _build_codec(annotation, level)
-        except StructureHandlerNotFoundError:
-            return _build_codec(annotation, max(level, TAGGED_VALUES_LEVEL))  # not a legacy type
+        except (StructureHandlerNotFoundError, TypeError):
+            # The legacy encoding lacks the type, or cannot tell the classes of a union apart.
+            return _build_codec(annotation, max(level, TAGGED_VALUES_LEVEL))
     except NameError as error:
         raise NotPlain(f"{format_type(annotation)}: {describe_unknown_type(error)}") from error
     except StructureHandlerNotFoundError as error:

@@ -14,7 +14,7 @@ from uuid import UUID
 
 import attrs
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from leto.replicated import BytesAdapter, Machine, NotPlain, command
@@ -77,6 +77,16 @@ class Order:
     state: State
     photo: bytes = b""
     parts: "tuple[Order, ...]" = ()
+
+
+@attrs.frozen
+class Deposit:
+    cents: int
+
+
+@attrs.frozen
+class Withdrawal:
+    cents: int
 
 
 @attrs.frozen(eq=False)
@@ -162,6 +172,8 @@ def shown(value):
 
 
 @given(PAIRS)
+@example((Box[Path] | Box[datetime], Box(Path("a/b"))))
+@example((Deposit | Withdrawal, Withdrawal(5)))
 def test_a_value_goes_through_a_log_and_a_snapshot_unchanged(pair):
     kind, value = pair
 
