@@ -26,6 +26,13 @@ class Cluster:
         assert wait_until(lambda: any(node.is_leading() for node in self.nodes), timeout_s=30)
         return next(node for node in self.nodes if node.is_leading())
 
+    def make_follower(self, node):
+        """Transfer the leadership to another node, if this one leads."""
+        other = next(other for other in self.nodes if other is not node)
+        if self.leader is node:
+            node.execute("RAFT", "TRANSFER", other.name)
+            assert wait_until(other.is_leading, timeout_s=30)
+
     @contextmanager
     def dying_leader(self, after_s=0.5):
         """The port of a node that lives on while the leader is killed; all are there afterwards."""

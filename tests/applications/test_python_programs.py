@@ -99,7 +99,7 @@ def test_rq_does_every_job(cluster):
 
 @pytest.fixture(scope="module")
 def django_caches(cluster):
-    """Django's own cache and django-redis's, at a node that never leads in these tests."""
+    """Django's own cache and django-redis's, at the last node."""
     port = cluster.nodes[-1].port
     backends = ("django.core.cache.backends.redis.RedisCache", "django_redis.cache.RedisCache")
     django_settings.configure(
@@ -116,6 +116,7 @@ def django_caches(cluster):
 
 def test_django_keeps_counts_sessions_and_locks(cluster, django_caches):
     sessions = importlib.import_module("django.contrib.sessions.backends.cache")
+    cluster.make_follower(cluster.nodes[-1])
     with cluster.dying_leader():
         session = sessions.SessionStore()
         for cache in (django_caches["default"], django_caches["other"]):

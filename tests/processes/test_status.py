@@ -31,6 +31,7 @@ def test_it_shows_every_member_and_tells_by_its_exit_code_if_one_is_down(
     last.kill()
     assert 1 == status.main(["-a", everywhere])
     table = capsys.readouterr().out
+    start(last)  # other tests share the cluster
 
     assert well["healthy"]
     assert ["id1", "id2", "id3"] == [member["name"] for member in well["members"]]
