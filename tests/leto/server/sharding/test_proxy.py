@@ -300,6 +300,7 @@ def test_a_write_that_waits_at_the_other_shard_is_applied_in_time_or_never(
     assert value == divided.execute(divided.new_leader, "GET a")
 
 
+@pytest.mark.plain
 def test_a_connection_that_was_idle_reads_the_other_clock_again(
     divided, client, world, monkeypatch
 ):
