@@ -99,6 +99,8 @@ class ConnectionWalk(Walk):
         self._run.form_cluster()
         self._run.settle()
         machines = self._cluster.machines
+        for machine in machines:  # a node replies LOADING until it has searched its log for users
+            self._run.execute(words("PING"), [machine.client_address])
         if keys_max := self.scenario.option("tracked_keys_max"):
             for machine in machines:
                 self._administer(machine, b"CONFIG SET tracking-table-max-keys %d" % keys_max)
