@@ -89,7 +89,11 @@ class ConfigurationChecker:
         return self.appended_configurations[max(entry_ids)] if entry_ids else None
 
     def committed_and_pending(self, logs: Collection[LogImage]) -> Sequence[Configuration]:
-        """Return the last committed configuration, and the later ones that any of `logs` holds."""
+        """Return the last committed configuration, and the later ones that nodes may yet use.
+
+        Those are in one of `logs`, or are newer than all committed entries: a message may still
+        deliver such an entry, even if its leader has lost it in a crash.
+        """
         last_committed_id = max(self._committed_ids(), default=None)
         if last_committed_id is None:
             return ()
@@ -101,7 +105,8 @@ class ConfigurationChecker:
         pending_ids = [
             entry_id
             for entry_id in later_ids
-            if any(log.id_at(entry_id.index) == entry_id for log in logs)
+            if entry_id > self._committed_log.last
+            or any(log.id_at(entry_id.index) == entry_id for log in logs)
         ]
         return [
             self.appended_configurations[entry_id] for entry_id in (last_committed_id, *pending_ids)

@@ -303,9 +303,9 @@ class Run(ABC):
     def _choose_quorum(self, rng: Random) -> Collection[str]:
         """Choose the nodes to heal first: a random quorum, maybe with extras. Empty to skip this.
 
-        They form a quorum of the committed configuration, and of every later one in any log. All
-        their voters must be eligible to lead; otherwise the only log that can win an election might
-        belong to a node that may not.
+        They form a quorum of the committed configuration, and of every later one in any log or
+        message. All their voters must be eligible to lead; otherwise the only log that can win an
+        election might belong to a node that may not.
         """
         if rng.random() > self._quorum_only_probability or not self.operator.has_no_pending_change:
             return ()
