@@ -566,6 +566,7 @@ class ShardProxy:
         client.replies.call_at_head(
             pending, partial(self._send, client, pending, requests, db_index, on_replies)
         )
+        client.schedule_flush()  # the replies to MULTI and QUEUED may be waiting for `pending`
 
     def _is_overtaken(self, client: ClientConnection, pending: PendingReply) -> bool:
         """Return whether this shard executes a request of the client that follows `pending`."""

@@ -386,3 +386,16 @@ def test_without_a_secret_only_the_default_users_sessions_are_passed_on(with_lea
     assert admin.execute("SESSION REGISTER FOR a").message.startswith("MOVED 15495 ")
     assert b"moves" == admin.execute("GET a")
     assert isinstance(cluster.execute(cluster.leader, "SESSION REGISTER FOR a"), int)
+
+
+def test_a_transaction_whose_keys_move_before_it_is_applied_is_proxied(undivided, world):
+    follower = next(machine for machine in undivided.old if machine is not undivided.leader)
+    client = world.client(follower)
+    follower.loses_all = True  # so that it does not pause its clients for the split
+    assert OK == undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4 id5 id6")
+
+    follower.loses_all = False
+    client.send("MULTI", "SET a 1", "EXEC")
+    world.run(2_000)
+
+    assert [OK, QUEUED, (OK,)] == client.received()
