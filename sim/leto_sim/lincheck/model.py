@@ -113,6 +113,14 @@ class Model(Protocol[CommandT, ResultT]):
         del operation
         return True
 
+    def effect_key(self, operation: Operation[CommandT, ResultT]) -> Hashable:
+        """Return a key that is equal for unanswered operations that have the same effect.
+
+        The search tries such operations in only one order. The default, None, is always safe.
+        """
+        del operation
+        return None
+
     def found(self, operation: Operation[CommandT, ResultT]) -> States:
         """Return the pre-states that a completed operation's result allows; empty if any is
         possible.

@@ -5,12 +5,14 @@ return, and has the result that the model predicts. A history is linearizable ex
 history is (Herlihy and Wing's locality), so keys are searched separately. They take turns, so that
 one hard key cannot hide an easy violation on another.
 
-Three rules prune the search:
+Four rules prune the search:
     1. An operation that cannot change the state, and matches the current one, is placed
        immediately: any valid order could be rearranged to start with it.
     2. An operation that never returned is not placed while it would change nothing.
     3. The state does not change while an unplaced operation can observe its value at no other time
        (`find_required_successors`). With unique writes, few choices remain.
+    4. Operations that never returned and have the same effect are placed in the order of their
+       invocations: in any valid order, they could be exchanged to achieve that.
 """
 
 from bisect import bisect_left
@@ -156,6 +158,18 @@ class Search(Generic[CommandT, ResultT]):
             [operation.returned is not None for operation in self.operations],
         )
 
+    def _find_earlier_equivalents(self) -> Sequence[int]:
+        """Return for each operation a bit mask of the one that rule 4 places before it, or 0."""
+        masks = [0] * len(self.operations)
+        latest_masks: dict[Hashable, int] = {}
+        for index, operation in sorted(
+            enumerate(self.operations), key=lambda pair: pair[1].invoked
+        ):
+            key = self._model.effect_key(operation) if operation.returned is None else None
+            if key is not None:
+                masks[index], latest_masks[key] = latest_masks.get(key, 0), 1 << index
+        return masks
+
     def _record_order(self, order: Sequence[int], operation_at: Sequence[int]) -> None:
         """Store a sequence of operations as `longest_order`, the best valid order found so far.
 
@@ -182,6 +196,7 @@ class Search(Generic[CommandT, ResultT]):
         following, is_return = timeline.following, timeline.is_return
         operation_at, unlink = timeline.operation_at, timeline.unlink
         step_functions, may_change, has_returned = self._prepare_operations()
+        earlier_equivalent = self._find_earlier_equivalents()
         unplaced_count = fewest_unplaced = sum(has_returned)
         state = self._model.initial()
         placed = 0  # bit n is set once operation n has taken effect
@@ -200,7 +215,9 @@ class Search(Generic[CommandT, ResultT]):
                 if next_state is IMPOSSIBLE:
                     pass
                 elif may_change[index]:
-                    if has_returned[index] or next_state != state:  # rule 2: skip unanswered no-ops
+                    if has_returned[index] or (  # rules 2 and 4
+                        next_state != state and not earlier_equivalent[index] & ~placed
+                    ):
                         choices.append((position, next_state))
                 else:  # rule 1: place a matching read at once
                     unlink(position)

@@ -115,6 +115,9 @@ class StringKey(Model[KeyCommand, KeyReply]):
     def may_change(self, operation: KeyOperation) -> bool:
         return operation.command.verb not in READS and not _had_no_effect(operation)
 
+    def effect_key(self, operation: KeyOperation) -> Hashable:
+        return operation.command
+
     def found(self, operation: KeyOperation) -> States:
         """Return the values that the key can have held before the operation, judging by its reply.
 

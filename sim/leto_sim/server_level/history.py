@@ -12,7 +12,7 @@ import attrs
 
 from leto.raft.types import Index, Micros
 from leto_sim.lincheck.model import Operation
-from leto_sim.lincheck.strings import KeyCommand, KeyOperation, KeyReply, Verb
+from leto_sim.lincheck.strings import KeyCommand, KeyOperation, KeyReply, UnknownReply, Verb
 from leto_sim.server_level.reply_checker import (
     RecoveryPoint,
     ReplyChecker,
@@ -98,6 +98,21 @@ class History:
                 if (after := _as_kept_after_recovery(recovery, recorded)) is not None
             ]
         yield operations
+
+    def narrow_to_log(self, operations: Sequence[KeyOperation]) -> Sequence[KeyOperation]:
+        """Let each write with an unknown outcome end when it was first applied.
+
+        The result is much easier to search. If it is linearizable, then so are `operations`.
+        """
+        positions = self.reply_checker.history_positions
+
+        def narrow(operation: KeyOperation) -> KeyOperation:
+            applied_at = positions.get(token_of(operation.command.argument) or b"")
+            if operation.returned is not None or applied_at is None:
+                return operation
+            return attrs.evolve(operation, returned=applied_at, result=UnknownReply.REPLY)
+
+        return [*map(narrow, operations)]
 
 
 def _as_known_at_recovery(recovery: RecoveryPoint, operation: KeyOperation) -> KeyOperation | None:

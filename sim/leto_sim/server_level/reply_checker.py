@@ -85,6 +85,8 @@ class ReplyChecker:
         self._outcomes: dict[bytes, RequestOutcome] = {}
         self._applied: dict[bytes, Index] = {}  # each token's log index, in log order
         self.log_positions: dict[bytes, int] = {}  # each token's rank among all applied tokens
+        # For each token: `history_position()` when its write was first applied.
+        self.history_positions: dict[bytes, int] = {}
         # The tokens of writes that are acknowledged, but not seen in the log yet. A server replies
         # while it applies an entry, before the checker learns of that entry.
         self._awaiting_apply: dict[bytes, None] = {}
@@ -166,6 +168,7 @@ class ReplyChecker:
             raise PropertyViolated(NO_LATE_WRITES, message)
         self._applied[token] = index
         self.log_positions[token] = len(self.log_positions)
+        self.history_positions[token] = self.history_position()
         self._awaiting_apply.pop(token, None)
 
     def on_forced_recovery(self, last_kept_index: Index) -> RecoveryPoint:

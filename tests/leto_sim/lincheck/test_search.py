@@ -86,6 +86,16 @@ def test_it_is_judged_as_by_trying_every_order(monkeypatch, steps_per_turn, mode
     assert has_order(history, model) == (verdict is Verdict.LINEARIZABLE)
 
 
+@pytest.mark.parametrize(
+    ("seen", "verdict"), [(b"20", Verdict.LINEARIZABLE), (b"41", Verdict.ILLEGAL)]
+)
+def test_equal_unanswered_commands_are_tried_in_one_order(seen, verdict):
+    increments = [operation(INCR, at=(time, None)) for time in range(40)]
+    history = [*increments, operation(GET, at=(50, 51), result=seen)]
+
+    assert verdict is check_history(history, StringKey(), step_budget=10_000).verdict
+
+
 def test_a_spent_budget_is_unknown_and_does_not_hide_an_easy_violation():
     appends = [operation(APPEND, b"%c" % letter, at=(0, None)) for letter in b"abcdefghijkl"]
     hopeless = [*appends, operation(GET, at=(1, 2), result=b"never written")]
