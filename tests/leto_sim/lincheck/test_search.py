@@ -86,9 +86,7 @@ def test_it_is_judged_as_by_trying_every_order(monkeypatch, steps_per_turn, mode
     assert has_order(history, model) == (verdict is Verdict.LINEARIZABLE)
 
 
-@pytest.mark.parametrize(
-    ("seen", "verdict"), [(b"20", Verdict.LINEARIZABLE), (b"41", Verdict.ILLEGAL)]
-)
+@pytest.mark.parametrize("seen, verdict", [(b"20", Verdict.LINEARIZABLE), (b"41", Verdict.ILLEGAL)])
 def test_equal_unanswered_commands_are_tried_in_one_order(seen, verdict):
     increments = [operation(INCR, at=(time, None)) for time in range(40)]
     history = [*increments, operation(GET, at=(50, 51), result=seen)]
