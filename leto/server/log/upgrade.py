@@ -92,10 +92,19 @@ class Upgrade:
             return rejection
         if level > CONTROL_COMMANDS_LEVEL and not can_start_at_newest:
             return self.upgrade_needed_error(command_name)
-        write = self._batches.submit([level_command(target_level)])
-        if can_start_at_newest:
-            self.assumed_start = write
+        self._submit_switch(target_level, is_assumed_start=can_start_at_newest)
         return None
+
+    def _submit_switch(self, level: int, *, is_assumed_start: bool) -> None:
+        """Queue the switch to a level. `assumed_start` refers to it at most until its reply."""
+
+        def on_reply(_reply: Reply) -> None:
+            if self.assumed_start is write:
+                self.assumed_start = None
+
+        write = self._batches.submit([level_command(level)], on_reply)
+        if is_assumed_start:
+            self.assumed_start = write
 
     def confirm_assumed_start(self) -> bool:
         """Check `assumed_start` before the queued writes are sent; return whether to go on.
