@@ -77,13 +77,18 @@ class CommandSource:
         # With uniform choices, a command with many options would hardly ever come without any.
         self.generator.omitted_share = rng.choice((0, 0.5, 0.9))
         self._large_integer_share = rng.choice((0, 0, 0.1))
-        self._db_indexes = rng.choice(((0,), (0,), (1,), (0, 0, 0, 1)))
+        self._db_indexes = rng.choice(((0,), (0,), (1,), (0, 0, 0, 1), (0, 1)))
         self._syntaxes = _draw_syntaxes(rng)
         self._case_share = rng.choice((0, 0, 0.1, 0.5))
+        self._repeat_share = rng.choice((0, 0.1, 0.3))
+        self._last_request: Request | None = None
         self._case_requests = deque[Request]()  # the rest of the current case
 
     def draw(self, rng: Random) -> ClientCommand:
-        """Return the next command of the transcript or of a case, or else a random one."""
+        """Return the next command of the transcript or of a case, or else a random one.
+
+        Some seeds often repeat the last random command, perhaps in the other database.
+        """
         if self.recorded:
             step = self.recorded.popleft()
             return ClientCommand(self._db_indexes[0], step.request, step)
@@ -91,6 +96,8 @@ class CommandSource:
             self._case_requests += _draw_case_requests(rng)
         if self._case_requests:
             return ClientCommand(self._db_indexes[0], self._case_requests.popleft())
+        if self._last_request is not None and rng.random() < self._repeat_share:
+            return ClientCommand(rng.choice(self._db_indexes), self._last_request)
         self._rng.seed(rng.getrandbits(32))
         while True:
             request = tuple(
@@ -100,6 +107,7 @@ class CommandSource:
                 for argument in self.generator.draw_request(rng.choice(self._syntaxes))
             )
             if isinstance(command_for(request), Command) and not _depends_on_thresholds(request):
+                self._last_request = request
                 return ClientCommand(rng.choice(self._db_indexes), request)
 
 

@@ -53,7 +53,7 @@ _START_MS: Final = FIXTURES_CREATED_MS
 _SEEDS_FOR_ALL_CASES: Final = 64  # so many consecutive seeds replay each case once
 _DAY_MS: Final = 86_400_000
 _ARBITRARY_SCRIPT: Final = b"return {math.random(1e9), redis.call('TIME'), tostring({})}"
-_DATABASE_COMMANDS: Final = ((b"FLUSHDB",), (b"FLUSHALL",), (b"SWAPDB", b"0", b"1"))
+_DATABASE_COMMANDS: Final = ((b"FLUSHDB",), (b"FLUSHALL",))
 _AWAITED_TYPES: Final = ("list", "zset", "stream")
 _EVICTION_PATTERNS: Final = ("*", "*", "*1", "s*")  # of the keys that may be evicted
 _SPARE_KEY: Final = b"spare"
@@ -130,13 +130,14 @@ class KeyValueWalk(Walk):
                 replay_case(*parse_case(line), self._replicas.sandbox, rng)
 
     def finish(self) -> None:
-        """Send the rest of the transcript, finish the pending reads, and restore a snapshot.
+        """End the transcript, swap the databases, finish the reads, and restore a snapshot.
 
         The restored replica then leads, and must have all keys and stored code, also a day later.
         """
         rng = Random(self.scenario.seed)
         while self._commands.recorded:
             self.send(rng)
+        self.swap_databases(rng)
         self.finish_reads(rng)
         self._replicas.compare()
         self._replicas.finish_snapshot(rng)
@@ -272,6 +273,13 @@ class KeyValueWalk(Walk):
             entry.append(Call(0, (b"EVAL", _ARBITRARY_SCRIPT, b"0"), _expect_success))
         self.journal.log_event(f"{[call.request for call in entry]!r:.300}")
         self._commit_and_check(entry if rng.randrange(3) else [calls.transaction_call(entry)])
+
+    @action(share=0.3)
+    def swap_databases(self, _rng: Random) -> None:
+        """Exchange the two databases, unless a recorded transcript is being sent."""
+        if not self._commands.recorded:
+            self.journal.log_event(str(command := ClientCommand(0, (b"SWAPDB", b"0", b"1"))))
+            self._commit_and_check([calls.single_call(self._model, command)])
 
     @action(share=0.4, weight=2)
     def shrink_key(self, rng: Random) -> None:
