@@ -220,6 +220,8 @@ class ServerOperator(Operator[ServerMachine]):
         Further damage to a disk that already needs repair is allowed, if it is the only such disk,
         and the other voters are still a quorum.
         """
+        if self._cluster.scenario.workload.operators:
+            return False  # they may demote an intact voter before the damage is noticed
         if self.may_lose_disk(machine):
             return True
         damaged_machines = [
