@@ -14,13 +14,14 @@ Invariants:
 
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
+from itertools import takewhile
 from typing import Final
 
 import attrs
 
 from leto.control_commands import CLOCK, DATABASE, LEVEL
-from leto.kv import KeyValueMachine, in_database
-from leto.kv.requests.envelope import CHANGE_USERS
+from leto.kv import KeyValueMachine, in_database, may_grow
+from leto.kv.requests.envelope import CHANGE_USERS, DENY_GROWTH
 from leto.raft.entries import Command, Entry
 from leto.raft.types import Index
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, Request, decode_reply, encode_reply
@@ -139,6 +140,8 @@ class ReferenceModel:
         self._advance_time(index)
         for request, reply in requests_and_replies:
             if isinstance(reply, ErrorReply) or reply is NULL_ARRAY:
+                if _has_failed_to_grow(request, reply):
+                    self._execute_until_growth(request, index)
                 continue
             if request[0] == DATABASE and request[2] in (LEVEL, CLOCK):
                 self._state_machine.apply(request, self._timestamp_ms)
@@ -153,6 +156,20 @@ class ReferenceModel:
             # The reply of a script may contain older tokens, but its own comes first.
             elif token := TOKEN.search(b" ".join(request)):
                 self._execute(self._find_operation(token.group()), index, log)
+
+    def _execute_until_growth(self, script_request: Request, index: Index) -> None:
+        """Execute a script's commands up to the first that can add data, which has failed.
+
+        Below command level 3, the earlier writes of such a script remain, as the manual says.
+        """
+        token = TOKEN.search(b" ".join(script_request))
+        if token is None or (operation := self._find_operation(token.group())) is None:
+            return
+        self._run_commands(
+            operation.db_index,
+            [*takewhile(lambda command: not may_grow(command), operation.commands)],
+        )
+        self._record_state(index)
 
     def _delete_evicted(self, db_index: int, keys: Sequence[Reply], index: Index) -> None:
         """Delete the keys that log entry `index` has evicted, and record the new state."""
@@ -199,10 +216,7 @@ class ReferenceModel:
             explanation = f"{operation} was rejected with {operation.rejection!r}, but is applied in entry {index}"
             raise PropertyViolated(REFUSED_NEVER_APPLIED, explanation)
         self._check_time_of_write(operation, index, log)
-        self.messages += [command[2] for command in operation.commands if command[0] == b"PUBLISH"]
-        operation.results = [
-            self._run_command(operation.db_index, command) for command in operation.commands
-        ]
+        operation.results = self._run_commands(operation.db_index, operation.commands)
         self._record_state(index)
         operation.position = self.position
 
@@ -223,6 +237,11 @@ class ReferenceModel:
         if late_ms > batches.APPEND_TIMEOUT_MS + TIME_SLACK_MS:
             explanation = f"{operation} is in entry {index}, {late_ms} ms after the reply UNKNOWN"
             raise PropertyViolated(NO_LATE_WRITES, explanation)
+
+    def _run_commands(self, db_index: int, commands: Sequence[Request]) -> Sequence[Reply]:
+        """Execute commands, record the messages that they publish, and return their replies."""
+        self.messages += [command[2] for command in commands if command[0] == b"PUBLISH"]
+        return [self._run_command(db_index, command) for command in commands]
 
     def _run_command(self, db_index: int, command: Request) -> Reply:
         """Execute a command, and return its reply as a client would parse it."""
@@ -249,3 +268,10 @@ class ReferenceModel:
             if (expiry_ms := self._state_machine.key_expires_at_ms(db_index, key)) is not None
         }
         self.states.append(State(index, replies, expiries_ms, self._admits_guest))
+
+
+def _has_failed_to_grow(request: Request, reply: Reply) -> bool:
+    """Return whether a logged script has failed because memory or a disk was full."""
+    if DENY_GROWTH not in request or not isinstance(reply, ErrorReply):
+        return False
+    return request[request.index(DENY_GROWTH) + 1].decode() in reply.message
