@@ -16,8 +16,6 @@ from leto.resp import Reply, Request
 from leto_sim.checkers.memory import IdleMemoryCheck
 from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.lincheck.history import write_history
-from leto_sim.lincheck.model import Verdict
-from leto_sim.lincheck.search import check_history
 from leto_sim.lincheck.strings import KeyDialect, StringKey
 from leto_sim.lincheck.witness import describe_operation
 from leto_sim.reports.text import ClientOperation
@@ -258,9 +256,8 @@ class ServerLevelRun(Run):
             checked_operations = [
                 operation for operation in history if operation.key not in unchecked_keys
             ]
-            narrowed_operations = self.key_history.narrow_to_log(checked_operations)
-            if check_history(narrowed_operations, StringKey()).verdict is not Verdict.LINEARIZABLE:
-                check_linearizable(checked_operations, StringKey(), KeyDialect())
+            narrowed = self.key_history.narrow_to_log(checked_operations)
+            check_linearizable(checked_operations, StringKey(), KeyDialect(), narrowed=narrowed)
 
     def execute(self, request: Request, addresses: Sequence[str] = ()) -> Reply:
         """Send a request to `addresses`, or to any node, until it is executed; return the reply."""

@@ -447,8 +447,16 @@ def check_linearizable(
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
     encoder: OperationEncoder[CommandT, ResultT],
+    *,
+    narrowed: Sequence[Operation[CommandT, ResultT]] | None = None,
 ) -> None:
-    """Raise `PropertyViolated` if the operations are not linearizable, or the search gives up."""
+    """Raise `PropertyViolated` if the operations are not linearizable, or the search gives up.
+
+    `narrowed` are the same operations with shorter intervals, which are easier to search. If they
+    are linearizable, so are `operations`.
+    """
+    if narrowed is not None and check_history(narrowed, model).verdict is Verdict.LINEARIZABLE:
+        return
     if not _search_for_linearization(operations, model, encoder, DEFAULT_STEP_BUDGET):
         explanation = (
             f"the search gave up after {DEFAULT_STEP_BUDGET} steps, so {len(operations)} operations"
