@@ -464,8 +464,13 @@ class Proposer:
     def _reject_forwarded(
         self, sender: NodeId, batch: ForwardedBatch, rejection: BatchRejected
     ) -> None:
-        """Send a rejection to a follower, and remember it in case the batch arrives again."""
-        self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, rejection
+        """Send a rejection to a follower, and remember it in case the batch arrives again.
+
+        A queued batch may have been followed by a later one, whose record must be kept.
+        """
+        last_batch = self._last_batch_by_node.get(sender)
+        if last_batch is not None and last_batch[:2] == (batch.incarnation, batch.batch_id):
+            self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, rejection
         self._links.send(sender, rejection)
 
 

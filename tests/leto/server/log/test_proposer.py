@@ -85,6 +85,21 @@ def test_the_writes_of_several_nodes_share_an_entry(world, cluster):
     assert [2, 3, 4, 5] == sorted(reply for client in clients for reply in client.received())
 
 
+def forwarded_increment(leader, batch_id, until_ms=0):
+    body = encode_requests([(b"INCR", b"n")])
+    return ForwardedBatch(
+        term=leader.raft.current_term,
+        incarnation=7,
+        batch_id=batch_id,
+        acl_fingerprint=leader.log.admission.users_fingerprint(),
+        may_grow=True,
+        has_scripts=False,
+        until_ms=until_ms,
+        is_withdrawn=False,
+        data=encode_ticket(7, batch_id, len(body)) + body,
+    )
+
+
 @pytest.mark.parametrize(
     "changes,expected",
     [({}, b"1"), ({"term": 0}, None), ({"is_withdrawn": True}, None), ({"until_ms": 1}, None)],
@@ -93,18 +108,7 @@ def test_a_forwarded_batch_is_proposed_once_and_only_if_it_is_current(
     world, cluster, changes, expected
 ):
     leader, follower, _ = cluster
-    body = encode_requests([(b"INCR", b"n")])
-    batch = ForwardedBatch(
-        term=leader.raft.current_term,
-        incarnation=7,
-        batch_id=1,
-        acl_fingerprint=leader.log.admission.users_fingerprint(),
-        may_grow=True,
-        has_scripts=False,
-        until_ms=0,
-        is_withdrawn=False,
-        data=encode_ticket(7, 1, len(body)) + body,
-    )
+    batch = forwarded_increment(leader, 1)
     sender = follower.consensus.identity.node_id
 
     for _ in range(2):
@@ -112,3 +116,16 @@ def test_a_forwarded_batch_is_proposed_once_and_only_if_it_is_current(
         world.run(100)
 
     assert expected == world.client(leader).execute("GET n")
+
+
+def test_rejecting_an_earlier_batch_does_not_let_a_later_one_be_proposed_twice(world, cluster):
+    leader, follower, _ = cluster
+    sender = follower.consensus.identity.node_id
+    overdue, current = forwarded_increment(leader, 1, until_ms=1), forwarded_increment(leader, 2)
+
+    for batches in ([overdue, current], [current]):
+        for batch in batches:
+            leader.node_at_work.on_peer_message(sender, batch)
+        world.run(100)
+
+    assert b"1" == world.client(leader).execute("GET n")
