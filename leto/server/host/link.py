@@ -58,6 +58,7 @@ class Link(Endpoint):
         self.connection = connection
         self.remote_address = remote_address
         self.is_outbound = is_outbound
+        self.local_address = ""  # `Links` sets it on inbound links
         # `Links` sets the next three attributes on outbound links.
         self.resolved_address = remote_address  # numeric; `remote_address` may be a host name
         self.expected_node_id: NodeId | None = None

@@ -163,7 +163,8 @@ class Links(LinkOwner):
         self._ever_members: set[NodeId] = set()  # all nodes that have ever been members
         self._members_with_lost_data: set[NodeId] = set()
         self._configuration = EMPTY_CONFIGURATION
-        self.own_host = ""  # the local host of the latest outbound connection
+        # The local host of the latest outbound connection, or else that of the first link.
+        self.own_host = ""
         self.outgoing: list[Link] = []  # the links that have output for `flush`
         # A cache of the last message encoded in this turn, because a leader often sends the same
         # message to every follower.
@@ -264,9 +265,9 @@ class Links(LinkOwner):
 
     def accept(self, accepted: ConnectionAccepted) -> Endpoint:
         """Create a link for an incoming connection, and start its handshake."""
-        return self._start_handshake(
-            Link(self, accepted.connection, accepted.remote, is_outbound=False)
-        )
+        link = Link(self, accepted.connection, accepted.remote, is_outbound=False)
+        link.local_address = accepted.local
+        return self._start_handshake(link)
 
     def hello_of(self, node_id: NodeId) -> Hello | None:
         """Return the `Hello` of a connected peer, or None if there is no link to it."""
@@ -652,6 +653,8 @@ class Links(LinkOwner):
         dialled_route = self._route_of(link)
         if dialled_route is not None and dialled_route.node_id != peer_hello.node_id:
             self._dialer.on_wrong_peer(dialled_route, peer_hello.name)
+        if not self.own_host and (local := parse_address(link.local_address)) is not None:
+            self.own_host = local.host
         link.hello = peer_hello
         self._newest_links[peer_hello.node_id] = link
         self.client_addresses.on_hello(peer_hello)

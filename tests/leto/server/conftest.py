@@ -344,7 +344,7 @@ class Machine:
             else f"{machine.host}:{order.address.rpartition(':')[2]}"
         )
         self.tell(ConnectionDialled(order.dial, end.connection, f"{host}:50000", there))
-        machine.accept(port, end, order.address, f"{host}:50000")
+        machine.accept(port, end, there, f"{host}:50000")
 
     def _do(self, job):
         data = [read for step in job.steps if (read := self._do_step(step)) is not None]

@@ -98,9 +98,9 @@ class AddressChanges:
     def _observed_address(self, member: Member, configuration: Configuration) -> str | None:
         """Return the address seen on a member's link if it suggests a new host, otherwise None.
 
-        For this node itself, the local host of its latest outbound connection is used, unless its
-        host is configured or peers still reach it. A dismissed address is one that was ignored
-        earlier, because the member still responded at its configured address.
+        For this node itself, the local host of its connections is used, unless its host is
+        configured or peers still reach it. A dismissed address is one that was ignored earlier,
+        because the member still responded at its configured address.
         """
         configured = parse_address(member.address)
         if configured is None or configured.is_hostname:

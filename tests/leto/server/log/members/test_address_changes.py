@@ -143,6 +143,24 @@ def test_a_member_that_can_find_nobody_is_found_by_what_join_names_elsewhere(wor
     assert_found(world, pods)
 
 
+def test_a_leader_that_has_dialled_nobody_records_its_new_host(world, pods):
+    behind, other, moved = sorted(pods, key=lambda machine: machine.raft.node_id)
+    behind.kill()
+    client = world.client(world.leader((other, moved)))
+    assert [OK, OK] == [client.execute("AUTH p"), client.execute("SET a b")]
+    other.kill()
+    moved.kill()
+    moved.host = "10.0.1.1"
+    limits = attrs.evolve(moved.settings.limits, dial_backoff_max_us=60_000_000)
+    moved.settings = attrs.evolve(moved.settings, join=None, limits=limits)
+
+    moved.start()  # it has the longer log, and waits for the smaller id to dial first
+    behind.start()
+    world.run(15_000)
+
+    assert behind.members[moved.name].address.startswith("10.0.1.1:")
+
+
 @pytest.mark.parametrize("hosts", [(11, 12, 13), (2, 3, 1)])
 def test_members_whose_machines_all_get_other_addresses_find_each_other(world, pods, hosts):
     for machine, number in zip(pods, hosts, strict=True):
