@@ -120,6 +120,7 @@ class ServerIncarnation:
         self._checkers = checkers
         # These decode its output to peers.
         self._frame_readers = defaultdict[world.ConnectionId, FrameReader](FrameReader)
+        self._peer_ids: dict[world.ConnectionId, NodeId] = {}
         scenario = cluster.scenario
         self.connection_checker = ClientConnectionChecker(
             self,
@@ -311,14 +312,19 @@ class ServerIncarnation:
             deletion.is_missing = False
 
     def _messages_in(self, action: world.Transmit, process: Process) -> Iterator[Send]:
-        """Yield the Raft messages in data that is sent to another server."""
+        """Yield the Raft messages in data that is sent to another server.
+
+        If that server has died, its machine may have another node id by now, or none.
+        """
         end = process.sockets.ends.get(action.connection)
         peer = end and self._cluster.machine_at(end.peer.sockets.host)
-        if peer:
+        if end and peer:
+            if not end.peer.is_gone or action.connection not in self._peer_ids:
+                self._peer_ids[action.connection] = peer.node_id or _UNKNOWN_NODE_ID
             for frame in self._frame_readers[action.connection].feed(action.data):
                 message = decode(frame)
                 if isinstance(message, Message):
-                    yield Send(peer.node_id or _UNKNOWN_NODE_ID, message)
+                    yield Send(self._peer_ids[action.connection], message)
 
     def _records_in(self, job: world.DiskJob) -> Iterator[Record]:
         """Yield the log records that a disk job writes to segment files."""
