@@ -186,13 +186,18 @@ def test_requests_that_are_under_way_at_the_division_are_passed_on(undivided, wo
     assert expected == [client.received() for client in clients[1:]]
 
 
-def test_a_request_fails_rather_than_take_effect_after_a_later_one(undivided, world):
+def client_of_a_follower_that_missed_the_split(undivided, world):
     follower = next(machine for machine in undivided.old if machine is not undivided.leader)
     client = world.client(follower)
     follower.loses_all = True  # so that it does not pause its clients for the split
     assert OK == undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4 id5 id6")
-
     follower.loses_all = False
+    return client
+
+
+def test_a_request_fails_rather_than_take_effect_after_a_later_one(undivided, world):
+    client = client_of_a_follower_that_missed_the_split(undivided, world)
+
     client.send("INCR d", "INCR c", "INCR d")
     world.run(500)
 
@@ -389,12 +394,8 @@ def test_without_a_secret_only_the_default_users_sessions_are_passed_on(with_lea
 
 
 def test_a_transaction_whose_keys_move_before_it_is_applied_is_proxied(undivided, world):
-    follower = next(machine for machine in undivided.old if machine is not undivided.leader)
-    client = world.client(follower)
-    follower.loses_all = True  # so that it does not pause its clients for the split
-    assert OK == undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4 id5 id6")
+    client = client_of_a_follower_that_missed_the_split(undivided, world)
 
-    follower.loses_all = False
     client.send("MULTI", "SET a 1", "EXEC")
     world.run(2_000)
 
