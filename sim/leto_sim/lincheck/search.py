@@ -161,6 +161,8 @@ class Search(Generic[CommandT, ResultT]):
     def _find_earlier_equivalents(self) -> Sequence[int]:
         """Return for each operation a bit mask of the one that rule 4 places before it, or 0."""
         masks = [0] * len(self.operations)
+        if not hasattr(self._model, "effect_key"):
+            return masks  # a model may implement the protocol of 0.2 without inheriting from it
         latest_masks: dict[Hashable, int] = {}
         for index, operation in sorted(
             enumerate(self.operations), key=lambda pair: pair[1].invoked
