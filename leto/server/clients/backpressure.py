@@ -16,7 +16,8 @@ class Backpressure:
 
     Attributes:
         is_paused: True if the I/O layer has been told to stop reading from the client.
-        pending_input_bytes: The input received since the reply queue was last empty.
+        pending_input_bytes: The input received since the reply queue was last empty, or held only
+            a blocked command.
     """
 
     def __init__(

@@ -528,6 +528,9 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
                 self._update_memory_use()
         elif replies.awaits_next_turn:
             self._yield_turn()
+        elif len(self.pending) == 1 and self.pending[0] is self.blocked:
+            # The wait may last for ever, and a node must read to notice that the client has left.
+            self._backpressure.pending_input_bytes = self._parser.buffered_bytes
         if output:
             stats = self._command_stats
             stats.sent_count += 1

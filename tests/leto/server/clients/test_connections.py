@@ -141,6 +141,24 @@ def test_what_was_too_much_to_be_taken_still_counts_once_the_rest_is_answered(wo
     assert [Transmit, Transmit, ResumeReading] == [type(order) for order in told]
 
 
+def test_a_client_that_blocks_after_a_large_pipeline_is_read_again(world):
+    """Otherwise the node would not see it disconnect, and would pop an element for nobody."""
+    machine = world.founded(limits=Limits(pipeline_bytes_max=1_000))
+    client = world.client(machine)
+    machine.holds_disk = True
+    client.send("SET a b")
+    client.send("SET a " + "x" * 900)
+    client.send("BLPOP " + "k" * 600 + " 0")
+    assert is_paused(machine, client)
+
+    machine.release_disk()
+
+    assert [OK, OK] == client.received()
+    assert not is_paused(machine, client)
+    client.send(*["SET a " + "x" * 400] * 3)
+    assert is_paused(machine, client)  # the requests behind BLPOP still count
+
+
 def test_a_client_that_does_not_read_replies_is_not_read(world):
     machine = world.founded(limits=Limits(output_soft_bytes=100))
     client = world.client(machine)
