@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
     from leto.server.clients.connections import ClientConnection
     from leto.server.host.host import Host
+    from leto.server.log.pending import Requester
     from leto.server.log.repair.state import RepairState
     from leto.server.runtime_config import RuntimeConfig
     from leto.server.world import ConnectionId
@@ -317,11 +318,14 @@ class AccessControl:
 
     # --- changes of users ---
 
-    def on_users_changed(self, changed_at_ms: int | None) -> None:
+    def on_users_changed(self, changed_at_ms: int | None, author: Requester | None = None) -> None:
         """Reload the users, and update or close each connection whose user has changed.
 
         `changed_at_ms` is the timestamp of the change's log entry, or None if the users come from a
-        snapshot. If the replicated default user does not have this node's `-requirepass`
+        snapshot. `author` is the client of this node that has sent the change, if any. It has
+        logged in before the change, even if this node's clock is ahead of the log's.
+
+        If the replicated default user does not have this node's `-requirepass`
         (`bootstrap_password`), the flag is ignored from now on, with a warning.
         """
         old_users, self.users = self.users, self._load_users()
@@ -335,7 +339,12 @@ class AccessControl:
             user = self.users.get(identity.name)
             if user == old_users.get(identity.name) or _is_node_itself(connection):
                 continue
-            if user is None or not _may_stay_connected(connection, identity, user, changed_at_ms):
+            logged_in_before = connection is author or (
+                changed_at_ms is not None and identity.authenticated_at_ms <= changed_at_ms
+            )
+            if user is None or not _may_stay_connected(
+                connection, user, logged_in_before_change=logged_in_before
+            ):
                 self._close_client(connection)
             else:
                 self._update_guard(connection)
@@ -453,16 +462,14 @@ def _is_node_itself(connection: ClientState) -> bool:
 
 
 def _may_stay_connected(
-    connection: ClientState, identity: ClientIdentity, user: User, changed_at_ms: int | None
+    connection: ClientState, user: User, *, logged_in_before_change: bool
 ) -> bool:
     """Return whether a connection may stay open after its user has changed to `user`.
 
-    The client must have logged in before `changed_at_ms`, or with a password that is still valid.
+    The client must have logged in before the change, or with a password that is still valid.
     All its subscriptions must still be permitted.
     """
-    logged_in_before_change = (
-        changed_at_ms is not None and identity.authenticated_at_ms <= changed_at_ms
-    )
+    identity = connection.identity
     if (
         identity.is_authenticated
         and not identity.is_node  # it has shown the cluster secret, and needs no password

@@ -316,7 +316,7 @@ class KeyValueFrontend(AdminFrontend):
         """
         if self._boot_acl is not None:
             self._boot_acl.switch_if_caught_up()
-        self.access_control.on_users_changed(changed_at_ms)
+        self.access_control.on_users_changed(changed_at_ms, self._log.applier.current_requester)
         self._log.batches.on_users_changed()
         if changed_at_ms is None:
             self.clients.pubsub.close_all_subscribers()

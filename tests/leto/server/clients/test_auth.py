@@ -156,6 +156,18 @@ def test_a_node_that_did_not_know_of_a_password_yet_lets_nobody_stay_without_it(
     assert ([], True) == (stranger.received(), stranger.is_closed)
 
 
+@pytest.mark.parametrize("position", [0, 1])
+def test_a_client_that_sets_the_password_stays_even_if_its_nodes_clock_is_ahead(world, position):
+    machine = world.cluster(writes=WriteMode.FORWARD)[position]
+    machine.clock_ahead_ms = 400
+    client = world.client(machine)
+
+    assert OK == client.execute("CONFIG SET requirepass secret")
+
+    assert not client.is_closed
+    assert OK == client.execute("SET k v")
+
+
 def test_a_cluster_has_the_password_that_it_was_founded_with(world):
     first = world.machine(1, requirepass="secret")
     first.start()
