@@ -146,3 +146,21 @@ def test_a_forced_configuration_begins_another_history(promises):
 
     assert [kept, seen, void] == [one.invoked for one in before]
     assert [kept] == [one.invoked for one in after]
+
+
+def test_a_write_with_an_unknown_outcome_is_narrowed_to_end_when_it_was_applied(promises):
+    history = History(promises)
+    promises.on_request(b"<a.2>")
+    applied, lost = (
+        history.begin_operation(b"k", KeyCommand(Verb.SET, token)) for token in (b"<a.1>", b"<a.2>")
+    )
+    promises.on_applied([entry(1, b"<a.1>")])
+    read = history.begin_operation(b"k", KeyCommand(Verb.GET))
+    history.end_operation(read, RequestOutcome.ACKNOWLEDGED, b"<a.1>")
+    history.close()
+
+    narrowed = {one.invoked: one for one in history.narrow_to_log(history.operations)}
+
+    assert applied <= narrowed[applied].returned < read
+    assert narrowed[lost].returned is None
+    assert narrowed[read] in history.operations
