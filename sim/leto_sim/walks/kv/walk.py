@@ -56,6 +56,7 @@ _ARBITRARY_SCRIPT: Final = b"return {math.random(1e9), redis.call('TIME'), tostr
 _DATABASE_COMMANDS: Final = ((b"FLUSHDB",), (b"FLUSHALL",))
 _AWAITED_TYPES: Final = ("list", "zset", "stream")
 _EVICTION_PATTERNS: Final = ("*", "*", "*1", "s*")  # of the keys that may be evicted
+_ELEMENTS: Final = tuple(b"e%d" % number for number in range(24))
 _SPARE_KEY: Final = b"spare"
 _PLENTY_OF_SPACE: Final = FreeSpace()
 
@@ -119,7 +120,7 @@ class KeyValueWalk(Walk):
         self._pending_read_checks: list[
             Callable[[], None]
         ] = []  # each finishes a read, and checks it
-        self._scans: dict[Key, tuple[bytes, list[bytes]]] = {}  # the cursor, and what is missing
+        self._unscanned: dict[Key, list[bytes]] = {}  # what a running scan has yet to return
 
     def start(self) -> None:
         """Replay this seed's share of the cases that were recorded from redis-server."""
@@ -290,13 +291,11 @@ class KeyValueWalk(Walk):
         if not self._model.contents or self._commands.recorded:
             return
         db_index, name = key = rng.choice(list(self._model.contents))
-        type_name = self._model.contents[key][3]
         request: Request = (b"DEL", name) if rng.randrange(4) else rng.choice(_DATABASE_COMMANDS)
-        if type_name in _REMOVALS and rng.randrange(3) and (elements := self._elements_of(key)):
-            removed = rng.sample(elements, rng.randint(1, len(elements)))
-            request = (_REMOVALS[type_name], name, *removed)
-        self.journal.log_event(str(command := ClientCommand(db_index, request)))
-        self._commit_and_check([calls.single_call(self._model, command)])
+        if self._model.contents[key][3] in _REMOVALS and rng.randrange(3):
+            self._remove_elements(rng, key)
+        else:
+            self._commit_command(ClientCommand(db_index, request))
 
     @action(share=0.5, weight=2)
     def set_expiry(self, rng: Random) -> None:
@@ -311,8 +310,7 @@ class KeyValueWalk(Walk):
             request: Request = (b"PEXPIRE", key_name, ttl)
             if self._model.contents[key][3] == "hash" and rng.randrange(2):
                 request = (b"HPEXPIRE", key_name, ttl, b"FIELDS", b"1", self._elements_of(key)[0])
-            self.journal.log_event(str(command := ClientCommand(db_index, request)))
-            self._commit_and_check([calls.single_call(self._model, command)])
+            self._commit_command(ClientCommand(db_index, request))
 
     @action(share=0.5, weight=4)
     def replay_transcript(self, rng: Random) -> None:
@@ -482,30 +480,57 @@ class KeyValueWalk(Walk):
         while self._pending_read_checks:
             self._pending_read_checks.pop()()
 
-    @action(share=0.3, weight=4)
+    @action(share=0.3, weight=2)
     def scan(self, rng: Random) -> None:
-        """Continue the scan of a random hash, set or sorted set; fail if it ends incomplete.
+        """Scan a hash, set or sorted set, which may change between the calls.
 
-        Item 3 of a key's content is the name of its type.
+        Fail if the scan misses an element that was there throughout. Do nothing while a recorded
+        transcript is being sent. Item 3 of a key's content is the name of its type.
         """
         scannable = [key for key, content in self._model.contents.items() if content[3] in _SCANS]
-        if not scannable:
+        if not scannable or self._commands.recorded:
             return
         db_index, key_name = key = rng.choice(scannable)
-        cursor, unseen_elements = self._scans.pop(key, (b"0", self._elements_of(key)))
-        scan_command = _SCANS[str(self._model.contents[key][3])][0]
-        cursor, *returned_strings = strings_in(
-            self._read(db_index, scan_command, key_name, cursor, b"COUNT", b"1")
-        )
-        returned = returned_strings if scan_command == b"SSCAN" else returned_strings[::2]
-        unseen_elements = [element for element in unseen_elements if element not in returned]
-        self.journal.log_event(f"{scan_command!r} of {key_name!r} returns {cursor!r} {returned}")
-        if cursor != b"0":
-            self._scans[key] = cursor, unseen_elements
-        elif unseen_elements:
-            raise PropertyViolated(
-                SCAN_IS_COMPLETE, f"{scan_command!r} of {key_name!r} misses {unseen_elements}"
+        scan_command, cursor = _SCANS[self._model.contents[key][3]][0], b"0"
+        if rng.randrange(2):
+            self._add_elements(rng, key)
+        self._unscanned[key] = self._elements_of(key)
+        while key in self._unscanned:
+            cursor, *strings = strings_in(
+                self._read(db_index, scan_command, key_name, cursor, b"COUNT", b"1")
             )
+            returned = strings if scan_command == b"SSCAN" else strings[::2]
+            self.journal.log_event(f"{scan_command!r} of {key_name!r} gives {cursor!r} {returned}")
+            missing = [element for element in self._unscanned.pop(key) if element not in returned]
+            if cursor != b"0":
+                self._unscanned[key] = missing
+                self._disturb_scan(rng, key)
+            elif missing:
+                raise PropertyViolated(
+                    SCAN_IS_COMPLETE, f"{scan_command!r} of {key_name!r} misses {missing}"
+                )
+
+    def _disturb_scan(self, rng: Random, key: Key) -> None:
+        """Perhaps change the scanned key or another one, or move to the other replica."""
+        if not rng.randrange(3):
+            rng.choice((self._add_elements, self._remove_elements))(rng, key)
+        elif not rng.randrange(4):
+            rng.choice((self.send, self.fail_over))(rng)
+
+    def _add_elements(self, rng: Random, key: Key) -> None:
+        """Add elements to a hash, set or sorted set, which random commands keep small."""
+        command, arguments_for = _ADDITIONS[self._model.contents[key][3]]
+        request = [command, key[1]]
+        for element in rng.sample(_ELEMENTS, rng.randint(1, len(_ELEMENTS) // 2)):
+            request += arguments_for(element)
+        self._commit_command(ClientCommand(key[0], tuple(request)))
+
+    def _remove_elements(self, rng: Random, key: Key) -> None:
+        """Remove some or all elements of a hash, set, sorted set or stream."""
+        if elements := self._elements_of(key):
+            removed = rng.sample(elements, rng.randint(1, len(elements)))
+            command = _REMOVALS[self._model.contents[key][3]]
+            self._commit_command(ClientCommand(key[0], (command, key[1], *removed)))
 
     def _elements_of(self, key: Key) -> list[bytes]:
         """Return the members, fields or entry ids of a key; empty if it is a string or a list.
@@ -566,6 +591,11 @@ class KeyValueWalk(Walk):
         """Run a read-only command on the leader, at the time of its last log entry."""
         machine = self._replicas.leader.state_machine
         return machine.read(in_database(db_index, request), machine.unix_ms)
+
+    def _commit_command(self, command: ClientCommand) -> None:
+        """Commit and check one command, however little space the leader has."""
+        self.journal.log_event(str(command))
+        self._commit_and_check([calls.single_call(self._model, command)])
 
     def _send_entry(
         self, entry: Sequence[Call], bytes_max: int = ENTRY_BYTES_MAX
@@ -646,11 +676,11 @@ class KeyValueWalk(Walk):
             raise PropertyViolated(WATCH_DETECTS_CHANGES, change)
         if key[1] not in dirty_keys and None not in dirty_keys:
             raise PropertyViolated(INVALIDATED_IN_TIME, change)
-        if key in self._scans:
-            cursor, missing = self._scans.pop(key)
+        if key in self._unscanned:
+            missing = self._unscanned.pop(key)
             if old is not None and new is not None and old[3] == new[3]:
                 remaining = self._elements_of(key)
-                self._scans[key] = cursor, [item for item in missing if item in remaining]
+                self._unscanned[key] = [item for item in missing if item in remaining]
 
 
 # For each type: its scan command, and a read of all elements that the scan must return.
@@ -658,6 +688,12 @@ _SCANS: Final[dict[object, tuple[bytes, Request]]] = {
     "hash": (b"HSCAN", (b"HKEYS",)),
     "set": (b"SSCAN", (b"SMEMBERS",)),
     "zset": (b"ZSCAN", (b"ZRANGE", b"0", b"-1")),
+}
+# For each type: the command that adds elements, and its arguments for one element.
+_ADDITIONS: Final[dict[object, tuple[bytes, Callable[[bytes], Request]]]] = {
+    "hash": (b"HSET", lambda field: (field, b"1")),
+    "set": (b"SADD", lambda member: (member,)),
+    "zset": (b"ZADD", lambda member: (b"1", member)),
 }
 # For each type: the command that removes elements by name.
 _REMOVALS: Final[dict[object, bytes]] = {
