@@ -279,8 +279,7 @@ class KeyValueWalk(Walk):
     def swap_databases(self, _rng: Random) -> None:
         """Exchange the two databases, unless a recorded transcript is being sent."""
         if not self._commands.recorded:
-            self.journal.log_event(str(command := ClientCommand(0, (b"SWAPDB", b"0", b"1"))))
-            self._commit_and_check([calls.single_call(self._model, command)])
+            self._commit_command(ClientCommand(0, (b"SWAPDB", b"0", b"1")))
 
     @action(share=0.4, weight=2)
     def shrink_key(self, rng: Random) -> None:
