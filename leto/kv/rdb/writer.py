@@ -75,10 +75,11 @@ def _write_keys(keyspace: FrozenKeyspace, dialect: RdbDialect) -> Iterator[bytes
     for key, value, expires_at_ms in keyspace.entries():
         if keyspace.key_filter is not None and not keyspace.key_filter(key):
             continue  # the key now belongs to another shard
+        # While expiry is paused, a time can be negative. Redis would take -1 for "never".
         expiry_record = (
             b""
             if expires_at_ms is None
-            else b"%c%b" % (Opcode.EXPIRE_TIME_MS, expires_at_ms.to_bytes(8, "little"))
+            else b"%c%b" % (Opcode.EXPIRE_TIME_MS, max(expires_at_ms, 1).to_bytes(8, "little"))
         )
         header = b"%b%c%b" % (expiry_record, rdb_type_of(value, dialect), encode_string(key))
         if isinstance(value, bytes):

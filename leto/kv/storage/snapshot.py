@@ -29,11 +29,20 @@ In version 3, each database starts with a header. The first one directly follows
              8        change count of collections
              8        state of the random number generator
 
+While expiry is paused, a key can have an expiry time of 0 or less. Its entry then says that it does
+not expire, and is preceded by a record that does not count as an entry:
+
+             1        255
+             4        length of the key
+             8        expiry time in milliseconds, signed
+                      key
+
 Version 4 is written from command level 6 on. It is version 3 with the owners of sessions.
 
-All numbers are big-endian and unsigned. Entries are in the keyspace's order and expired keys are
-omitted, so nodes with the same state write the same bytes. The writer uses the oldest version that
-can represent the state, so an older release can read any state that it could hold.
+All numbers are big-endian, and unsigned unless noted. Entries are in the keyspace's order and
+expired keys are omitted, so nodes with the same state write the same bytes. The writer uses the
+oldest version that can represent the state, so an older release can read any state that it could
+save.
 """
 
 import struct
@@ -44,7 +53,7 @@ import attrs
 
 from leto.kv.storage.collection import Collection
 from leto.kv.storage.databases import SHARD_MAP_DB, Databases, FrozenDatabases
-from leto.kv.storage.keyspace import FrozenKeyspace, KeyspaceState
+from leto.kv.storage.keyspace import FrozenKeyspace, Keyspace, KeyspaceState
 from leto.kv.storage.paged_string import (
     STRING_TYPES,
     PagedString,
@@ -67,8 +76,10 @@ _ENTRY: Final = struct.Struct(">IIQ")
 _CODE: Final = struct.Struct(">B")
 _COLLECTION: Final = struct.Struct(">IQQQ")
 _LENGTH: Final = struct.Struct(">I")
+_SIGNED_EXPIRY: Final = struct.Struct(">BIq")
 
 _STRING: Final = b"\0"  # the type byte of a string entry
+_SIGNED_EXPIRY_CODE: Final = 255
 _LEVEL_BITS: Final = 16
 _PARTS_MAX: Final = 4_000  # bounds the time to build one chunk, even if the keys are tiny
 _FLAT_BYTES_MAX: Final = 4 << 20  # a longer string is loaded page by page, without a second copy
@@ -137,11 +148,15 @@ def _write_parts(
 def _write_entries(keyspace: FrozenKeyspace) -> Iterator[bytes]:
     """Yield the encoded entries of one database, in the format of versions 3 and 4."""
     for key, value, expires_at_ms in keyspace.entries():
+        expiry_field = expires_at_ms or 0
+        if expires_at_ms is not None and expires_at_ms <= 0:
+            yield _SIGNED_EXPIRY.pack(_SIGNED_EXPIRY_CODE, len(key), expires_at_ms) + key
+            expiry_field = 0
         if isinstance(value, STRING_TYPES):
-            yield b"%b%b%b" % (_STRING, _ENTRY.pack(len(key), len(value), expires_at_ms or 0), key)
+            yield b"%b%b%b" % (_STRING, _ENTRY.pack(len(key), len(value), expiry_field), key)
             yield from iter_parts(value)
             continue
-        header = _COLLECTION.pack(len(key), expires_at_ms or 0, value.version, value.string_count)
+        header = _COLLECTION.pack(len(key), expiry_field, value.version, value.string_count)
         yield b"%b%b%b" % (_CODE.pack(value.code), header, key)
         for string in value.dump():
             yield _LENGTH.pack(len(string)) + string
@@ -196,6 +211,7 @@ class SnapshotReader:
         self._has_collections = False  # true from version 3 on, which also has multiple databases
         self._collection: _PartialCollection | None = None  # the collection that is being read
         self._string: _PartialString | None = None  # the long string that is being read
+        self._signed_expiries: list[tuple[Keyspace, bytes, int]] = []  # set by `finish`
         self._chunks: list[bytes] = []  # the data that has not been consumed yet
         self._chunks_bytes = 0
         self._needed_bytes = _HEADER.size  # reading cannot continue with fewer bytes
@@ -218,7 +234,7 @@ class SnapshotReader:
         self._chunks_bytes = len(data) - next_offset
 
     def finish(self) -> None:
-        """Check that the snapshot was complete.
+        """Check that the snapshot was complete, and set the expiry times of 0 or less.
 
         Raises:
             SnapshotUnreadable: The snapshot is truncated.
@@ -233,13 +249,16 @@ class SnapshotReader:
             )
         if self._collection is not None or self._chunks_bytes:
             raise SnapshotUnreadable("the snapshot ends within an entry")
+        for keyspace, key, expires_at_ms in self._signed_expiries:
+            if keyspace.get(key) is None:
+                raise SnapshotUnreadable("the snapshot has an expiry time for a missing key")
+            keyspace.expire_at(key, expires_at_ms)
 
     def _read_part(self, data: bytes, offset: int) -> int:
         """Read the next section, entry or run of strings, and return the offset after it.
 
         The reader's state decides what comes next: the header, the sessions, the rest of a partly
-        read collection or long string, an entry, or a database header. In formats with collections,
-        each entry starts with a type byte, which is 0 for a string.
+        read collection or long string, an entry, or a database header.
         """
         if self._remaining_entries is None:
             return self._read_header(data)
@@ -250,12 +269,7 @@ class SnapshotReader:
         if self._string is not None:
             return self._read_pages(self._string, data, offset)
         if self._remaining_entries:
-            is_string = not self._has_collections or not data[offset]
-            return (
-                self._read_strings(data, offset)
-                if is_string
-                else self._read_collection(data, offset)
-            )
+            return self._read_entry(data, offset)
         if self._has_collections:
             return self._read_database(data, offset)
         raise SnapshotUnreadable(f"{len(data) - offset} bytes follow the snapshot's last entry")
@@ -312,6 +326,28 @@ class SnapshotReader:
         self._keyspace.restore_state(self._stamp_ms, KeyspaceState(change_count, prng_state))
         self._needed_bytes = 1
         return offset + _DATABASE.size
+
+    def _read_entry(self, data: bytes, offset: int) -> int:
+        """Read what the type byte announces. Formats without that byte have only strings."""
+        if not self._has_collections or not data[offset]:
+            return self._read_strings(data, offset)
+        if data[offset] == _SIGNED_EXPIRY_CODE:
+            return self._read_signed_expiry(data, offset)
+        return self._read_collection(data, offset)
+
+    def _read_signed_expiry(self, data: bytes, offset: int) -> int:
+        """Read the record of an expiry time of 0 or less if it is complete."""
+        self._needed_bytes = _SIGNED_EXPIRY.size
+        if len(data) - offset < self._needed_bytes:
+            return offset
+        _, key_bytes, expires_at_ms = _SIGNED_EXPIRY.unpack_from(data, offset)
+        self._needed_bytes += key_bytes
+        end = offset + self._needed_bytes
+        if len(data) < end:
+            return offset
+        self._signed_expiries.append((self._keyspace, data[end - key_bytes : end], expires_at_ms))
+        self._needed_bytes = 1
+        return end
 
     def _read_strings(self, data: bytes, offset: int) -> int:
         """Load consecutive complete string entries in one batch, and return the new offset.

@@ -21,10 +21,10 @@ def machine():
     return machine
 
 
-def restored_from(machine):
+def restored_from(machine, chunk_bytes=50):
     restored = KeyValueMachine()
     restored.begin_restore()
-    for chunk in machine.snapshot(50):
+    for chunk in machine.snapshot(chunk_bytes):
         restored.restore_chunk(chunk)
     restored.finish_restore()
     return restored
@@ -240,6 +240,24 @@ def test_a_snapshot_is_the_same_whenever_sessions_last_saw_the_time():
     one.advance_time(2_000 + SESSION_TTL_MS)
 
     assert one.digest() == other.digest()
+
+
+@pytest.mark.parametrize("expires_at_ms", [0, -1, -(2**63)])
+@pytest.mark.parametrize("command", [b"SET", b"RPUSH"])
+def test_a_snapshot_keeps_an_expiry_time_that_is_not_positive(command, expires_at_ms):
+    machine = KeyValueMachine()
+    machine.apply((b"DATABASE", b"0", b"LEVEL", b"3"), 1_000)
+    assert OK == machine.apply((b"HOLDEXPIRY", b"10000"), 1_000)
+    for key in (b"a", b"b", b"c"):
+        machine.apply((b"DATABASE", b"1", command, key, b"v"), 1_000)
+    assert 1 == machine.apply((b"DATABASE", b"1", b"PEXPIREAT", b"b", b"%d" % expires_at_ms), 1_000)
+
+    copy = restored_from(machine, chunk_bytes=1)
+
+    assert machine.digest() == copy.digest()
+    assert expires_at_ms == copy.key_expires_at_ms(1, b"b")
+    copy.advance_time(11_000)
+    assert 2 == copy.key_count
 
 
 def test_while_expiry_is_held_keys_stay_though_they_are_due():

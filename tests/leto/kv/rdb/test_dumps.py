@@ -91,6 +91,15 @@ def dump_of(databases, piece_bytes=10_000):
     return b"".join(write_dump(databases.freeze(), piece_bytes))
 
 
+def test_a_negative_expiry_time_is_written_as_one_that_has_passed():
+    databases = Databases()
+    databases.pause_expiry(10_000)
+    databases[0].put(b"key", b"value")
+    databases[0].expire_at(b"key", -1)  # in an RDB file, this time would mean "never"
+
+    assert b"\xfc" + (1).to_bytes(8, "little") in dump_of(databases)
+
+
 def test_what_was_written_is_read_however_it_is_cut():
     databases = filled()
     pieces = list(write_dump(databases.freeze(), 10_000))
