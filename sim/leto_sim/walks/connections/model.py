@@ -118,6 +118,8 @@ class ServerModel:
 
     def change_guest(self, rules: bytes | None) -> None:
         """Replace the rules of `guest`, or delete the user. Close the connections that it loses."""
+        if rules == self.guest_rules:
+            return  # as in Redis, subscriptions from before AUTH are not checked
         self.guest_rules = rules
         for client in [client for client in self.clients if client.modes.user == b"guest"]:
             names = [name for names in client.modes.subscriptions.values() for name in names]
