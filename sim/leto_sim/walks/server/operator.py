@@ -11,8 +11,10 @@ from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.server_level.operator import NO_UNEXPECTED_EXIT, REMOVED_MESSAGE, ServerOperator
 from leto_sim.walks.server.connection import Call, Connection, words
 from leto_sim.world.result import PropertyViolated
+from leto_sim.world.time import SECOND
 
 MISTAKES_REJECTED: Final = "an administrative command with a wrong argument is rejected"
+_REMOVAL_CHECK_INTERVAL_US: Final = 10 * SECOND
 # `name`, `host` and `peer_address` are those of an existing machine. Nothing listens on port 1.
 _MISTAKES: Final = (
     *("JOIN {peer_address} nobody", "JOIN {host}:1 {name}", "JOIN {host} {name}"),
@@ -130,8 +132,27 @@ class RecklessOperator(ServerOperator):
 
     def remove(self, machine: ServerMachine, via: ServerMachine) -> None:
         """Send LEAVE to the server `via` to remove `machine`, and expect that machine to exit."""
-        self._leave_requested.add(machine.name)
+        if machine.name not in self._leave_requested:
+            self._leave_requested.add(machine.name)
+            self._watch_removal(machine)
         self.send(via, f"LEAVE {machine.name}")
+
+    def _watch_removal(self, machine: ServerMachine) -> None:
+        """Replace a removed server that cannot learn of its removal, now or at a later check.
+
+        A node accepts that news only from a leader that is a member of its own configuration.
+        """
+        cluster, leader = self._cluster, self._cluster.leader
+        if leader is not None and leader.status.is_ready and machine.has_started:
+            status = machine.process_and_incarnation[1].status
+            if (
+                status.was_admitted
+                and leader.status.committed_configuration.member(status.node_id) is None
+                and status.configuration.member(leader.status.node_id) is None
+            ):
+                cluster.kill(machine)
+                self._rejoin_empty(machine)
+        cluster.scheduler.after(_REMOVAL_CHECK_INTERVAL_US, lambda: self._watch_removal(machine))
 
     def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
         """Handle a server's exit. If it was removed on request, wipe it and let it join again.
@@ -150,6 +171,11 @@ class RecklessOperator(ServerOperator):
         ):
             explanation = f"{machine.name} exits although it is still a member: {stop.message}"
             raise PropertyViolated(NO_UNEXPECTED_EXIT, explanation, node=machine.name)
+        self._rejoin_empty(machine)
+
+    def _rejoin_empty(self, machine: ServerMachine) -> None:
+        """Wipe a stopped machine, and let it join through all the others."""
+        cluster = self._cluster
         join_addresses = [
             peer_machine.client_address
             for peer_machine in cluster.machines
