@@ -542,11 +542,15 @@ def _sync_recovered(recovered: Recovered) -> tuple[DiskOperation, ...]:
 
 
 def _trim_partial_snapshot(recovered: Recovered) -> tuple[DiskOperation, ...]:
-    """Return the steps that cut the possibly torn tail off a partly received snapshot."""
+    """Return the steps that cut the possibly torn tail off a partly received snapshot.
+
+    The first sync completes what a crashed process has left in the page cache. Otherwise a power
+    failure could tear more than the one chunk that recovery discards.
+    """
     if recovered.part is None:
         return ()
     file = received_name(recovered.part.last_included)
-    return Truncate(file, recovered.part.size_bytes), SyncFile(file)
+    return SyncFile(file), Truncate(file, recovered.part.size_bytes), SyncFile(file)
 
 
 def _delete_leftovers(recovered: Recovered) -> tuple[DiskOperation, ...]:

@@ -119,7 +119,7 @@ def test_what_may_be_torn_of_a_received_part_is_cut_off_before_the_node_starts()
     opened = open_log(Recovered(head=head, end=Position(1, 77), next_segment=2, part=part))
 
     file = "snapshot-9-1.received.partial"
-    assert (Truncate(file, 40), SyncFile(file)) == opened.steps[2:4]
+    assert (SyncFile(file), Truncate(file, 40), SyncFile(file)) == opened.steps[2:5]
     assert part == opened.restored.part
     other = SnapshotChunk(last_included=EntryId(1, 12), offset=0, data=b"x")
     assert Delete(file) == opened.log.operations_for(Write(seq=1, chunk=other))[0]
