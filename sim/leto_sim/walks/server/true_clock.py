@@ -5,7 +5,7 @@ from typing import Final
 import attrs
 
 from leto_sim.server_level.process import HostClock
-from leto_sim.walks.server.cluster import WalkedCluster
+from leto_sim.walks.server.cluster import WalkedServers
 from leto_sim.world.time import MS
 
 TIME_SLACK_MS: Final = 10  # for rounding, and for the slew of the log's time
@@ -16,7 +16,7 @@ _HANDLING_MS: Final = 20  # how long a message may wait at its sender and its re
 class TrueClock:
     """The bounds of the log's time, by which keys expire."""
 
-    _run: WalkedCluster
+    _run: WalkedServers
 
     @property
     def unix_ms(self) -> int:
@@ -26,9 +26,11 @@ class TrueClock:
     def lag_max_ms(self) -> int | None:
         """How far the log's time may be behind; None if a new leader's may have been far off.
 
-        Each new leader loses the delay of the message that told it its predecessor's time.
+        Each new leader loses the delay of the message that told it its predecessor's time. So does
+        the first leader of a new shard.
         """
-        leader_changes = max(self._run.cluster.checker_set.elections - 1, 0)
+        elections = sum([shard.checker_set.elections for shard in self._run.shards])
+        leader_changes = max(elections - 1, 0)
         if leader_changes and self._run.has_delayed_messages:
             return None
         delay_ms = self._run.cluster.network.longest_delay_us // MS + _HANDLING_MS
