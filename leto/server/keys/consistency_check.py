@@ -102,6 +102,7 @@ class ConsistencyCheck:
         self._start_timer = Timer(timers, lambda: self.start(lambda _: None))
         self._reply_timer = Timer(timers, lambda: self._reply_to_all(_STILL_RUNNING))
         self._evaluation_timer = Timer(timers, self._evaluate_digests)
+        self._membership_timer = Timer(timers, self._forget_former_members)
         # The id of the latest check, with the state that this node froze for it.
         self._frozen_state: tuple[int, FrozenState] | None = None
         # For a peer's repair: the index of the next chunk, and the remaining chunks.
@@ -187,6 +188,7 @@ class ConsistencyCheck:
         request = control_command(COMPARE, b"%d" % self._round.check_id, *repair_ids)
         self._log.batches.submit([request])
         self._evaluation_timer.set_in(_CHECK_TIMEOUT_US)
+        self._membership_timer.set_in(_SHORT_DELAY_US)
         self._start_timer.set_in(_CHECK_INTERVAL_US)
 
     # --- on every node ---
@@ -359,6 +361,21 @@ class ConsistencyCheck:
         self._round.digests[sender] = message.data
         if self._round.awaited_nodes <= self._round.digests.keys():
             self._evaluate_digests()
+
+    def _forget_former_members(self) -> None:
+        """Stop waiting for nodes that have been removed or split off since the check began."""
+        check, configuration = self._round, self._raft_driver.status.configuration
+        if check is None or check.keys_request is not None:
+            return
+        member_ids = {member.node_id for member in configuration.members}
+        check.awaited_nodes &= member_ids
+        check.digests = {
+            node_id: digests for node_id, digests in check.digests.items() if node_id in member_ids
+        }
+        if check.awaited_nodes <= check.digests.keys():
+            self._evaluate_digests()
+        else:
+            self._membership_timer.set_in(_SHORT_DELAY_US)
 
     def _evaluate_digests(self) -> None:
         """Compare the nodes' digests, once all have arrived or the check has timed out.

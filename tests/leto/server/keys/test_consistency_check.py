@@ -3,7 +3,7 @@
 import pytest
 
 from leto.raft.actions import RoleName
-from leto.resp import ErrorReply, Simple
+from leto.resp import OK, ErrorReply, Simple
 from leto.server import WriteMode
 
 
@@ -30,6 +30,18 @@ def followers(cluster):
 def test_nodes_that_hold_the_same_say_so_whichever_is_asked(world, cluster):
     for machine in cluster:
         assert Simple("Equal: 3 of 3 nodes") == world.client(machine).execute("RAFT COMPARE")
+
+
+def test_a_check_does_not_wait_for_a_node_that_has_left(world, cluster):
+    operator = world.client(cluster[0])
+    cluster[2].holds_disk = True
+    operator.send("RAFT COMPARE")
+    cluster[2].kill()
+
+    assert OK == world.client(cluster[0]).execute("LEAVE id3")
+    world.run(2_000)
+
+    assert [Simple("Equal: 2 of 2 nodes")] == operator.received()
 
 
 @pytest.mark.parametrize("number", [0, 1, 2])
