@@ -180,7 +180,10 @@ class ConnectionWalk(Walk):
             assert status.store is not None, "these servers have keys"
             if not node.has_started or status.store.key_count != self._model.database.key_count:
                 return False
-            actual = [client.blocked is not None for client in status.clients.connected.values()]
+            waits = [client.blocked for client in status.clients.connected.values()]
+            if any(wait is not None and not wait.may_block for wait in waits):
+                return False  # a pop or XREADGROUP is on its way to the log
+            actual = [wait is not None for wait in waits]
             expected = [
                 client.blocked_on is not None
                 for client in self._model.clients
