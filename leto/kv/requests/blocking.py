@@ -24,7 +24,7 @@ from leto.kv.types.streams.value import Stream
 from leto.kv.types.streams.xread import XreadOptions, count_after, resolve_last_ids
 from leto.resp import Double, ErrorReply, Reply, Request, Simple, parse_integer
 from leto.resp.doubles import format_double, parse_double
-from leto.steps import Incremental
+from leto.steps import Incremental, run_to_end
 
 command = CommandGroup("list")
 sorted_set_command = CommandGroup("sorted-set")
@@ -144,8 +144,8 @@ def undo_with_expiry(undo: Request, expires_at_ms: int, command_level: int) -> R
     command_name, key, *_ = undo
     scratch = Keyspace()
     scratch.command_level = command_level
-    _UNDO_FUNCTIONS[command_name](scratch, undo, 0)
-    payload = dump(scratch, (b"DUMP", key), 0)
+    run_to_end(_UNDO_FUNCTIONS[command_name](scratch, undo, 0))
+    payload = run_to_end(dump(scratch, (b"DUMP", key), 0))
     assert isinstance(payload, bytes), "`undo` has created the key, so DUMP returns a payload"
     return b"RESTORE", key, b"%d" % expires_at_ms, payload, b"ABSTTL"
 

@@ -4,7 +4,7 @@ import attrs
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.resp import OK, ErrorReply
+from leto.resp import OK, ErrorReply, encode_request
 from leto.server import Limits, WriteMode
 from leto.server.keys.blocked_clients import UNBLOCKED, UNBLOCKED_NOT_LEADER, BlockedClients
 from leto.server.log import errors
@@ -152,6 +152,26 @@ def test_elements_taken_for_several_clients_that_are_gone_return_in_order(client
     other.received()
     assert jobs.encode() == b"".join(other.execute("LRANGE k 0 -1"))
     assert (other.execute("TTL k") > 0) == expiry.startswith("EXPIRE")
+
+
+@pytest.mark.parametrize("count, size", [(1, 2_000_000), (5_000, 5)])
+def test_a_large_pop_for_a_client_that_is_gone_returns_with_its_expiry(clients, count, size):
+    gone, other, *_ = clients
+    (machine,) = other.world.machines
+    elements = tuple(b"%0*d" % (size, number) for number in range(count))
+    other.send_raw(encode_request((b"RPUSH", b"k", *elements)))
+    other.send("EXPIRE k 100")
+    other.world.run(100)
+    assert [count, 1] == other.received()
+    machine.holds_disk = True
+    gone.send(f"BLMPOP 0 1 k LEFT COUNT {count}")
+    gone.disconnect()
+
+    machine.release_disk()
+    other.world.run(100)
+
+    assert elements == other.execute("LRANGE k 0 -1")
+    assert other.execute("TTL k") > 0
 
 
 def test_large_elements_are_handed_out_only_as_fast_as_their_replies_fit():
