@@ -30,7 +30,7 @@ from leto.wire.values import (
 )
 
 WIRE_MAJOR: Final = 1
-WIRE_MINOR: Final = 2
+WIRE_MINOR: Final = 3
 
 NO_NODE: Final = NodeId(0)
 

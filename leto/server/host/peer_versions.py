@@ -20,6 +20,7 @@ from leto.wire import Hello
 
 _FORWARDING_MINOR_VERSION: Final = 1  # the first wire minor version that forwards writes
 _WITHDRAWAL_MINOR_VERSION: Final = 2  # the first that can withdraw a forwarded write
+_SLOT_CHECK_MINOR_VERSION: Final = 3  # the first that checks the slots of a proxied request
 
 
 class PeerVersions:
@@ -44,6 +45,11 @@ class PeerVersions:
         """
         hello = self._hellos.get(node_id)
         return hello is not None and hello.minor >= _WITHDRAWAL_MINOR_VERSION
+
+    def supports_slot_check(self, node_id: NodeId) -> bool:
+        """Return whether the peer, as a leader, checks which slots a proxied request expects."""
+        hello = self._hellos.get(node_id)
+        return hello is not None and hello.minor >= _SLOT_CHECK_MINOR_VERSION
 
     def members_below_level(
         self, level: int, configuration: Configuration, own_id: NodeId, unknown_level: int = 1

@@ -10,6 +10,8 @@ Invariants:
        then, and this node would serve them itself.
     2. The leader serves a request only if the follower has checked it against the same ACL users
        that the leader has.
+    3. The leader serves a command such as KEYS only if the follower knows the shard's slots. A
+       follower that has missed a split would take the reply of one shard for that of both.
 """
 
 from collections.abc import Callable
@@ -17,6 +19,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from leto.kv.script_effects import has_script
+from leto.kv.sharding.slots import SLOT_COUNT
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
@@ -30,7 +33,9 @@ from leto.server.log.pending import (
     report_reply,
 )
 from leto.server.log.reads import ReadBatcher
+from leto.server.sharding.inbound import SLOTS_CHANGED
 from leto.server.sharding.proxy import ShardProxy
+from leto.server.sharding.request_router import has_whole_cluster_command
 
 PROXIED_REQUEST: Final = b"ASKED FOR"
 """The name of a proxied request between nodes. It is not a command, so clients cannot send it."""
@@ -55,6 +60,12 @@ class LeaderProxy:
         self._deadlines = log.deadlines
         # Set by `KeyValueFrontend`; it always calls the callback.
         self.send_to_leader: Callable[[Request, ReplyCallback], None]
+
+    @property
+    def _slots_end(self) -> int:
+        """The end of this shard's range of slots, which each split lowers."""
+        shard_map = self._proxy.routes.gossip.shard_map
+        return SLOT_COUNT if shard_map is None else shard_map.own_slots.stop
 
     # --- on the follower with the full disk ---
 
@@ -86,12 +97,11 @@ class LeaderProxy:
         node has, so that it must no longer read locally.
         """
         kind = _WRITE if is_write else _READ
-        proxied_request = (
-            PROXIED_REQUEST,
-            kind,
-            b"%d" % self._admission.users_fingerprint(),
-            *request,
-        )
+        assumptions = b"%d" % self._admission.users_fingerprint()
+        if has_whole_cluster_command(request) and self._does_leader_check_slots():
+            # If an older node leads by then, it reads this as one wrong fingerprint and rejects it.
+            assumptions += b"_%d" % self._slots_end
+        proxied_request = (PROXIED_REQUEST, kind, assumptions, *request)
 
         def send() -> None:
             pending.timeout_error = errors.UNKNOWN if is_write else errors.READ_TIMED_OUT
@@ -109,6 +119,15 @@ class LeaderProxy:
         connection.add_pending(pending)
         connection.schedule_flush()
         self._deadlines.add_pending(pending)
+
+    def _does_leader_check_slots(self) -> bool:
+        """Return whether the leader's release understands a request that names the slots."""
+        cluster_view = self._admission.cluster_view
+        return (
+            cluster_view is not None
+            and (leader := cluster_view.raft.leader) is not None
+            and cluster_view.links.peer_versions.supports_slot_check(leader)
+        )
 
     def _resume(self, connection: ClientConnection, pending: DeferredReply, reply: Reply) -> Reply:
         """Resume the connection if `pending` was its last proxied request; return `reply`.
@@ -131,17 +150,24 @@ class LeaderProxy:
 
         `request` is a marker, READ or WRITE, the fingerprint of the follower's ACL users, and then
         the client's request. The follower has checked the permissions, so its users must equal the
-        leader's.
+        leader's. For a command such as KEYS, an underscore and the end of the shard's slots follow
+        the fingerprint.
         """
-        kind, users_fingerprint, *args = request[1:]
+        kind, assumptions, *args = request[1:]
+        users_fingerprint, _, slots_end = assumptions.partition(b"_")
         admission, client_request = self._admission, tuple(args)
         is_write = kind == _WRITE
         rejection = admission.check_write() if is_write else admission.check_read()
         if rejection is None and int(users_fingerprint) != admission.users_fingerprint():
             rejection = errors.USERS_CHANGED
+        if rejection is None and slots_end and int(slots_end) != self._slots_end:
+            rejection = SLOTS_CHANGED
         if rejection is not None:
             on_reply(rejection)
             return
+        if slots_end:
+            split_error = errors.UNKNOWN if is_write else SLOTS_CHANGED
+            on_reply = partial(self._reply_unless_split, int(slots_end), split_error, on_reply)
         pending: PendingWrite | PendingRead
         if is_write:
             pending = self._batches.submit(
@@ -160,6 +186,12 @@ class LeaderProxy:
             reader.unbatched_reads.append(pending)
             self._reads.add(pending)
         self._deadlines.add_pending(pending)
+
+    def _reply_unless_split(
+        self, slots_end: int, split_error: ErrorReply, on_reply: ReplyCallback, reply: Reply
+    ) -> None:
+        """Pass `reply` on, or `split_error` if the shard was split while the request was served."""
+        on_reply(reply if self._slots_end == slots_end else split_error)
 
 
 class _ProxiedReader(InternalRequester):

@@ -107,6 +107,11 @@ def _commands_in(request: Request) -> Iterable[Request]:
     return map(unwrap_envelope, decode_requests(command[2])) if is_transaction else [command]
 
 
+def has_whole_cluster_command(request: Request) -> bool:
+    """Return whether a request or transaction has a command such as KEYS or FLUSHALL."""
+    return any(map(_concerns_all_keys, _commands_in(request)))
+
+
 def _fail_matching_requests(client: ClientConnection, matches: Callable[[Request], bool]) -> None:
     """Fail those pending reads and writes of a client that contain a matching command."""
     for pending in list(client.pending):

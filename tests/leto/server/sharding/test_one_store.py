@@ -11,7 +11,9 @@ from leto.kv.storage.databases import SHARD_MAP_DB
 from leto.resp import OK, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
 from leto.server.log import errors
+from leto.server.sharding.inbound import SLOTS_CHANGED
 from leto.server.sharding.shared_changes import NEEDS_SECRET, NOT_WITH_DATA
+from leto.server.world import DiskSpaceMeasured
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
 KEYS = sorted(b"key:%d" % number for number in range(60))
@@ -246,6 +248,21 @@ def test_an_answer_is_whole_if_the_node_has_missed_a_split(store, lower, upper):
     assert OK == store.send(upper, "RAFT SPLIT 12288 id3")
     lower.is_frozen = False
 
+    assert 60 == store.send(lower, "DBSIZE")
+
+
+def test_a_full_disk_does_not_make_one_shard_answer_for_all(store, lower, world):
+    store.add_node(join=1)
+    full = store.add_node(join=1)
+    full.tell(DiskSpaceMeasured(0))
+    world.run(100)
+    assert 60 == store.send(full, "DBSIZE")
+    full.holds_disk = True  # so that it does not get the split
+
+    store.split(lower, 8192)
+
+    assert SLOTS_CHANGED == store.send(full, "DBSIZE")
+    assert SLOTS_CHANGED == store.send(full, "FLUSHALL")
     assert 60 == store.send(lower, "DBSIZE")
 
 
