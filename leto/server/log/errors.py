@@ -8,7 +8,7 @@ twice.
 from typing import Final
 
 from leto.raft.actions import Refusal
-from leto.resp import ErrorReply
+from leto.resp import ErrorReply, Reply
 
 LOADING: Final = ErrorReply("LOADING Leto is loading the dataset in memory")
 LOADING_DISK_FULL: Final = ErrorReply(f"{LOADING.message}, but its disk is full: make room")
@@ -81,6 +81,13 @@ def is_retriable(error: ErrorReply) -> bool:
     return (
         error.message.startswith((_NOT_LEADER_PREFIX, "CLUSTERDOWN ", "BUSY "))
         and error != STOPPING
+    )
+
+
+def is_out_of_space(reply: Reply) -> bool:
+    """Return whether a write was not applied because memory or a disk is full."""
+    return isinstance(reply, ErrorReply) and reply.message.startswith(
+        ("OOM command not allowed", "MISCONF ")
     )
 
 

@@ -436,11 +436,22 @@ class ShardProxy:
         return expanded if user.check(expanded) is None else command
 
     def submit_internal_write(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
-        """Proxy a write on the node's own behalf, and pass the parsed reply to `on_reply`."""
+        """Proxy a write on the node's own behalf, and pass the parsed reply to `on_reply`.
+
+        No client would repeat the write, so it is retried while the shard's memory or disk is full.
+        """
+
+        def on_replies(replies: list[bytes]) -> None:
+            if errors.is_out_of_space(reply := parse_reply(replies[0])):
+                retry = partial(self.submit_internal_write, request, on_reply)
+                self._host.timers.call_in(_PUSH_BACK_RETRY_US, retry)
+            else:
+                on_reply(reply)
+
         ShardCall(
             self.own_pool,
             [self._to_proxy_request(None, request)],
-            lambda replies: on_reply(parse_reply(replies[0])),
+            on_replies,
             db_index=_database_of(request),
         ).send()
 

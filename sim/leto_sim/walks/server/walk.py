@@ -94,12 +94,14 @@ class ServerWalk(ClusterWalk):
         clients.await_success(self._cluster.machines)
         clients.await_replies()
         run.settle()
+        had_faults = not self._is_fault_free
         if self.scenario.option("restarts_in_the_end"):  # some damage shows only at a start
+            had_faults |= self._has_limited_memory  # a node may still have to put a pop back
             self._cut_all_power(1)
             clients.await_success(self._cluster.machines)
         clients.check_all_nodes_serve()
         run.settle()
-        clients.check_settled(had_faults=not self._is_fault_free or run.has_installed_snapshot)
+        clients.check_settled(had_faults=had_faults or run.has_installed_snapshot)
         run.settle()
         run.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
 

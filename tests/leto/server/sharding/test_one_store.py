@@ -185,6 +185,18 @@ def test_a_job_is_put_back_if_its_client_has_left(store, lower, upper, pop, push
     assert expected == store.send(upper, read)
 
 
+def test_a_job_is_put_back_once_its_shard_has_space_again(store, lower, upper, world):
+    client, deliver = start_pop_of_a_job(store, lower, upper)
+    upper.tell(DiskSpaceMeasured(0))
+    client.disconnect()
+    deliver()
+
+    upper.tell(DiskSpaceMeasured(1 << 40))
+    world.run(2_000)
+
+    assert (b"job",) == store.send(upper, "LRANGE d 0 -1")
+
+
 def test_an_unblocked_client_takes_no_later_job(store, lower, upper, world):
     client = world.client(lower)
     client.send("BLPOP d 0")
