@@ -211,7 +211,7 @@ class SnapshotReader:
         self._has_collections = False  # true from version 3 on, which also has multiple databases
         self._collection: _PartialCollection | None = None  # the collection that is being read
         self._string: _PartialString | None = None  # the long string that is being read
-        self._signed_expiries: list[tuple[Keyspace, bytes, int]] = []  # set by `finish`
+        self._signed_expiries: list[tuple[Keyspace, bytes, int]] = []  # `finish` applies them
         self._chunks: list[bytes] = []  # the data that has not been consumed yet
         self._chunks_bytes = 0
         self._needed_bytes = _HEADER.size  # reading cannot continue with fewer bytes

@@ -529,7 +529,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         elif replies.awaits_next_turn:
             self._yield_turn()
         elif len(self.pending) == 1 and self.pending[0] is self.blocked:
-            # The wait may last for ever, and a node must read to notice that the client has left.
+            # The command may block indefinitely. The node detects a disconnect only by reading.
             self._backpressure.pending_input_bytes = self._parser.buffered_bytes
         if output:
             stats = self._command_stats

@@ -99,7 +99,7 @@ class LeaderProxy:
         kind = _WRITE if is_write else _READ
         assumptions = b"%d" % self._admission.users_fingerprint()
         if has_whole_cluster_command(request) and self._does_leader_check_slots():
-            # If an older node leads by then, it reads this as one wrong fingerprint and rejects it.
+            # If leadership moves to an older release, it rejects this as a wrong fingerprint.
             assumptions += b"_%d" % self._slots_end
         proxied_request = (PROXIED_REQUEST, kind, assumptions, *request)
 

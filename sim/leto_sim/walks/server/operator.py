@@ -140,7 +140,7 @@ class RecklessOperator(ServerOperator):
     def _watch_removal(self, machine: ServerMachine) -> None:
         """Replace a removed server that cannot learn of its removal, now or at a later check.
 
-        A node accepts that news only from a leader that is a member of its own configuration.
+        A node accepts a removal notice only from a leader that is in its own configuration.
         """
         cluster, leader = self._cluster, self._cluster.leader
         if leader is not None and leader.status.is_ready and machine.has_started:

@@ -142,7 +142,7 @@ def test_what_was_too_much_to_be_taken_still_counts_once_the_rest_is_answered(wo
 
 
 def test_a_client_that_blocks_after_a_large_pipeline_is_read_again(world):
-    """Otherwise the node would not see it disconnect, and would pop an element for nobody."""
+    """If reading stayed paused, the node would miss a disconnect and lose the popped element."""
     machine = world.founded(limits=Limits(pipeline_bytes_max=1_000))
     client = world.client(machine)
     machine.holds_disk = True
