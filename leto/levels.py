@@ -16,6 +16,7 @@ support it (`leto.control_commands.level_command`).
     6      Owners and exact replies for sessions, and a corrected ACL check for SORT.
     7      Eviction; a common id and shared users for shards; further Redis 7.4 and 8 behaviour;
            and rollback inside frozen values for application state machines.
+    8      The changes of release 0.4; see the constants below.
 
 A released level never changes its meaning. After a release, a new level is needed for a new write
 command, for a new option of an existing one, and for any change to what an entry stores or replies.
@@ -25,7 +26,7 @@ feature has a constant here, and code compares the log's level only with these c
 
 from typing import Final
 
-COMMAND_LEVEL: Final = 7
+COMMAND_LEVEL: Final = 8
 """The highest command level that this version supports."""
 
 # Level 2.
@@ -126,6 +127,8 @@ ORDERED_SCANS_LEVEL: Final = 7
 
 NAMED_DENIALS_LEVEL: Final = 7
 """The ACL errors of scripts and sessions have the texts of Redis 7.4, which name the user."""
+
+# Level 8.
 
 
 def level_of_version(version: str) -> int:
