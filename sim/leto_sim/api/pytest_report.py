@@ -5,7 +5,6 @@ Ctrl-C, a timeout or a kill interrupts the shrinking.
 """
 
 import os
-import time
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -17,10 +16,11 @@ from leto_sim.api.simulated_cluster import SimulatedCluster
 from leto_sim.api.simulation import SimulatedResult
 from leto_sim.levels import level_of
 from leto_sim.reports.artifacts import choose_scenario_file, mark_replaceable, write_artifact
-from leto_sim.reports.text import render
-from leto_sim.reports.view.document import build_document, render_page
+from leto_sim.reports.text import format_commands, render
 from leto_sim.scenario_files import SystemNotFound, make_saved_scenario, write_scenario
-from leto_sim.search.shrinking import shrink
+from leto_sim.search.report import write_report
+from leto_sim.search.scenarios import ScenarioTest, outcome_of
+from leto_sim.search.shrinking import ATTEMPTS_MAX, Budget, shrink
 from leto_sim.world.result import SimulationFailed
 
 
@@ -32,7 +32,7 @@ class FailureReport:
     rerun_command: str = ""  # the command that repeats the test
     # Prints immediately, before shrinking starts.
     print_now: Callable[[str], object] = lambda _: None
-    attempts_max: int = 100  # for shrinking
+    attempts_max: int = ATTEMPTS_MAX  # for shrinking
     shrink_s: float = inf
     ended_by: BaseException | None = None  # the interrupt that ended shrinking, if any
     notice: str = ""  # the text printed before shrinking
@@ -47,8 +47,9 @@ class FailureReport:
         # A manually controlled cluster cannot be shrunk: only the test can repeat its calls.
         result = result or cluster.result
         page = cluster.page(result)
-        view_line = "" if page is None else f"\n{_format_line('view', self._write_page(page))}"
-        return render(result) + view_line
+        page_file = self.path.with_name(f"{self.path.name}.html")
+        view = "" if page is None else write_artifact(page_file, page)
+        return "\n".join([render(result), *format_commands(view=view)])
 
     def _describe_scenario(self, error: SimulationFailed, result: SimulatedResult) -> str:
         """Save and shrink a failed scenario, write its page, and return the report's text.
@@ -62,23 +63,19 @@ class FailureReport:
         saved = to_saved(result.scenario, result.parts, violates=property_name)
         scenario_path = choose_scenario_file(self.path)
         file = write_artifact(scenario_path, mark_replaceable(write_scenario(saved)))
-        self.notice = f"VIOLATED: {error.violation.title}\n{_format_line('scenario', file)}"
+        self.notice = "\n".join(
+            [f"VIOLATED: {error.violation.title}", *format_commands(scenario=file)]
+        )
         limit_text = f"with at most {self.attempts_max} attempts (Ctrl-C stops early)"
         self.print_now(f"{self.notice}\nShrinking the scenario {limit_text}.")
         result = _find_earliest_violation(result)
         assert result.violation is not None, "only failed runs are reported"
         level = level_of(result.scenario).with_system(result.parts)
-        deadline = time.monotonic() + self.shrink_s
-        shrunk = shrink(
-            level,
-            result.scenario,
-            result.violation.property_name,
-            result=result,
-            is_over=lambda attempts: attempts >= self.attempts_max or time.monotonic() >= deadline,
-        )
+        budget = Budget(self.attempts_max, self.shrink_s)
+        shrunk = shrink(ScenarioTest(level), outcome_of(result.scenario, result), budget)
         self.ended_by = shrunk.ended_by
         property_name = result.violation.property_name
-        saved = to_saved(shrunk.scenario, result.parts, violates=property_name)
+        saved = to_saved(shrunk.smallest.case, result.parts, violates=property_name)
         scenario_text = write_scenario(saved)
         write_artifact(scenario_path, mark_replaceable(scenario_text))
         replay_command = f"leto-sim replay {file}"
@@ -87,28 +84,14 @@ class FailureReport:
             saved.find_level()
         except SystemNotFound:
             replay_command = shrink_command = ""
-        run = level.create_run(shrunk.scenario, traced=True)
-        recording, smallest_result = run.record(), run.run()
-        assert smallest_result.violation is not None, "a scenario always gives the same result"
-        error.set_message(
-            smallest_result.violation, f"event {smallest_result.violation.event} of the run below"
-        )
-        page = self._write_page(
-            render_page(build_document(recording, smallest_result, run, replay_command))
-        )
-        file_lines = f"{_format_line('view', page)}\n{_format_line('scenario', file)}"
-        report = f"{render(smallest_result, replay_command, shrink=shrink_command)}\n{file_lines}\n{_format_line('shrunk', shrunk.summary)}"
+        commands = {"replay": replay_command, "shrink": shrink_command, "scenario": file}
+        report = write_report(ScenarioTest(level, commands), shrunk, self.path)
+        violation = report.shown.run.result.violation
+        assert violation is not None, "shrinking keeps the failure"
+        error.set_message(violation, f"event {violation.event} of the run below")
         # Append the whole scenario if its file will not be available, as in CI.
         is_file_available = Path(file).is_file() and "CI" not in os.environ
-        return report if is_file_available else f"{report}\n\n{scenario_text}"
-
-    def _write_page(self, html: str) -> str:
-        """Write the page that shows the run, and return its path for display."""
-        return write_artifact(self.path.with_name(f"{self.path.name}.html"), html)
-
-
-def _format_line(title: str, text: str) -> str:
-    return f"{title:<12}{text}"
+        return report.text if is_file_available else f"{report.text}\n\n{scenario_text}"
 
 
 def _find_earliest_violation(result: SimulatedResult) -> SimulatedResult:

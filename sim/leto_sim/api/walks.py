@@ -7,12 +7,12 @@ from leto_sim.api.simulation import EVENTS_MAX, generate_workload
 from leto_sim.levels import any_level_named, run_scenario
 from leto_sim.runs.invariants import Invariant
 from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.search.scenarios import ScenarioTest, outcome_of
 from leto_sim.search.shrinking import shrink
 from leto_sim.workloads import Workload
 from leto_sim.workloads.classes import AnyFactory
 
 _WALKS: Final = ("session-walk", "raft-walk")
-_SHRINK_ATTEMPTS_MAX: Final = 100
 
 
 def walk_machine(
@@ -46,12 +46,7 @@ def walk_machine(
         level = any_level_named(walk_name).with_system(system)
         for seed in seeds:
             scenario = level.scenario_for_seed(seed, nodes=None, events_max=EVENTS_MAX)
-            violation = level.create_run(scenario).run().violation
-            if violation is not None:
-                shrunk = shrink(
-                    level,
-                    scenario,
-                    violation.property_name,
-                    is_over=lambda attempts: attempts >= _SHRINK_ATTEMPTS_MAX,
-                )
-                run_scenario(level, shrunk.scenario).raise_if_violated()
+            result = level.create_run(scenario).run()
+            if result.violation is not None:
+                shrunk = shrink(ScenarioTest(level), outcome_of(scenario, result))
+                run_scenario(level, shrunk.smallest.case).raise_if_violated()

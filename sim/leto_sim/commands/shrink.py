@@ -3,7 +3,6 @@
 Ctrl-C stops the search, and prints the smallest scenario found so far.
 """
 
-import time
 from argparse import ArgumentParser, Namespace
 from math import inf
 from typing import Final
@@ -14,7 +13,8 @@ from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.pytest_files import render_pytest_file
 from leto_sim.scenario_files import write_scenario
-from leto_sim.search.shrinking import shrink
+from leto_sim.search.scenarios import ScenarioTest, outcome_of
+from leto_sim.search.shrinking import Budget, shrink
 from leto_sim.world.scenario import AnyScenario
 
 _DEFAULT_ATTEMPTS: Final = 2_000
@@ -43,9 +43,7 @@ def run(arguments: Namespace) -> int:
     if result.violation is None:
         raise CommandLineError(f"nothing to shrink: {shared.describe_success(saved, result)}")
     attempts_max = arguments.attempts or _DEFAULT_ATTEMPTS
-    deadline = time.monotonic() + (
-        arguments.time or (inf if arguments.attempts else _DEFAULT_TIME_S)
-    )
+    time_s = arguments.time or (inf if arguments.attempts else _DEFAULT_TIME_S)
     with shared.progress_bar(attempts_max, "attempt") as bar:
 
         def show_progress(best: AnyScenario) -> None:
@@ -53,19 +51,13 @@ def run(arguments: Namespace) -> int:
             bar.set_postfix_str(size, refresh=False)
             bar.update()
 
-        shrunk = shrink(
-            level,
-            saved.scenario,
-            result.violation.property_name,
-            result=result,
-            is_over=lambda attempts: attempts >= attempts_max or time.monotonic() >= deadline,
-            on_attempt=show_progress,
-        )
+        failed = outcome_of(saved.scenario, result)
+        shrunk = shrink(ScenarioTest(level), failed, Budget(attempts_max, time_s), show_progress)
     smallest = attrs.evolve(
-        saved, scenario=shrunk.scenario, violates=result.violation.property_name
+        saved, scenario=shrunk.smallest.case, violates=result.violation.property_name
     )
     print(write_scenario(smallest), end="")
-    print(f"# fails after {shrunk.result.events} events; {shrunk.summary}")
+    print(f"# fails after {shrunk.smallest.run.result.events} events; {shrunk.summary}")
     if arguments.output is not None:
         shared.write_file("--output", arguments.output, write_scenario(smallest))
         print(f"# leto-sim replay {arguments.output}")

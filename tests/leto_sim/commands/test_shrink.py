@@ -56,7 +56,7 @@ def test_an_interrupt_ends_the_search_with_what_it_has_found(monkeypatch, capsys
 @pytest.mark.parametrize("flags,summary", [((), "1 attempt:"), (("--attempts", "2"), "2 attempts")])
 def test_the_time_is_limited_unless_a_limit_is_given(flags, summary, monkeypatch, capsys):
     clock = SimpleNamespace(monotonic=count(step=100).__next__)
-    monkeypatch.setattr("leto_sim.commands.shrink.time", clock)
+    monkeypatch.setattr("leto_sim.search.shrinking.time", clock)
 
     assert 1 == main([*SMALL, *flags])
     assert f"; {summary}" in capsys.readouterr().out

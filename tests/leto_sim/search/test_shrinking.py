@@ -1,12 +1,14 @@
 """Making failures small, with a property that is easy to violate."""
 
+from math import inf
+
 import attrs
-import pytest
 
 from leto_sim.faults import Crash, Pause
 from leto_sim.levels import level_named
 from leto_sim.node_level.scenario import Scenario, draw_scenario
-from leto_sim.search.shrinking import shrink
+from leto_sim.search.scenarios import ScenarioTest
+from leto_sim.search.shrinking import Budget, shrink
 from leto_sim.world.result import RunResult, Violation
 
 SUNSHINE = "the sun shines"
@@ -34,12 +36,16 @@ class CloudyRun:
         )
 
 
-def shrunk(violates, scenario, is_over=lambda _: False, property_name=SUNSHINE):
+def shrunk(violates, scenario):
     def new_run(candidate, parts, *, traced=False):
         return CloudyRun(candidate, violates(candidate))
 
-    level = attrs.evolve(level_named("node"), new_run=new_run)
-    return shrink(level, scenario, property_name, is_over=is_over)
+    return shrink_with(new_run, scenario)
+
+
+def shrink_with(new_run, scenario):
+    test = ScenarioTest(attrs.evolve(level_named("node"), new_run=new_run))
+    return shrink(test, test.run(scenario), Budget(attempts_max=inf))
 
 
 def busy(seed=77):
@@ -51,7 +57,7 @@ def busy(seed=77):
 def test_what_does_not_matter_goes():
     small = shrunk(lambda _: True, busy())
 
-    scenario = small.scenario
+    scenario = small.smallest.case
     assert small.is_done
     assert (1, (), 1) == (scenario.nodes, scenario.plan, scenario.habits.clients)
     assert scenario.events_max < 10
@@ -67,7 +73,7 @@ def test_what_matters_stays():
         has_size = candidate.nodes >= 3 and candidate.habits.clients >= 2
         return has_fault and has_size and candidate.events_max > 100
 
-    small = shrunk(violates, busy()).scenario
+    small = shrunk(violates, busy()).smallest.case
 
     assert (3, 2, 1) == (small.nodes, small.habits.clients, len(small.plan))
     assert 100 < small.events_max < 120
@@ -79,7 +85,7 @@ def test_other_luck_may_be_needed():
 
     small = shrunk(lambda candidate: candidate.seed == 2 or candidate == scenario, scenario)
 
-    assert 2 == small.scenario.seed
+    assert 2 == small.smallest.case.seed
 
 
 def test_the_same_failure_becomes_the_same_small_one():
@@ -88,7 +94,7 @@ def test_the_same_failure_becomes_the_same_small_one():
 
     scenario = next(scenario for scenario in map(draw_scenario, range(100)) if violates(scenario))
 
-    assert shrunk(violates, scenario) == shrunk(violates, scenario)
+    assert shrunk(violates, scenario).smallest.case == shrunk(violates, scenario).smallest.case
 
 
 def test_a_simpler_scenario_that_fails_later_is_rejected():
@@ -98,12 +104,16 @@ def test_a_simpler_scenario_that_fails_later_is_rejected():
         failing_event = 150 if candidate.plan else 900
         return CloudyRun(attrs.evolve(candidate, events_max=failing_event), is_cloudy=True)
 
-    small = shrink(attrs.evolve(level_named("node"), new_run=new_run), scenario, SUNSHINE)
+    small = shrink_with(new_run, scenario)
 
-    assert (1, 150) == (len(small.scenario.plan), small.result.events)
+    assert (1, 150) == (len(small.smallest.case.plan), small.smallest.run.result.events)
     assert "events" not in small.summary  # only the fault phase is shorter, not the run
 
 
-def test_another_property_does_not_count():
-    with pytest.raises(ValueError, match="does not violate 'log matching'"):
-        shrunk(lambda _: True, busy(), property_name="log matching")
+def test_another_failure_does_not_count():
+    def new_run(candidate, parts, *, traced=False):
+        if not candidate.plan:
+            raise ZeroDivisionError
+        return CloudyRun(candidate, is_cloudy=True)
+
+    assert 1 == len(shrink_with(new_run, busy()).smallest.case.plan)

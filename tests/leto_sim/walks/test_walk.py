@@ -6,7 +6,8 @@ from leto.sessions import table
 from leto_sim import levels
 from leto_sim.command_line import main
 from leto_sim.scenario_files import InvalidScenarioFile, read_scenario
-from leto_sim.search.shrinking import shrink
+from leto_sim.search.scenarios import ScenarioTest
+from leto_sim.search.shrinking import Budget, shrink
 from leto_sim.walks import limits
 from leto_sim.walks.scenario import Limit, Step, WalkScenario
 from leto_sim.walks.walk import NO_EXCEPTION, Walk, WalkLevel, action
@@ -54,8 +55,12 @@ def test_some_seeds_lack_an_action():
 
 
 def test_an_exception_is_a_violation_that_shrinks_to_its_cause():
-    shrunk = shrink(STACK, draw(1), NO_EXCEPTION).scenario
+    test = ScenarioTest(STACK)
+    failed = test.run(draw(1))
 
+    shrunk = shrink(test, failed, Budget(1000)).smallest.case
+
+    assert failed.signature == NO_EXCEPTION
     assert [step.action for step in shrunk.plan] == ["push"] * 3
     assert shrunk.limits == (Limit("capacity", 3),)
 
