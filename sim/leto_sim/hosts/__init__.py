@@ -1,4 +1,4 @@
-"""Any Python service on simulated hosts, with threads, sockets, files and faults from one seed.
+"""Python services on simulated hosts, with threads, sockets, files and faults from one seed.
 
 The system calls are simulated, not the event loop. Programs keep asyncio's own loop, their threads
 and real files.
@@ -12,9 +12,17 @@ The modules, in reading order:
     - Checks and failures: `raft`, `search`, `journal`, `report`, `page`.
 """
 
-from leto_sim.hosts.errors import OutsideTheWorld, Stuck, TookTooLong
+from leto_sim.hosts.errors import OutsideTheWorld, SimulationWarning, Stuck, TookTooLong
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.storm import FAULTS
 from leto_sim.hosts.world import HostWorld
 
-__all__ = ["FAULTS", "Host", "HostWorld", "OutsideTheWorld", "Stuck", "TookTooLong"]
+__all__ = [
+    "FAULTS",
+    "Host",
+    "HostWorld",
+    "OutsideTheWorld",
+    "SimulationWarning",
+    "Stuck",
+    "TookTooLong",
+]

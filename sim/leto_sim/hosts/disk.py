@@ -71,6 +71,7 @@ class Disk:
         path: The real directory.
         device: The real device that it is on.
         state: Whether writes and syncs succeed.
+        sync_delay_us: The time that each sync takes in addition, on a slow disk.
         on_next_sync: Called once, while the next sync is in progress.
         openers: The `Inode.opener` of each path.
     """
@@ -81,6 +82,7 @@ class Disk:
         self.path = path
         self.device = path.stat().st_dev
         self.state = DiskState.HEALTHY
+        self.sync_delay_us = 0
         self.on_next_sync: Callable[[], None] | None = None
         self.openers: dict[str, str] = {}
         self._scheduler = scheduler
@@ -129,7 +131,9 @@ class Disk:
             commit = self._prepare_sync(inode, extent)
         if self.state is DiskState.FAILING:
             raise _injected_error(errno.EIO)
-        duration_us = _SYNC_MIN_US + int(self._rng.expovariate(1 / _SYNC_TAIL_US))
+        duration_us = (
+            _SYNC_MIN_US + self.sync_delay_us + int(self._rng.expovariate(1 / _SYNC_TAIL_US))
+        )
         self._syncs_done_at_us = max(self._syncs_done_at_us, self._scheduler.now + duration_us)
         inode.syncs_in_progress += 1
         self._scheduler.at(
@@ -324,5 +328,5 @@ class Disk:
 def _injected_error(error_number: int) -> OSError:
     """Return the error of a faulty disk, and note that the calling process has seen one."""
     if process := current_process():
-        process.has_seen_disk_error = True
+        process.last_disk_error_us = process.kernel.scheduler.now
     return os_error(error_number)

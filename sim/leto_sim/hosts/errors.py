@@ -15,6 +15,10 @@ class Stuck(AssertionError):
     """A thread blocks on something that is not simulated, or computes without ever waiting."""
 
 
+class SimulationWarning(UserWarning):
+    """A test has passed, but for a reason that makes the result less trustworthy."""
+
+
 class Killed(SystemExit):
     """The exception that unwinds a thread after the run. asyncio never swallows a `SystemExit`."""
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from leto_sim.hosts.current import current_process, current_thread, outside
 from leto_sim.hosts.disk import Disk, DiskState
+from leto_sim.hosts.failures import is_assertion, is_caused_by_disk_error
 from leto_sim.hosts.isolation.marshalling import Packed, pack_each
 from leto_sim.hosts.isolation.modules import IsolatedModules
 from leto_sim.hosts.process import Process
@@ -74,7 +75,8 @@ class Host:
                 unless it is still running.
             *arguments: The arguments for `main`. Each incarnation gets a copy.
             restarts: Whether an uncaught exception or a non-zero exit restarts the program after a
-                second. Otherwise it fails the test, unless the program has seen a disk error.
+                second. Otherwise it fails the test, unless a disk error has caused it. A failed
+                assertion fails the test in any case.
 
         Raises:
             OutsideTheWorld: `main` is given, and the host already has a process.
@@ -136,8 +138,22 @@ class Host:
         """Make each write and sync fail with `EIO`, until `repair_disk`."""
         self._set_disk_state(DiskState.FAILING)
 
+    def slow_disk(self, delay_s: float = 0.02) -> None:
+        """Make each sync take `delay_s` longer, until `repair_disk`.
+
+        Raises:
+            ValueError: `delay_s` is negative.
+        """
+        if delay_s < 0:
+            raise ValueError(f"delay_s must not be negative, but is {delay_s}")
+        if (delay_us := round(delay_s * SECOND)) != self._disk.sync_delay_us:
+            self._disk.sync_delay_us = delay_us
+            speed = f"{delay_s * 1000:.0f} ms slower" if delay_us else "at normal speed"
+            self._record(f"syncs {speed}")
+
     def repair_disk(self) -> None:
-        """Undo `fill_disk` and `break_disk`."""
+        """Undo `fill_disk`, `break_disk` and `slow_disk`."""
+        self.slow_disk(0)
         self._set_disk_state(DiskState.HEALTHY)
 
     def erase_disk(self) -> None:
@@ -195,17 +211,23 @@ class Host:
     def _on_exit(self, result: object, error: BaseException | None) -> None:
         """Store the outcome of the program, and decide what follows its exit.
 
-        The program restarts after a delay if it has seen an injected disk error, or has crashed
-        with `restarts` set. It stays down after a clean exit or a requested stop. Any other exit
-        fails the run.
+        The program restarts after a delay if an injected disk error has caused the exit, or if it
+        has crashed with `restarts` set. It stays down after a clean exit or a requested stop. Any
+        other exit fails the run, and so does every failed assertion.
         """
         process, self._process = self._process, None
         assert process is not None, "only a running process exits"
         self.result, self.error = result, error
         self._disk.copy_to_new_inodes()
         self._record("exits" if error is None else f"exits with {type(error).__name__}: {error}")
-        kernel = self._world.kernel
-        if process.has_seen_disk_error or (error is not None and self._restarts):
+        kernel, disk_error_us = self._world.kernel, process.last_disk_error_us
+        is_excused = (error is not None and self._restarts) or (
+            disk_error_us is not None
+            and is_caused_by_disk_error(error, kernel.scheduler.now - disk_error_us)
+        )
+        if is_excused and not is_assertion(error):
+            reason = "a disk error" if error is None else type(error).__name__
+            self._world.journal.restarts[reason] += 1
             kernel.scheduler.after(_RESTART_US, self._restart)
         elif error is None or (isinstance(error, SystemExit) and not self._should_run):
             self._should_run = False

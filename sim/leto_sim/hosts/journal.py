@@ -1,5 +1,6 @@
 """The record of faults, starts and exits in a simulated run, and a digest of all its traffic."""
 
+from collections import Counter
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
@@ -35,6 +36,9 @@ class Journal(TrafficObserver):
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.entries: list[Entry] = []
+        self.errors = Counter[str]()  # the exceptions that programs survived, by type
+        self.restarts = Counter[str]()  # the exits that were excused, by reason
+        self.logged_assertions: list[str] = []
         self._scheduler = scheduler
         self._hash = blake2b(digest_size=8)
         self._is_encrypted: dict[tuple[int, int], bool] = {}  # by process and connection

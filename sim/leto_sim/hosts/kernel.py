@@ -34,6 +34,8 @@ class Kernel:
         processes: Every incarnation of every program, and the test.
         scratch: A directory for temporary files, which is deleted after the run.
         test_directory: The test's working directory.
+        on_program_error: Called with a process's name, an exception that has not ended the process,
+            and whether the program has caught it.
     """
 
     def __init__(
@@ -44,6 +46,7 @@ class Kernel:
         self.dispatcher = Dispatcher(scheduler)
         self.processes: list[Process] = []
         self.scratch = self.test_directory = Path.cwd()
+        self.on_program_error: Callable[[str, BaseException, bool], None] = lambda *_: None
         self._result: object = None
         self.test = Process(self, TEST, TEST_ADDRESS, self._on_test_ended)
 
@@ -86,8 +89,13 @@ class Kernel:
 
     def _on_test_ended(self, result: object, error: BaseException | None) -> None:
         """Store the test's result or error, and stop the simulation."""
+        if isinstance(error, SystemExit):  # raising it would end Python, and skip the other seeds
+            cause, error = error, AssertionError(f"the test exited with status {error.code or 0}")
+            error.__cause__ = cause
         if error is not None:
             self.dispatcher.fail(error)
+        for process in self.processes:
+            process.report_unread_errors()
         self._result, self.dispatcher.is_stopped = result, True
 
 

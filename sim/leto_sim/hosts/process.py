@@ -13,11 +13,13 @@ from math import ceil
 from pathlib import Path
 from traceback import clear_frames
 from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
+from weakref import WeakValueDictionary
 
 from leto.raft.types import Micros
 from leto_sim.hosts.current import current_thread, outside
 from leto_sim.hosts.endpoints import SocketTable
 from leto_sim.hosts.errors import OutsideTheWorld
+from leto_sim.hosts.failures import causes_of
 from leto_sim.hosts.isolation.marshalling import copy_for_current_modules, rebind_error_class
 from leto_sim.hosts.threads import SimulatedThread
 from leto_sim.server_level.process import FIRST_UNIX_MS
@@ -85,7 +87,10 @@ class Process:
         self.open_files: dict[int, int] = {}  # the inode of each descriptor from `os.open`
         self.run_interval_min_us: Micros = TURN_US
         self.is_paused = self.has_ended = self.is_killed = self.is_unwinding = False
-        self.has_seen_disk_error = False
+        self.last_disk_error_us: Micros | None = None
+        self.tasks = WeakValueDictionary[int, asyncio.Task[object]]()
+        self.unread_errors: dict[int, BaseException] = {}  # of executors' jobs, by the future's ID
+        self._reported_error: BaseException | None = None
         self.wakeup_descriptor = -1  # see `signal.set_wakeup_fd`
         self.signal_handlers: dict[int, Handler] = {signal.SIGINT: signal.default_int_handler}
         self._pending_signals: deque[int] = deque()
@@ -149,6 +154,7 @@ class Process:
         """
         if self.has_ended:
             return
+        self.report_unread_errors()
         self.has_ended = True
         with outside():
             self.sockets.close_all()
@@ -162,6 +168,7 @@ class Process:
 
     def kill(self, *, loses_power: bool = False) -> None:
         """End the process at once. Its threads stay suspended, so no `finally` block runs."""
+        self.report_unread_errors()
         self.has_ended = self.is_killed = True
         self.sockets.break_all(loses_power=loses_power)
 
@@ -181,6 +188,29 @@ class Process:
         Python would only print it, and the test would fail later for a less obvious reason.
         """
         self.exit(None, error)
+
+    def on_unhandled_error(self, error: BaseException) -> None:
+        """Report an exception that has ended a task, callback or handler, but not the process."""
+        self._report_error(error, is_handled=False)
+
+    def on_logged_error(self, error: BaseException) -> None:
+        """Report an exception that the program has caught and logged as an error."""
+        self._report_error(error, is_handled=True)
+
+    def _report_error(self, error: BaseException, *, is_handled: bool) -> None:
+        if not self.has_ended and not (is_handled and error is self._reported_error):
+            self._reported_error = error  # asyncio logs it next
+            with outside():
+                self.kernel.on_program_error(self.name, error, is_handled)
+
+    def report_unread_errors(self) -> None:
+        """Report the exceptions of the tasks and jobs whose outcome the program never asked for."""
+        for task in list(self.tasks.values()):
+            is_unread = getattr(task, "_log_traceback", False)
+            if is_unread and not isinstance(error := task.exception(), SystemExit | None):
+                self.on_unhandled_error(error)
+        while self.unread_errors:
+            self.on_unhandled_error(self.unread_errors.popitem()[1])
 
     def reject(self, operation: str) -> NoReturn:
         """Fail the run because `operation` is not simulated, even if the program catches that."""
@@ -271,10 +301,6 @@ def _convert_error_for_test(error: BaseException) -> BaseException:
 
     Switch the error to the test's version of its class, and free the locals in its tracebacks.
     """
-    seen: list[BaseException] = []  # a chain of causes may be cyclic
-    cause: BaseException | None = error
-    while cause is not None and cause not in seen:
+    for cause in causes_of(error):
         clear_frames(cause.__traceback__)
-        seen.append(cause)
-        cause = cause.__cause__ or cause.__context__
     return rebind_error_class(error)

@@ -51,6 +51,10 @@ class Totals:
     runs: int = 0
     simulated_us: int = 0
     faults: Counter[str] = attrs.Factory(Counter)
+    storms: int = 0
+    errors: Counter[str] = attrs.Factory(Counter)
+    restarts: Counter[str] = attrs.Factory(Counter)
+    logged_assertions: list[str] = attrs.Factory(list)
     raft_nodes: int = 0
     raft_starts: int = 0
     raft_events: int = 0
@@ -60,6 +64,10 @@ class Totals:
         self.runs += 1
         self.simulated_us += world.now_us
         self.faults += world.storms.counts
+        self.storms += world.storms.storm_count
+        self.errors += world.journal.errors
+        self.restarts += world.journal.restarts
+        self.logged_assertions += world.journal.logged_assertions
         self.raft_nodes += len(world.raft.nodes)
         self.raft_starts += world.raft.start_count
         self.raft_events += world.raft.event_count
@@ -72,10 +80,33 @@ class Totals:
         counts = pluralize(self.raft_nodes, "Raft node"), pluralize(self.raft_starts, "start")
         return f"{', '.join(counts)}, {self.raft_events:,} events"
 
+    def warnings(self) -> Iterator[str]:
+        """Yield the reasons why a test that has passed may still hide a bug."""
+        if self.storms and not self.faults:
+            yield (
+                "the test started a storm, but no fault was injected in any run: w.storm() returns"
+                " at once, so keep the test running while w.is_stormy, or lower every_s"
+            )
+        if self.logged_assertions:
+            yield (
+                f"{pluralize(len(self.logged_assertions), 'assertion')} failed in programs, which"
+                f" caught them; the first time, {self.logged_assertions[0]}"
+            )
+
     def __str__(self) -> str:
-        faults = ", ".join(f"{count} {name}" for name, count in sorted(self.faults.items()))
-        return (
-            f"{pluralize(self.runs, 'run')} passed, in {self.simulated_us / 1e6:,.0f} simulated s\n"
-            f"faults      {faults or 'none injected at random'}\n"
-            f"checked     {self.describe_raft()}"
+        rows = {
+            "faults": _list_counts(self.faults) or "none injected at random",
+            "errors": self.errors and f"{_list_counts(self.errors)}, logged or left unhandled",
+            "restarts": self.restarts and _list_counts(self.restarts, "after "),
+            "checked": self.describe_raft(),
+        }
+        headline = (
+            f"{pluralize(self.runs, 'run')} passed, in {self.simulated_us / 1e6:,.0f} simulated s"
         )
+        return "\n".join(
+            [headline, *(f"{title:<12}{text}" for title, text in rows.items() if text)]
+        )
+
+
+def _list_counts(counts: Counter[str], prefix: str = "") -> str:
+    return ", ".join(f"{count} {prefix}{name}" for name, count in sorted(counts.items()))

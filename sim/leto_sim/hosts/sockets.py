@@ -10,7 +10,7 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
-from leto_sim.hosts.current import current_thread
+from leto_sim.hosts.current import current_process, current_thread
 from leto_sim.hosts.endpoints import (
     BUFFER_BYTES,
     FIRST_DESCRIPTOR,
@@ -40,7 +40,7 @@ class SimulatedSocket(_Socket):
 
     family = socket.AF_INET
     proto = 0
-    _endpoint: Endpoint
+    _own_endpoint: Endpoint
     _timeout_s: float | None
     _options: dict[tuple[int, int], object]
 
@@ -50,18 +50,33 @@ class SimulatedSocket(_Socket):
         new_socket_object: Any = socket.SocketType.__new__(cls)
         new_socket_object._io_refs, new_socket_object._closed = 0, False  # noqa: SLF001 - as `socket.socket.__init__` does
         vars(new_socket_object).update(
-            _endpoint=endpoint, _timeout_s=socket.getdefaulttimeout(), _options={}
+            _own_endpoint=endpoint, _timeout_s=socket.getdefaulttimeout(), _options={}
         )
         return new_socket_object  # type: ignore[no-any-return]
 
     def __init__(self, *_arguments: object, **_options: object) -> None:
         """Do nothing, because `wrap` has set the socket up."""
 
+    @property
+    def _endpoint(self) -> Endpoint:
+        """The socket's state. If it has outlived its process, a live caller finds it reset.
+
+        That happens to a connection pool that a module keeps from one run to the next.
+        """
+        endpoint = self._own_endpoint
+        if endpoint.table.process.has_ended and not getattr(self, "_closed"):  # noqa: B009
+            process = current_process()
+            if process is not None and not process.has_ended:
+                endpoint = self._own_endpoint = StreamEndpoint(process.sockets)
+                endpoint.remote = ("0.0.0.0", 0)  # noqa: S104 - a simulated address
+                endpoint.on_closed(is_reset=True)
+        return endpoint
+
     def __repr__(self) -> str:
         return f"<simulated socket, local {self._endpoint.local}, remote {self._endpoint.remote}>"
 
     def __hash__(self) -> int:
-        return self._endpoint.descriptor  # so that sets of sockets have a deterministic order
+        return self._own_endpoint.descriptor  # so that sets of sockets have a deterministic order
 
     def __del__(self) -> None:
         self._real_close()
@@ -172,8 +187,8 @@ class SimulatedSocket(_Socket):
 
     def _real_close(self) -> None:
         """Close the endpoint. `socket.close` calls this once no file from `makefile` needs it."""
-        if not self._endpoint.is_closed and not self._endpoint.table.process.has_ended:
-            self._endpoint.close()
+        if not self._own_endpoint.is_closed and not self._own_endpoint.table.process.has_ended:
+            self._own_endpoint.close()
 
     # --- Sending ---
 
@@ -247,7 +262,7 @@ class SimulatedSocket(_Socket):
 
         In an ended process, raise `Killed`.
         """
-        if self._endpoint.table.process.has_ended and current_thread() is not None:
+        if (process := current_process()) is not None and process.has_ended:
             raise Killed
         if self._endpoint.is_closed or self._endpoint.table.process.has_ended:
             raise os_error(errno.EBADF)

@@ -33,11 +33,13 @@ FAULTS: Final = (
     "packet_loss",
     "full_disk",
     "failing_disk",
+    "slow_disk",
 )
 """The names of the faults that a storm can inject."""
 
 _DOWNTIME_MAX_US: Final = 1_500 * MS
 _DURATION_MAX_US: Final = 3_500 * MS
+_SYNC_DELAY_RANGE_S: Final = (0.005, 0.05)
 _LOSS_MAX: Final = 0.25
 _DUPLICATION_MAX: Final = 0.1
 _ONE_WAY_PROBABILITY: Final = 0.25
@@ -61,6 +63,7 @@ class Storms:
 
     Attributes:
         injected: The name of each fault that has been injected, by its number.
+        storm_count: The number of storms that have begun.
         active_count: The number of storms that have not ended.
     """
 
@@ -69,7 +72,7 @@ class Storms:
         self.active_count = 0
         self._world = world
         self._scheduler, self._network = world.kernel.scheduler, world.kernel.network
-        self._storm_count = self._planned_count = 0
+        self.storm_count = self._planned_count = 0
         self._epoch = 0  # `cancel` increments it, which voids all that is scheduled
 
     @property
@@ -84,10 +87,10 @@ class Storms:
 
         Faults that shrinking has deselected keep their numbers, but are not injected.
         """
-        self._storm_count += 1
+        self.storm_count += 1
         self.active_count += 1
         rng, selected_fault_ids = (
-            stream(self._world.seed, self._storm_count),
+            stream(self._world.seed, self.storm_count),
             self._world.selection.faults,
         )
         delay_us = rng.randint(1, every_us)
@@ -147,6 +150,9 @@ class Storms:
             case "packet_loss":
                 self._lose_packets(host, rng)
                 self._schedule_after(duration_us, self._stop_losing_packets)
+            case "slow_disk":
+                host.slow_disk(rng.uniform(*_SYNC_DELAY_RANGE_S))
+                self._schedule_after(duration_us, partial(host.slow_disk, 0))
             case _:
                 host.fill_disk() if fault_name == "full_disk" else host.break_disk()
                 self._schedule_after(duration_us, host.repair_disk)

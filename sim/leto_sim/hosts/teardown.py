@@ -109,6 +109,7 @@ def _collect_garbage(kernel: "Kernel") -> None:
         for process in kernel.processes:
             process.sockets.forget_all()
             process.loops.clear()
+            process.unread_errors.clear()
             process.signal_handlers.clear()
             process.exit_handlers.clear()
             process.threads.clear()

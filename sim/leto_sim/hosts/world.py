@@ -11,8 +11,10 @@ from typing import Final
 
 from leto.raft.types import Micros
 from leto_sim.hosts.errors import TookTooLong
+from leto_sim.hosts.failures import is_assertion
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.fakes.sqlite import simulate_sqlite
+from leto_sim.hosts.fakes.unhandled import report_unraisable_errors
 from leto_sim.hosts.fakes.unsupported import block_unsupported_packages
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.journal import Journal
@@ -77,6 +79,7 @@ class HostWorld:
         self.kernel = Kernel(seed, scheduler, network, jitter_us=_JITTER_US)
         self.raft = RaftChecks(self.journal, raft_group)
         self.storms = Storms(self)
+        self.kernel.on_program_error = self._on_program_error
 
     @property
     def now_us(self) -> Micros:
@@ -204,8 +207,13 @@ class HostWorld:
         import_module("leto_adapters.version").running_version()
         with ExitStack() as stack:
             self._create_hosts(stack)
-            for context in (install_fakes(), block_unsupported_packages(), simulate_sqlite()):
-                stack.enter_context(context)
+            for context in (
+                install_fakes,
+                block_unsupported_packages,
+                simulate_sqlite,
+                report_unraisable_errors,
+            ):
+                stack.enter_context(context())
             if self._checks_raft:
                 stack.enter_context(self.raft.watching())
             self.kernel.scheduler.at(round(self._time_limit_s * SECOND), self._time_out)
@@ -222,6 +230,16 @@ class HostWorld:
         for name, address in self._addresses.items():
             self.hosts.append(Host(self, name, address, root / name))
             stack.callback(self.hosts[-1]._disk.close)  # noqa: SLF001
+
+    def _on_program_error(self, host: str, error: BaseException, is_handled: bool) -> None:  # noqa: FBT001
+        """Record an exception that a program has survived; fail on an unhandled assertion."""
+        description = f"{type(error).__name__}: {error}".partition("\n")[0]
+        self.journal.errors[type(error).__name__] += 1
+        self.journal.record(host, f"{'logs' if is_handled else 'does not handle'} {description}")
+        if is_assertion(error) and is_handled:
+            self.journal.logged_assertions.append(f"{host} logged {description}")
+        elif is_assertion(error):
+            self.kernel.dispatcher.fail(error)
 
     def _resolve(self, name: str, port: int) -> Sequence[Address]:
         """Return the address of the host, or of the test, that has this name or IP address."""

@@ -1,6 +1,7 @@
 """The runner of a test on simulated machines: it runs each seed, and shrinks the first failure."""
 
 import shlex
+import warnings
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
@@ -8,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from leto_sim.hosts import HostWorld, OutsideTheWorld, Stuck
+from leto_sim.hosts import HostWorld, OutsideTheWorld, SimulationWarning, Stuck
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.page import RecordingJournal
 from leto_sim.hosts.report import Totals, describe_run
@@ -50,6 +51,10 @@ class HostTest:
                 if outcome.error is not None:
                     raise self._shrink_and_explain(outcome)
                 totals.add(outcome.world)
+        if selection.faults is not None:  # the user has chosen the faults, perhaps none
+            totals.storms = 0
+        for text in totals.warnings():
+            warnings.warn(text, SimulationWarning, stacklevel=4)
         if self.request is not None:  # shown by `pytest -rP`
             self.request.node.add_report_section("call", "leto", str(totals))
 

@@ -202,3 +202,12 @@ def test_a_program_that_dies_of_a_disk_error_is_restarted():
         return w.hosts[0].result
 
     assert 3 == HostWorld(1).run(test)
+
+
+def test_a_slow_disk_delays_each_sync():
+    def test(w):
+        w.hosts[0].slow_disk(1)
+        w.hosts[0].start(lambda: (sync_directory(), sync_directory()))
+        return [time.sleep(1.5) or w.hosts[0].is_running for _ in range(2)]
+
+    assert [True, False] == HostWorld(1).run(test)

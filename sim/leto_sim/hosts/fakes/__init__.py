@@ -2,7 +2,8 @@
 
 Each fake first checks whether a simulated program is calling, and calls the real function
 otherwise. `clock`, `threads`, `sockets`, `files`, `sqlite` and `system` hold the fakes, and
-`unsupported` rejects what cannot be simulated. `patching` puts them in place.
+`unsupported` rejects what cannot be simulated. `unhandled` reports the exceptions that Python would
+only print. `patching` puts them all in place.
 """
 
 import gc
@@ -13,11 +14,11 @@ import uuid
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
 
-from leto_sim.hosts.fakes import clock, files, sockets, system, threads, unsupported
+from leto_sim.hosts.fakes import clock, files, sockets, system, threads, unhandled, unsupported
 from leto_sim.hosts.fakes.fake import Fake
 from leto_sim.hosts.fakes.patching import patch_everywhere, patch_method
 
-_MODULES = (clock, files, sockets, system, threads, unsupported)
+_MODULES = (clock, files, sockets, system, threads, unhandled, unsupported)
 
 
 class _Installed:

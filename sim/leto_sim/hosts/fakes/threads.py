@@ -80,7 +80,9 @@ def _init_loop(process: "Process", real_init: Function, loop: asyncio.BaseEventL
     def new_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> _Task:
         task_number = next(task_numbers)
         options["name"] = options.get("name") or f"Task-{task_number}"
-        return _Task(task_number, coroutine, loop=loop, **options)
+        task = _Task(task_number, coroutine, loop=loop, **options)
+        process.tasks[id(task)] = task
+        return task
 
     loop.set_task_factory(new_task)
     process.loops.append(loop)

@@ -111,7 +111,10 @@ def _check_path(process: "Process", path: Path, *, is_mkdir: bool) -> None:
     assert process.disk is not None, "only processes with a simulated disk are audited"
     allowed_directories = (process.disk.path, process.kernel.scratch)
     is_device = path.parent == Path("/dev")
-    is_harmless = is_device or "__pycache__" in path.parts or (is_mkdir and path.is_dir())
+    is_bytecode = "__pycache__" in path.parts or (
+        sys.pycache_prefix is not None and path.is_relative_to(Path(sys.pycache_prefix).absolute())
+    )
+    is_harmless = is_device or is_bytecode or (is_mkdir and path.is_dir())
     if not is_harmless and not any(map(path.is_relative_to, allowed_directories)):
         process.reject(f"a change to {path}; keep files in the host's own directory")
 

@@ -1,0 +1,68 @@
+"""The rules that decide whether an error in a program fails the test.
+
+1. A failed assertion that no code handles always fails the test, wherever it is raised.
+2. An injected disk error excuses only the exit that it has caused.
+3. Any other error that a task, callback or handler leaves unhandled is counted, but is no failure.
+"""
+
+import errno
+import os
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+from leto.raft.types import Micros
+from leto_sim.world.time import SECOND
+
+_SHUTDOWN_US: Final = 10 * SECOND  # how long a program may take to stop after a disk error
+_DISK_ERROR_TEXTS: Final = (
+    os.strerror(errno.EIO),
+    os.strerror(errno.ENOSPC),
+    "disk I/O error",  # SQLite's words for these two
+    "disk is full",
+)
+_BUG_TYPES: Final = (
+    ArithmeticError,
+    AttributeError,
+    EOFError,
+    LookupError,
+    NameError,
+    TypeError,
+    ValueError,
+    struct.error,
+)
+"""The errors of wrong code or damaged data. A program does not raise them to report a bad disk."""
+
+
+def is_assertion(error: BaseException | None) -> bool:
+    """Return whether `error` comes from `assert` or `pytest.fail`, or is a group with such."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(is_assertion, error.exceptions))
+    is_pytest_fail = [cls.__name__ for cls in type(error).__mro__[:2]] == [
+        "Failed",
+        "OutcomeException",
+    ]
+    return isinstance(error, AssertionError) or is_pytest_fail
+
+
+def is_caused_by_disk_error(error: BaseException | None, since_disk_error_us: Micros) -> bool:
+    """Return whether a program's exit is its response to an injected disk error.
+
+    It is if the exception, or one of its causes, reports the disk error. A program may also catch
+    the error in one thread and shut down in another, which leaves no such trace. So an exit that
+    follows shortly afterwards counts too, unless its exception is typical of a bug.
+    """
+    if any(text in str(cause) for cause in causes_of(error) for text in _DISK_ERROR_TEXTS):
+        return True
+    return since_disk_error_us <= _SHUTDOWN_US and not isinstance(error, _BUG_TYPES)
+
+
+def causes_of(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an exception, its causes and contexts, and the members of groups, each once."""
+    pending, seen = [error], set[int]()
+    for cause in pending:
+        if cause is not None and id(cause) not in seen:
+            seen.add(id(cause))
+            yield cause
+            members = cause.exceptions if isinstance(cause, BaseExceptionGroup) else ()
+            pending += [cause.__cause__, cause.__context__, *members]

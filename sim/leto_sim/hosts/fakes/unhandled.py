@@ -1,0 +1,87 @@
+"""Hooks in the places where Python and frameworks only print an exception, and then continue."""
+
+import asyncio
+import logging
+import socketserver
+import sys
+from collections.abc import Generator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+from leto_sim.hosts.current import current_process
+from leto_sim.hosts.fakes.fake import Fake, Function, fake_method
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.process import Process
+
+
+def _on_loop_error(process: "Process", real: Function, loop: object, context: Any) -> None:
+    """Report the exception of an asyncio callback, connection handler or abandoned task."""
+    if (error := context.get("exception")) is not None:
+        process.on_unhandled_error(error)
+    real(loop, context)
+
+
+def _on_handler_error(process: "Process", real: Function, *arguments: Any) -> None:
+    """Report the exception of a `socketserver` request handler."""
+    if (error := sys.exception()) is not None:
+        process.on_unhandled_error(error)
+    real(*arguments)
+
+
+def _on_error_logged(process: "Process", real: Function, *arguments: Any, **options: Any) -> None:
+    """Report an exception that is logged, as web frameworks do before they reply with a 500."""
+    info = options.get("exc_info")
+    error = (
+        info[1] if isinstance(info, tuple) else info and (sys.exception() if info is True else info)
+    )
+    if isinstance(error, BaseException):
+        process.on_logged_error(error)
+    real(*arguments, **options | {"stacklevel": options.get("stacklevel", 1) + 2})
+
+
+def _set_exception(process: "Process", real: Function, future: Future[Any], exception: Any) -> None:
+    """Remember the exception of an executor's job, until the program asks for the outcome."""
+    if exception is not None:
+        process.unread_errors[id(future)] = exception
+    real(future, exception)
+
+
+def _read_outcome(
+    process: "Process", real: Function, future: Future[Any], *arguments: Any, **options: Any
+) -> Any:
+    try:
+        return real(future, *arguments, **options)
+    finally:
+        process.unread_errors.pop(id(future), None)
+
+
+@contextmanager
+def report_unraisable_errors() -> Generator[None]:
+    """Report the exceptions of finalizers and weak reference callbacks, within the block."""
+    previous = sys.unraisablehook
+
+    def hook(unraisable: Any) -> None:
+        process = current_process()
+        if process is None or unraisable.exc_value is None:
+            previous(unraisable)
+        else:
+            process.on_unhandled_error(unraisable.exc_value)
+
+    sys.unraisablehook = hook
+    try:
+        yield
+    finally:
+        sys.unraisablehook = previous
+
+
+FAKES: Final[list[Fake]] = []
+METHODS: Final = [
+    fake_method(asyncio.BaseEventLoop, "call_exception_handler", _on_loop_error),
+    fake_method(socketserver.BaseServer, "handle_error", _on_handler_error),
+    fake_method(logging.Logger, "error", _on_error_logged),
+    fake_method(Future, "set_exception", _set_exception),
+    fake_method(Future, "result", _read_outcome),
+    fake_method(Future, "exception", _read_outcome),
+]
