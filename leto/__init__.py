@@ -25,5 +25,6 @@ Utilities:
     - `recursion_limit`: a recursion limit for commands that is the same on all nodes.
     - `levels`: the command levels.
     - `control_commands`: the commands that the server itself logs.
+    - `lazy_imports`: exports that are imported on first use.
     - `version`: the version number.
 """

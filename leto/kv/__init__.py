@@ -9,7 +9,7 @@ It does not depend on the log, the network or a clock. Reading order:
 - `types`: a module for each value type, with its commands.
 - `generic`: commands on keys of any type.
 - `storage`: keyspaces, databases and the snapshot format.
-- `rdb`: Redis's file format.
+- `rdb` and `rdb_dialects`: Redis's file format, and its variants.
 - `requests`: envelopes, transactions, sessions and blocking commands.
 - `lua`: scripts and functions.
 - `script_effects`: replicates the effects of a script instead of the script.
@@ -18,16 +18,19 @@ It does not depend on the log, the network or a clock. Reading order:
 - `sharding`: which shard owns a key.
 - `eviction`: which keys may be evicted.
 - `acl`: users and their permissions.
-- `events`: keyspace notifications.
+- `events` and `event_classes`: keyspace notifications, and the setting that enables them.
 - `errors`: error replies.
 - `digests`: XXH3 digests.
+
+Importing this package loads neither the commands nor Lua, because a node that is embedded in a
+program needs only the command table.
 """
 
-# ruff: noqa: F401 - some modules are imported only so that they declare their commands
+from typing import TYPE_CHECKING
+
 from leto.kv.commands.introspection import command_reply
 from leto.kv.commands.key_specs import keys_with_flags
 from leto.kv.commands.table import (
-    COMMANDS,
     REDIS_VERSION,
     Command,
     CommandGroup,
@@ -37,16 +40,7 @@ from leto.kv.commands.table import (
     help_or_error,
     subcommand_for,
 )
-from leto.kv.generic import database_commands, objects, scan, sorting
-from leto.kv.lua import commands as scripting
-from leto.kv.machine import KeyValueMachine, deny_growth
-from leto.kv.requests.blocking import BlockingCommand, may_block, undo_with_expiry
-from leto.kv.requests.classify import (
-    may_grow,
-    required_command_level,
-    restore_payload_of,
-    runs_script,
-)
+from leto.kv.requests.classify import may_grow, restore_payload_of, runs_script
 from leto.kv.requests.envelope import (
     AS_USER,
     CHANGE_SETTINGS,
@@ -60,9 +54,33 @@ from leto.kv.requests.envelope import (
 from leto.kv.requests.transactions import TRANSACTION, decode_requests, encode_transaction
 from leto.kv.storage.databases import DATABASE_COUNT
 from leto.kv.storage.keyspace import DirtyKeys
-from leto.kv.types import bits, bounded_counters, conditions, field_expiry, hyperloglog, lcs
-from leto.kv.types.sorted_sets import algebra, geo, ranges
-from leto.kv.types.streams import claims, consumer_groups, info
+from leto.lazy_imports import lazy_attributes
+
+if TYPE_CHECKING:
+    from leto.kv.commands.builtin import COMMANDS
+    from leto.kv.machine import KeyValueMachine, deny_growth
+    from leto.kv.machine import deny_growth as lean
+    from leto.kv.requests.blocking import BlockingCommand, may_block, undo_with_expiry
+    from leto.kv.requests.blocking import BlockingCommand as Blocking
+    from leto.kv.requests.blocking import may_block as has_to_wait
+    from leto.kv.requests.command_levels import required_command_level
+    from leto.kv.requests.command_levels import required_command_level as level_of
+else:
+    __getattr__ = lazy_attributes(
+        globals(),
+        COMMANDS="leto.kv.commands.builtin:COMMANDS",
+        KeyValueMachine="leto.kv.machine:KeyValueMachine",
+        deny_growth="leto.kv.machine:deny_growth",
+        BlockingCommand="leto.kv.requests.blocking:BlockingCommand",
+        may_block="leto.kv.requests.blocking:may_block",
+        undo_with_expiry="leto.kv.requests.blocking:undo_with_expiry",
+        required_command_level="leto.kv.requests.command_levels:required_command_level",
+        # Names from earlier releases.
+        Blocking="leto.kv.requests.blocking:BlockingCommand",
+        has_to_wait="leto.kv.requests.blocking:may_block",
+        lean="leto.kv.machine:deny_growth",
+        level_of="leto.kv.requests.command_levels:required_command_level",
+    )
 
 __all__ = [
     "AS_USER",
@@ -111,12 +129,8 @@ __all__ = [
 
 
 # Names from earlier releases.
-Blocking = BlockingCommand
 Noted = DirtyKeys
 command_in = unwrap_envelope
 dump_in = restore_payload_of
-has_to_wait = may_block
-lean = deny_growth
-level_of = required_command_level
 requests_in = decode_requests
 transaction = encode_transaction

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from leto.control_commands import CLOCK
 from leto.kv.commands.key_specs import keys_with_flags
 from leto.kv.commands.table import Command, command_for
+from leto.kv.event_classes import ALL_EVENT_CLASSES
 from leto.kv.requests.envelope import split_database
 from leto.kv.storage.buckets import BucketedDict
 from leto.kv.types.hashes import Hash
@@ -32,9 +33,6 @@ if TYPE_CHECKING:
     from leto.kv.storage.keyspace import Keyspace
     from leto.resp import Reply, Request
     from leto.steps import Steps
-
-ALL_EVENT_CLASSES: Final = "g$lshzxetd"  # the classes that `A` stands for
-SPECIAL_EVENT_CLASSES: Final = "KEn"
 
 _EVENT_CLASS_BY_GROUP: Final = {
     "string": "$",
@@ -102,19 +100,6 @@ _FIELD_EXPIRY_COMMANDS: Final = [
     "hsetex",
 ]
 _FIELD_DELETED: Final = 2  # the code in HEXPIRE's reply for a field that was deleted
-
-
-def parse_event_classes(text: str) -> str | None:
-    """Normalize a value of notify-keyspace-events as Redis does. Return None if it is invalid."""
-    if not set(text) <= set(f"A{ALL_EVENT_CLASSES}{SPECIAL_EVENT_CLASSES}"):
-        return None
-    classes = (
-        ALL_EVENT_CLASSES
-        if "A" in text
-        else "".join([letter for letter in ALL_EVENT_CLASSES if letter in text])
-    )
-    special = "".join([letter for letter in SPECIAL_EVENT_CLASSES if letter in text])
-    return ("A" if classes == ALL_EVENT_CLASSES else classes) + special
 
 
 class _ObservedWrite:

@@ -26,7 +26,14 @@ from typing import Final
 from leto.control_commands import DATABASE
 from leto.kv import errors
 from leto.kv.acl import DEFAULT_USER, User, Users
-from leto.kv.commands.table import Command, CommandGroup, Kind, command_for, find_command
+from leto.kv.commands.table import (
+    Command,
+    CommandGroup,
+    Kind,
+    command_for,
+    find_command,
+    load_builtin_commands,
+)
 from leto.kv.control import CONTROL_HANDLERS
 from leto.kv.errors import CommandError, call_or_error_reply
 from leto.kv.events import KeyspaceEvents
@@ -36,7 +43,8 @@ from leto.kv.lua.functions import Libraries
 from leto.kv.lua.scripts import AsUser, DenyGrowth, Execute, Scripts
 from leto.kv.requests import chunked
 from leto.kv.requests.blocking import BlockingCommand, parse_blocking
-from leto.kv.requests.classify import required_command_level, runs_script
+from leto.kv.requests.classify import runs_script
+from leto.kv.requests.command_levels import required_command_level
 from leto.kv.requests.envelope import (
     AS_USER,
     DENY_GROWTH,
@@ -129,6 +137,7 @@ class KeyValueMachine(KeyValueState):
     ) -> None:
         """Create an empty machine, or one that uses the given databases, users and Lua sandbox."""
         super().__init__(databases, users)
+        load_builtin_commands()
         self.sandbox = sandbox or Sandbox()
         self.on_publish: Callable[[Request], None] | None = None  # relays messages to other shards
         self._scripts = Scripts(self._databases, self.sandbox)

@@ -16,8 +16,15 @@ The modules, in reading order:
       read-only view, and `observation` lets a simulator watch every node.
 """
 
+from typing import TYPE_CHECKING
+
+from leto.lazy_imports import lazy_attributes
 from leto.raft.config import Config
 from leto.raft.entries import Restored
-from leto.raft.node import Node
+
+if TYPE_CHECKING:
+    from leto.raft.node import Node
+else:
+    __getattr__ = lazy_attributes(globals(), Node="leto.raft.node:Node")
 
 __all__ = ["Config", "Node", "Restored"]

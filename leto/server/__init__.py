@@ -16,19 +16,20 @@ layers need only while some peer runs an old release.
 
 from typing import TYPE_CHECKING
 
-from leto.server.settings import InvalidSettings, Limits, ReadMode, Settings, WriteMode
+from leto.lazy_imports import lazy_attributes
 
 if TYPE_CHECKING:
     from leto.server.server import Server
+    from leto.server.settings import InvalidSettings, Limits, ReadMode, Settings, WriteMode
 else:
-
-    def __getattr__(name: str) -> object:
-        """Import `Server` on first use, so that users of `world` do not load the Redis commands."""
-        if name != "Server":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from leto.server.server import Server  # noqa: PLC0415
-
-        return Server
-
+    __getattr__ = lazy_attributes(
+        globals(),
+        Server="leto.server.server:Server",
+        InvalidSettings="leto.server.settings:InvalidSettings",
+        Limits="leto.server.settings:Limits",
+        ReadMode="leto.server.settings:ReadMode",
+        Settings="leto.server.settings:Settings",
+        WriteMode="leto.server.settings:WriteMode",
+    )
 
 __all__ = ["InvalidSettings", "Limits", "ReadMode", "Server", "Settings", "WriteMode"]

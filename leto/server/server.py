@@ -8,8 +8,6 @@ event processing.
 
 from collections.abc import Callable
 
-from leto.kv import KeyValueMachine
-from leto.kv.lua import Sandbox
 from leto.raft.entries import Entry
 from leto.raft.types import Micros, Rng
 from leto.server.admin.frontend import AdminFrontend
@@ -61,19 +59,21 @@ class Server(ServerLoop):
         commands.
         """
         host = Host.create(settings, rng, self.terminate)
-        if machine is None:
-            turn_us = None if clock is None else lambda: clock() - host.turn.now
-            machine = KeyValueMachine(sandbox=Sandbox(turn_us))
         frontend: AdminFrontend
-        if isinstance(machine, ProgramMachine):
+        if machine is not None and isinstance(machine, ProgramMachine):
             # An embedding program can reach the leader only through its own node.
             log = ReplicatedLog.create(host, machine, forwards_writes=True, on_reply=show_answer)
             frontend = AdminFrontend.for_embedded_node(host, log, process_use, clock)
             result_checksum = machine.result_checksum
         else:
-            # Imported lazily, so that an embedded node does not load the key-value modules.
+            # Imported here, so that an embedded node loads neither Redis's commands nor Lua.
+            from leto.kv.lua import Sandbox  # noqa: PLC0415
+            from leto.kv.machine import KeyValueMachine  # noqa: PLC0415
             from leto.server.keys.frontend import KeyValueFrontend  # noqa: PLC0415
 
+            if machine is None:
+                turn_us = None if clock is None else lambda: clock() - host.turn.now
+                machine = KeyValueMachine(sandbox=Sandbox(turn_us))
             assert isinstance(machine, KeyValueMachine), "unsupported kind of state machine"
             forwards = settings.writes is WriteMode.FORWARD
             log = ReplicatedLog.create(

@@ -15,6 +15,9 @@ from leto.server.addresses import Address, parse_partial_address
 from leto.version import NUMBER
 from leto.wal import LOG_READ_BYTES, PREALLOCATE_BYTES, SEGMENT_BYTES, SNAPSHOT_READ_BYTES
 
+PRIORITY_MAX: Final = 100
+"""The highest election priority that a node can be given."""
+
 NAME_LENGTH_MAX = 64
 CLIENT_PORT: Final = 5379
 PEER_PORT: Final = 15379

@@ -6,9 +6,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from leto.control_commands import DATABASE
-from leto.kv import TRANSACTION, KeyValueMachine, encode_transaction
-from leto.kv.commands.table import COMMANDS
-from leto.kv.events import parse_event_classes
+from leto.kv import COMMANDS, TRANSACTION, KeyValueMachine, encode_transaction
+from leto.kv.event_classes import parse_event_classes
 from leto.kv.requests.envelope import AS_USER, DENY_GROWTH, FORWARDED, unwrap_envelope
 from leto.kv.script_effects import ScriptEffects, has_script
 from leto.resp import RESP3, encode_reply

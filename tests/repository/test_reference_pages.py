@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from leto.kv.commands.table import COMMANDS
+from leto.kv import COMMANDS
 from leto.resp import Simple
 from leto.server.admin.parameters import TUNING_DEFAULTS, config_get
 from leto.server.admin.raft_command import parse_raft_command

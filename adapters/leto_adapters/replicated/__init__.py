@@ -10,6 +10,7 @@ Modules, in reading order:
 - `ready_made`: a replicated dict, counter and job queue
 - `locks`: distributed locks and leader election
 - `startup`: `replicate`, which runs a node for the duration of a block
+- `lifecycle`: starts and stops that node
 - `runner`: runs its server, and restarts it for a repair
 - `arguments`: validation of the arguments of `replicate`
 - `node`: the handle of a running node, for byte-level state machines and for administration
@@ -22,6 +23,9 @@ Modules, in reading order:
 - `blocking`: the same API for threads
 """
 
+from typing import TYPE_CHECKING
+
+from leto.lazy_imports import lazy_attributes
 from leto.raft.events import ReadPolicy
 from leto.replicated import NotPlain, ReadOnly, command
 from leto.server.program import (
@@ -38,11 +42,19 @@ from leto_adapters.leases import LeaseLost
 from leto_adapters.replicated.blocking import Blocking, replicate_blocking
 from leto_adapters.replicated.change_feed import Change, ChangeFeed
 from leto_adapters.replicated.disk_machine import DiskMachine
-from leto_adapters.replicated.disk_node import DiskNode
 from leto_adapters.replicated.machine import Machine
-from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.replicated.ready_made import Counter, Queue, ReplicatedDict
 from leto_adapters.replicated.startup import replicate
+
+if TYPE_CHECKING:
+    from leto_adapters.replicated.disk_node import DiskNode
+    from leto_adapters.replicated.node import ReplicatedNode
+else:
+    __getattr__ = lazy_attributes(
+        globals(),
+        DiskNode="leto_adapters.replicated.disk_node:DiskNode",
+        ReplicatedNode="leto_adapters.replicated.node:ReplicatedNode",
+    )
 
 __all__ = [
     "Blocking",

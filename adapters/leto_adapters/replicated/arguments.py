@@ -12,9 +12,16 @@ import attrs
 
 from leto.raft import Config
 from leto.raft.config import MIB
+from leto.raft.configuration import MemberRole
 from leto.replicated import Machine
 from leto.server.addresses import Address, parse_address
-from leto.server.settings import DEFAULT_RAFT_CONFIG, InvalidSettings, Settings, is_valid_name
+from leto.server.settings import (
+    DEFAULT_RAFT_CONFIG,
+    PRIORITY_MAX,
+    InvalidSettings,
+    Settings,
+    is_valid_name,
+)
 from leto_adapters.certificates import Tls
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject, is_replicated
@@ -84,6 +91,23 @@ def build_settings(
         pass_over=tuple(pass_over),
         program_version=program_version,
         repairs=repair,
+    )
+
+
+def with_priority_and_role(settings: Settings, priority: object, role: object) -> Settings:
+    """Validate these two arguments of `replicate`, and return the settings with them.
+
+    Raises:
+        InvalidSettings: An argument is invalid.
+    """
+    if priority is not None and (type(priority) is not int or not 0 <= priority <= PRIORITY_MAX):
+        raise InvalidSettings(
+            f"priority={priority!r:.200}: it must be a whole number from 0 to {PRIORITY_MAX}"
+        )
+    if role not in (None, "voter", "learner"):
+        raise InvalidSettings(f"role={role!r:.200}: it must be 'voter' or 'learner'")
+    return attrs.evolve(
+        settings, priority=priority, role=None if role is None else MemberRole(role)
     )
 
 

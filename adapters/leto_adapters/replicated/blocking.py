@@ -8,15 +8,17 @@ import atexit
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from leto.raft import Config
 from leto.raft.events import ReadPolicy
 from leto.server.program import NodeStopped
-from leto_adapters.certificates import Tls
 from leto_adapters.replicated.objects import ReplicatedObject
 from leto_adapters.replicated.startup import JOIN_TIMEOUT_S, replicate
 from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
+
+if TYPE_CHECKING:
+    from leto_adapters.certificates import Tls
 
 ResultT = TypeVar("ResultT")
 SharedT = TypeVar("SharedT", bound=ReplicatedObject)
@@ -31,7 +33,7 @@ def replicate_blocking(
     join: str | Sequence[str] | None = None,
     config: Config | None = None,
     patience_s: float | None = JOIN_TIMEOUT_S,
-    tls: Tls | None = None,
+    tls: "Tls | None" = None,
     advertise: str | None = None,
     pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,

@@ -4,13 +4,15 @@
 """
 
 import asyncio
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import attrs
 
 from leto.server.program.change_log import END_OF_ENTRY, Position
-from leto_adapters.replicated.caller import Caller
 from leto_adapters.threads import Asynchronous
+
+if TYPE_CHECKING:
+    from leto_adapters.replicated.caller import Caller
 
 _CALLS_BETWEEN_YIELDS: Final = 50  # after so many, a consumer lets the node use the event loop
 
@@ -52,7 +54,7 @@ class ChangeFeed(Asynchronous):
 
     position: tuple[int, int]
 
-    def __init__(self, caller: Caller, after: object) -> None:
+    def __init__(self, caller: "Caller", after: object) -> None:
         """Start after an index or position, or after the last change if `after` is None.
 
         `caller` links the replicated object to its node.

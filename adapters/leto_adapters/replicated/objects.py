@@ -5,16 +5,18 @@ files (`DiskObject`). It works through a `Caller`, which `replicate` attaches.
 """
 
 from collections.abc import Callable, Coroutine
-from typing import Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from leto.raft.events import ReadPolicy
 from leto.replicated.fields import replaceable_by_field
 from leto.server.program.session_machine import CallCodec
-from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.change_feed import ChangeFeed
 from leto_adapters.replicated.disk_machine import DiskMachine
-from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.threads import Asynchronous
+
+if TYPE_CHECKING:
+    from leto_adapters.replicated.caller import Caller
+    from leto_adapters.replicated.node import ReplicatedNode
 
 ResultT = TypeVar("ResultT")
 
@@ -23,7 +25,7 @@ class ReplicatedObject(Asynchronous):
     """An object that exists on every node of a cluster."""
 
     @property
-    def node(self) -> ReplicatedNode[Self]:
+    def node(self) -> "ReplicatedNode[Self]":
         """The node that replicates this machine, for cluster status and administration.
 
         Raises:
@@ -92,12 +94,12 @@ class ReplicatedObject(Asynchronous):
         raise NotImplementedError
 
     @property
-    def _caller(self) -> Caller:
+    def _caller(self) -> "Caller":
         """The object that submits this machine's commands; `TypeError` if it is not replicated."""
         caller = self._attached_caller
-        if not isinstance(caller, Caller):
+        if caller is None:
             raise TypeError(f"{type(self).__name__} is not replicated yet")
-        return caller
+        return cast("Caller", caller)
 
 
 def is_replicated(replicated_object: ReplicatedObject) -> bool:

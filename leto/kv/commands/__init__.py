@@ -3,6 +3,7 @@
 Reading order:
 
 - `table`: how commands are declared and looked up.
+- `builtin`: imports every module that declares commands.
 - `syntax`: the notation for a command's arguments.
 - `options`: parses a request's options according to that syntax.
 - `option_levels`: the command levels of options that were added later.

@@ -11,7 +11,6 @@ from leto.kv.commands.categories import categories_of, commands_in_category
 from leto.kv.commands.key_specs import keys_with_flags
 from leto.kv.commands.syntax import Argument
 from leto.kv.commands.table import (
-    COMMANDS,
     Command,
     CommandGroup,
     Kind,
@@ -55,7 +54,7 @@ def command_reply(arguments: Request) -> Reply:
                 tuple((command.name.encode(), _command_docs(command)) for command in commands)
             )
         case b"COUNT", ():
-            return len(COMMANDS)
+            return len(commands_sorted_by_name())
         case b"LIST", _:
             return _command_list(args)
         case ((b"GETKEYS" | b"GETKEYSANDFLAGS"), (_, *_)):

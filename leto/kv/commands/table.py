@@ -19,6 +19,8 @@ has up to three fields, as in `write fast; insert; 1.0.0`:
 3. The version of Redis, or of Leto, that introduced the command.
 
 Commands about connections and the node are declared in `leto.server`, which serves them.
+The store's own commands are imported when a lookup first needs them, so an embedded node loads them
+only if a client asks for one.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from __future__ import annotations
 import enum
 import re
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import attrs
@@ -199,13 +202,19 @@ def always(_request: Request) -> bool:
 _BY_NAME: Final[dict[str, Command]] = {}
 # Has both the lower-case and upper-case names, so that only mixed case needs a second lookup.
 _BY_SPELLING: Final[dict[bytes, Command]] = {}
-COMMANDS: Final[ValuesView[Command]] = _BY_NAME.values()
-"""All declared commands, without their subcommands."""
+DECLARED_COMMANDS: Final[ValuesView[Command]] = _BY_NAME.values()
+"""The commands of the modules that have been imported so far, without their subcommands."""
+
+
+def load_builtin_commands() -> None:
+    """Complete the table with the store's commands, if that has not happened yet."""
+    import_module("leto.kv.commands.builtin")
 
 
 def commands_sorted_by_name() -> list[Command]:
-    """Return the commands sorted by name. The order of `COMMANDS` depends on the import order."""
-    return sorted(COMMANDS, key=lambda command: command.name)
+    """Return all commands sorted by name, without their subcommands."""
+    load_builtin_commands()
+    return sorted(DECLARED_COMMANDS, key=lambda command: command.name)
 
 
 def all_commands() -> list[Command]:
@@ -403,7 +412,12 @@ def with_former_name(request: Request) -> Request:
 
 def find_command(name: bytes) -> Command | None:
     """Return the command with this name, ignoring case, or None if there is none."""
-    return _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper())
+    return _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper()) or _load_and_find(name)
+
+
+def _load_and_find(name: bytes) -> Command | None:
+    load_builtin_commands()
+    return _BY_SPELLING.get(name.upper())
 
 
 def get_validated_command(name: bytes) -> Command:
@@ -415,7 +429,7 @@ def command_for(request: Request) -> Command | ErrorReply:
     """Return a request's command, or an error reply if it is unknown or the arity is wrong."""
     name = request[0]
     # This repeats `find_command` and `accepts_arg_count`, to save two calls for each request.
-    command = _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper())
+    command = _BY_SPELLING.get(name) or _BY_SPELLING.get(name.upper()) or _load_and_find(name)
     if command is None:
         return errors.unknown_command(request)
     count, arity = len(request), command.arity

@@ -7,7 +7,7 @@ from typing import Final
 
 from leto.kv import errors
 from leto.kv.commands.options import at_least_parser, read_options
-from leto.kv.commands.table import CommandGroup
+from leto.kv.commands.table import CommandGroup, Kind
 from leto.kv.storage.collection import Value
 from leto.kv.storage.key_usage import frequency_of, idle_ms_of, new_usage
 from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES, Keyspace
@@ -21,6 +21,7 @@ from leto.resp import OK, Reply, Request, parse_integer
 
 command = CommandGroup("generic")
 server_command = CommandGroup("server")
+node_command = CommandGroup("server", kind=Kind.SERVER)
 
 # The limits up to which Redis uses a compact encoding.
 _EMBEDDED_BYTES_MAX: Final = 44
@@ -128,3 +129,8 @@ def _memory_usage(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Rep
         return None
     value_bytes = len(value) if isinstance(value, STRING_TYPES) else value.size_bytes
     return KEY_OVERHEAD_BYTES + len(key) + value_bytes
+
+
+# `leto.server.admin.info` implements these two.
+node_command("MEMORY STATS", "4.0.0", "Return memory usage statistics")
+node_command("MEMORY DOCTOR", "4.0.0", "Report memory problems of this node", known_level=4)

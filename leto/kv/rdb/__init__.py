@@ -8,14 +8,12 @@ Modules, in reading order:
 - `packed`: listpacks, ziplists, zipmaps and intsets.
 - `input`: reads lengths and strings, and decompresses LZF.
 - `writer`: writes a complete RDB file.
-- `dialects`: the variants of the format for Redis and Valkey.
 - `output`: encodes lengths and strings.
 - `checksum`: CRC-64.
 
 Both directions work in chunks, so a file never has to fit in memory.
 """
 
-from leto.kv.rdb.dialects import RdbDialect
 from leto.kv.rdb.input import MalformedRdb, RdbInput
 from leto.kv.rdb.reader import (
     ChunkedCollection,
@@ -27,6 +25,7 @@ from leto.kv.rdb.reader import (
     read_dump,
 )
 from leto.kv.rdb.writer import write_dump
+from leto.kv.rdb_dialects import RdbDialect
 
 __all__ = [
     "ChunkedCollection",

@@ -12,7 +12,6 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, TypeAlias
 
-from leto.kv.rdb.dialects import RdbDialect
 from leto.kv.rdb.input import RdbInput
 from leto.kv.rdb.output import encode_length, encode_string
 from leto.kv.rdb.packed import (
@@ -24,6 +23,7 @@ from leto.kv.rdb.packed import (
     decode_zipmap,
 )
 from leto.kv.rdb.streams import lossless_version_of, read_stream, write_stream
+from leto.kv.rdb_dialects import RdbDialect
 from leto.kv.storage.collection import Collection, Value
 from leto.kv.storage.paged_string import (
     STRING_TYPES,

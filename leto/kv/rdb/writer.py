@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from leto.kv.rdb.checksum import crc64
-from leto.kv.rdb.dialects import RdbDialect
 from leto.kv.rdb.output import encode_length, encode_string
 from leto.kv.rdb.reader import CHECKSUM_BYTES, Opcode
 from leto.kv.rdb.values import rdb_type_of, write_value
+from leto.kv.rdb_dialects import RdbDialect
 from leto.kv.storage.databases import DATABASE_COUNT, LIBRARIES_DB, FrozenDatabases
 from leto.kv.storage.keyspace import FrozenKeyspace
 

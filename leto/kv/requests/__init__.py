@@ -6,4 +6,5 @@
 - `blocking`: commands that wait for data, such as BLPOP.
 - `chunked`: requests with very many arguments, which are executed in steps.
 - `classify`: properties of a request that the server needs before it is logged.
+- `command_levels`: the command level that a request needs.
 """

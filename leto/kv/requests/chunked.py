@@ -15,13 +15,11 @@ from typing import Final, TypeAlias
 
 from leto.kv import errors
 from leto.kv.commands.table import Command, Kind
+from leto.kv.requests.classify import ARGUMENTS_MAX
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.sorted_sets.commands import zadd_options
 from leto.resp import ErrorReply, Reply, Request, parse_double
 from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps
-
-ARGUMENTS_MAX: Final = 100_000
-"""The limit on the number of arguments for commands that cannot be split into steps."""
 
 _MergeReplies: TypeAlias = Callable[[list[Reply]], Reply]
 

@@ -1,6 +1,4 @@
 """Properties of a request that the server needs before it appends the request to the log.
-The *command level* is the cluster-wide feature version. `SESSION PERFORM` wraps a write so that it
-runs exactly once, and an *envelope* is the prefixes (database, user) before a command in the log.
 
 These functions also look inside requests that wrap another one, such as SESSION PERFORM.
 """
@@ -8,10 +6,11 @@ These functions also look inside requests that wrap another one, such as SESSION
 from typing import Final
 
 from leto.kv.commands.table import command_for, find_command
-from leto.kv.generic.dumps import level_of_dump
-from leto.kv.requests.envelope import AS_USER, unwrap_envelope
-from leto.levels import CONTROL_COMMANDS_LEVEL
+from leto.kv.requests.envelope import unwrap_envelope
 from leto.resp import ErrorReply, Request
+
+ARGUMENTS_MAX: Final = 100_000
+"""The limit on the number of arguments for commands that cannot be split into steps."""
 
 _LENGTHS_WITH_KEY: Final = {b"REGISTER": 4, b"CLOSE": 5}
 
@@ -30,27 +29,6 @@ def session_routing_key(request: Request) -> bytes | None:
     return (
         request[-1] if len(request) == length_with_key and request[-2].upper() == b"FOR" else None
     )
-
-
-def required_command_level(request: Request) -> int:
-    """Return the command level that all nodes must support before this request may be logged.
-
-    The level depends on the command, and for some commands on their options.
-    """
-    if request[0] == AS_USER:
-        return CONTROL_COMMANDS_LEVEL
-    command = command_for(request)
-    if isinstance(command, ErrorReply):
-        return 1
-    subcommand = command.subcommand_of(request)
-    match subcommand.name, request:
-        case "session|perform", _ if inner_request := session_inner_request(request):
-            return required_command_level(inner_request)
-        case ("restore", (_, _, _, dump, *_)) | ("function|restore", (_, _, dump, *_)):
-            return max(command.level, level_of_dump(dump))
-    if subcommand.option_levels is not None:
-        return max(subcommand.level, subcommand.option_levels.required_level(request))
-    return max(command.level, subcommand.level)
 
 
 def restore_payload_of(request: Request) -> bytes | None:

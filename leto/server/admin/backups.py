@@ -23,7 +23,7 @@ from hashlib import sha1
 from typing import Final
 
 from leto.kv.errors import wrong_arity
-from leto.kv.rdb import RdbDialect
+from leto.kv.rdb_dialects import RdbDialect
 from leto.kv.sharding.slots import format_slot_range
 from leto.raft.actions import Readable
 from leto.resp import OK, ErrorReply, MapReply, Reply, Request

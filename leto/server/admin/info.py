@@ -30,8 +30,6 @@ from leto.server.log.repair.state import RepairState
 
 command = CommandGroup("server", kind=CommandKind.SERVER)
 generic_command = CommandGroup("generic", kind=CommandKind.SERVER)
-command("MEMORY STATS", "4.0.0", "Return memory usage statistics")
-command("MEMORY DOCTOR", "4.0.0", "Report memory problems of this node", known_level=4)
 command("INFO [section ...]", "loading stale @dangerous; 1.0.0", "Describe this node")
 command(
     "ROLE", "noscript loading stale fast @admin @dangerous; 2.8.12", "Return the role of this node"

@@ -19,7 +19,7 @@ import attrs
 
 from leto.kv import DATABASE_COUNT, errors
 from leto.kv.errors import PATTERNS_TOO_LONG
-from leto.kv.events import ALL_EVENT_CLASSES, SPECIAL_EVENT_CLASSES, parse_event_classes
+from leto.kv.event_classes import ALL_EVENT_CLASSES, SPECIAL_EVENT_CLASSES, parse_event_classes
 from leto.kv.eviction import EVICTION_DEFAULTS, eviction_parameters, parse_eviction_parameter
 from leto.kv.generic.glob import PATTERNS_BYTES_MAX, filter_by_glob
 from leto.levels import EVICTION_LEVEL

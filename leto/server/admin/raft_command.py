@@ -18,6 +18,7 @@ from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
 from leto.server.log import errors
 from leto.server.log.member import LocalMember
 from leto.server.log.members.probe import parse_hex_id
+from leto.server.settings import PRIORITY_MAX
 
 command = CommandGroup("cluster", kind=Kind.SERVER)
 command("RAFT", "admin noscript no_multi; 0.1.0", "Administer the cluster")
@@ -106,8 +107,6 @@ command(
 )
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
-
-PRIORITY_MAX: Final = 100
 
 
 @attrs.frozen

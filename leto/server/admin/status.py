@@ -5,11 +5,10 @@ The view holds references to the node's parts, so each value is current when it 
 """
 
 from collections.abc import Callable, Iterator
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 import attrs
 
-from leto.kv import KeyValueMachine
 from leto.kv.eviction import eviction_parameters
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
@@ -32,6 +31,9 @@ from leto.server.log.repair.state import RepairState
 from leto.server.runtime_config import RuntimeConfig
 from leto.server.settings import Settings
 from leto.server.world import ProcessUsage
+
+if TYPE_CHECKING:
+    from leto.kv import KeyValueMachine
 
 InfoFields: TypeAlias = Iterator[tuple[str, str | int]]
 """The names and values of the fields in an INFO section."""
@@ -65,7 +67,7 @@ class ServerStatus:
     archive_error: str | None = None  # why the archive cannot be written; the archiver sets it
     started_at: Micros | None = None
     # The key-value frontend sets the remaining fields.
-    store: KeyValueMachine | None = None
+    store: "KeyValueMachine | None" = None
     # The result of the last consistency check that this node has received.
     last_check_result: CheckResult | None = None
     # Returns additional fields for the INFO section with the given title.

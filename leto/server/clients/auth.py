@@ -31,7 +31,7 @@ import attrs
 
 from leto.kv import AS_USER, CHANGE_USERS, Command, errors, runs_script, unwrap_envelope
 from leto.kv.acl import DEFAULT_USER, UNRESTRICTED_USER, User, Users, hash_password
-from leto.kv.requests.chunked import ARGUMENTS_MAX
+from leto.kv.requests.classify import ARGUMENTS_MAX
 from leto.kv.requests.sessions import with_user
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto.server.addresses import parse_address

@@ -3,6 +3,7 @@
 Read these first: `failures` (the errors of requests), `program` (the request API), `watchers`
 (waiting for a change), `consistency_check` (detects nodes whose results diverge) and `base_machine`
 (the base class of both kinds of state machine). `own_role` requests the node's role and priority.
+`error_mapping` turns error replies into failures, and `checksum_exchange` schedules the checks.
 
 `bytes_machine` adapts a state machine whose commands are bytes, and `rollback` undoes its commands
 when they raise.
@@ -13,6 +14,9 @@ when they raise.
 these modules, because they need cattrs, which is slow to import.
 """
 
+from typing import TYPE_CHECKING
+
+from leto.lazy_imports import lazy_attributes
 from leto.server.program.bytes_machine import ObjectMachine
 from leto.server.program.failures import (
     CommandFailed,
@@ -21,9 +25,14 @@ from leto.server.program.failures import (
     NotDone,
     NotLeader,
     Refused,
+    ResultCallback,
     Unknown,
 )
-from leto.server.program.program import Program, ResultCallback
+
+if TYPE_CHECKING:
+    from leto.server.program.program import Program
+else:
+    __getattr__ = lazy_attributes(globals(), Program="leto.server.program.program:Program")
 
 __all__ = [
     "Answered",

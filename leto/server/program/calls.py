@@ -22,8 +22,14 @@ import attrs
 
 from leto.replicated import Call
 from leto.resp import ErrorReply, Reply, Request
-from leto.server.program.failures import GivenUp, NotDone, Refused, Unknown, error_from_reply
-from leto.server.program.program import ResultCallback
+from leto.server.program.error_mapping import error_from_reply
+from leto.server.program.failures import (
+    GivenUp,
+    NotDone,
+    Refused,
+    ResultCallback,
+    Unknown,
+)
 from leto.server.program.replicated_machine import NOT_INITIALIZED, VERSION
 from leto.server.program.session_machine import (
     CALL,

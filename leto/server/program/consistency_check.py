@@ -30,26 +30,16 @@ Invariants:
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 from zlib import crc32
 
-from leto.levels import COMPARE_LEVEL, VOTING_LEVEL
 from leto.raft.errors import LetoError
-from leto.resp import ErrorReply, Reply, Request
-from leto.server.admin.status import ServerStatus
-from leto.server.host.timers import Timer, Timers
-from leto.server.log.cluster_view import ClusterView
-from leto.server.log.log import ReplicatedLog
-
-if TYPE_CHECKING:
-    from leto.server.log.pending import PendingWrite
+from leto.resp import Request
 
 COMPARE: Final = b"COMPARE"
 DIFFER: Final = b"DIFFER"
 
-CHECK_INTERVAL_US: Final = 50_000
 _CHECKS_TO_COMPARE_RESULT: Final = 2
-_VOTE_TIMEOUT_US: Final = 1_000_000  # how long a node waits for other votes after its own
 _REMEMBERED_CHECKS_MAX: Final = 1_000  # about a minute of checks, which may still get votes
 
 ValueT = TypeVar("ValueT")
@@ -258,115 +248,3 @@ def _store_bounded(values: dict[bytes, ValueT], check_name: bytes, value: ValueT
     values[check_name] = value
     if len(values) > _REMEMBERED_CHECKS_MAX:
         del values[next(iter(values))]
-
-
-def is_check_supported(cluster_view: ClusterView | None, checksum: ResultChecksum) -> bool:
-    """Return whether all members support COMPARE, according to the log or their handshakes."""
-    if checksum.has_seen_check:
-        return True
-    return cluster_view is not None and not cluster_view.members_below_level(COMPARE_LEVEL)
-
-
-class ChecksumExchange:
-    """The proposer of checks on the leader, and of votes on a voter whose checksum differs."""
-
-    def __init__(
-        self, checksum: ResultChecksum, timers: Timers, log: ReplicatedLog, status: ServerStatus
-    ) -> None:
-        """Hook into `checksum`: new results trigger checks, and mismatches trigger votes."""
-        self._checksum = checksum
-        self._batches = log.batches
-        self._status = status
-        self._check_timer = Timer(timers, self._on_check_timer)
-        self._last_check: PendingWrite | None = None  # the check that was proposed last
-        self._check_count = 0
-        self._vote_timer = Timer(timers, self._on_vote_timeout)
-        self._timers = timers
-        checksum.on_check_needed = self._schedule_check
-        checksum.on_mismatch = self._schedule_vote
-
-    def _schedule_check(self) -> None:
-        """Start the timer for the next check, unless it is already running."""
-        if self._check_timer.deadline is None:
-            self._check_timer.set_in(CHECK_INTERVAL_US)
-
-    def on_command_proposed(self) -> None:
-        """Add a check to the batch of a new command, unless a check is already scheduled.
-
-        After an idle period, this lets the check share the command's log entry.
-        """
-        if self._check_timer.deadline is None and self._may_propose_check:
-            self._last_check = self._batches.submit([self._new_check_command()])
-
-    def _on_check_timer(self) -> None:
-        """Propose a check if there are uncompared results and this node can do so."""
-        if not self._checksum.needs_check:
-            return
-        # Keep the timer running until the results are compared, even if the leader changes.
-        self._check_timer.set_in(CHECK_INTERVAL_US)
-        if self._may_propose_check:
-            self._last_check = self._batches.submit([self._new_check_command()], first=True)
-
-    @property
-    def _may_propose_check(self) -> bool:
-        """True if this node leads, its last check has finished, and all members support checks."""
-        return (
-            self._status.log_clock.is_leader_clock_running
-            and (self._last_check is None or self._last_check.encoded_reply is not None)
-            and is_check_supported(self._status.cluster_view, self._checksum)
-        )
-
-    def _new_check_command(self) -> Request:
-        """Build a COMPARE command with a new, unique name."""
-        self._check_count += 1
-        check_name = b"%x.%d" % (self._batches.incarnation, self._check_count)
-        return self._checksum.build_check_command(check_name, self._votes_to_outvote_leader)
-
-    @property
-    def _votes_to_outvote_leader(self) -> int:
-        """The votes needed to outvote the leader; 0 with one voter or if a node lacks DIFFER."""
-        cluster_view, checksum = self._status.cluster_view, self._checksum
-        assert cluster_view is not None, "only a booted leader proposes checks"
-        voters = cluster_view.raft.configuration.voters
-        supports_voting = checksum.uses_voting or not cluster_view.members_below_level(VOTING_LEVEL)
-        return len(voters) // 2 + 1 if supports_voting and len(voters) > 1 else 0
-
-    def _schedule_vote(self, check_name: bytes, own_sum: int, quorum: bytes) -> None:
-        """Schedule a DIFFER vote because this node's checksum differs from the leader's.
-
-        A node that is replaying its log, or is not a voter, only waits for the votes of the others.
-        """
-        cluster_view = self._status.cluster_view
-        assert cluster_view is not None, "a node applies nothing before it has booted"
-        if not self._checksum.has_unresolved_mismatch:
-            self._vote_timer.set(None)  # the running timer belongs to an earlier mismatch
-        own_id = cluster_view.identity.node_id
-        if (
-            not cluster_view.has_replayed_log
-            or own_id not in cluster_view.raft.configuration.voters
-        ):
-            # The votes on a replayed check are already in the log. A new vote would let a new
-            # program version change a past decision.
-            self._vote_timer.set_in(_VOTE_TIMEOUT_US)
-            return
-        request = DIFFER, check_name, b"%d" % own_id, b"%d" % own_sum, quorum
-        self._timers.call_in(0, lambda: self._submit_differ_vote(request))
-
-    def _submit_differ_vote(self, request: Request) -> None:
-        """Submit a DIFFER vote, retrying on errors, and start the timeout once it is applied."""
-
-        def on_reply(reply: Reply) -> None:
-            if isinstance(reply, ErrorReply):
-                self._timers.call_in(CHECK_INTERVAL_US, lambda: self._submit_differ_vote(request))
-            elif self._vote_timer.deadline is None:
-                self._vote_timer.set_in(_VOTE_TIMEOUT_US)
-
-        self._batches.submit([request], on_reply, can_time_out=False)
-
-    def _on_vote_timeout(self) -> None:
-        """Stop the node if its mismatch is still unresolved, but wait while it replays its log."""
-        cluster_view = self._status.cluster_view
-        if cluster_view is not None and cluster_view.has_replayed_log:
-            self._checksum.raise_if_unresolved()
-        else:
-            self._vote_timer.set_in(_VOTE_TIMEOUT_US)

@@ -4,17 +4,11 @@ The node does not raise them. It passes them to the request's callback in place 
 program may raise them.
 """
 
-from typing import Final
-
-from leto.raft.actions import Outcome, Refusal
-from leto.raft.actions import Refused as RefusedOutcome
-from leto.resp import ErrorReply
-from leto.server.log import errors
+from collections.abc import Callable
+from typing import Final, TypeAlias
 
 RAISED_PREFIX: Final = "RAISED "
 """The prefix of the error reply to a command that raised in a program's state machine."""
-
-_UNKNOWN_PREFIX: Final = "UNKNOWN "
 
 
 class NotDone(Exception):
@@ -56,23 +50,5 @@ class NodeStopped(NotDone):
     """A failure because the node has stopped. The outcome of the request is unknown."""
 
 
-def error_from_outcome(outcome: Outcome, leader_address: str | None) -> NotDone:
-    """Convert an unsuccessful outcome of the Raft core into the matching exception."""
-    match outcome:
-        case RefusedOutcome(refusal=Refusal.NOT_LEADER):
-            return NotLeader(leader_address)
-        case RefusedOutcome(refusal=refusal):
-            return Refused(refusal.value)
-        case _:
-            return Unknown("the command may or may not take effect")
-
-
-def error_from_reply(error: ErrorReply) -> NotDone:
-    """Convert an error reply from the log into the matching exception."""
-    text = error.message
-    leader = errors.parse_leader_address(error)
-    if leader is not None or error == errors.NO_LEADER:
-        return NotLeader(leader)
-    if text.startswith(RAISED_PREFIX):
-        return CommandFailed(text.removeprefix(RAISED_PREFIX))
-    return Unknown(text) if text.startswith(_UNKNOWN_PREFIX) else Refused(text)
+ResultCallback: TypeAlias = Callable[[bytes | NotDone], None]
+"""A function that receives the result of a request, or its failure."""

@@ -12,7 +12,6 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import TypeAlias
 
 from leto.raft.actions import Outcome, Readable
 from leto.raft.configuration import MemberRole
@@ -27,16 +26,16 @@ from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
 from leto.server.log.pending import InternalRequester, PendingWrite
 from leto.server.program.base_machine import ProgramMachine
-from leto.server.program.consistency_check import (
-    ChecksumExchange,
-    ResultChecksum,
-    is_check_supported,
+from leto.server.program.checksum_exchange import ChecksumExchange, is_check_supported
+from leto.server.program.consistency_check import ResultChecksum
+from leto.server.program.error_mapping import error_from_outcome, error_from_reply
+from leto.server.program.failures import (
+    NotDone,
+    Refused,
+    ResultCallback,
 )
-from leto.server.program.failures import NotDone, Refused, error_from_outcome, error_from_reply
 from leto.server.program.own_role import RoleRequester
 from leto.server.program.watchers import Watchers
-
-ResultCallback: TypeAlias = Callable[[bytes | NotDone], None]
 
 
 class Program:

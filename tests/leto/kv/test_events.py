@@ -3,7 +3,7 @@
 import pytest
 
 from leto.kv import KeyValueMachine
-from leto.kv.events import parse_event_classes
+from leto.kv.event_classes import parse_event_classes
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ def test_scripts_and_digests_are_refused_and_all_else_works():
 
 def test_lua_is_imported_only_for_keys_and_values():
     program = """
-import sys, leto.server
+import sys, leto.kv, leto.server
 from leto.server.program import ObjectMachine
 assert "lupa" not in sys.modules
 leto.kv.KeyValueMachine()

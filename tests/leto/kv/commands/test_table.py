@@ -1,7 +1,7 @@
 import pytest
 
-from leto.kv import errors
-from leto.kv.commands.table import COMMANDS, Kind, command_for, find_command
+from leto.kv import COMMANDS, errors
+from leto.kv.commands.table import Kind, command_for, find_command
 from leto.levels import COMMAND_LEVEL
 
 

@@ -5,12 +5,11 @@ from leto.raft.actions import Refused as RefusedOutcome
 from leto.raft.actions import Unknown as UnknownOutcome
 from leto.resp import ErrorReply
 from leto.server.log import errors
+from leto.server.program.error_mapping import error_from_outcome, error_from_reply
 from leto.server.program.failures import (
     NotLeader,
     Refused,
     Unknown,
-    error_from_outcome,
-    error_from_reply,
 )
 
 

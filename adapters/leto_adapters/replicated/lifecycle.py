@@ -1,0 +1,259 @@
+"""The life of an embedded node: open its directory, join the cluster, run the block, and stop."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import (
+    AsyncExitStack,
+    asynccontextmanager,
+    closing,
+    suppress,
+)
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import attrs
+
+from leto.replicated.machine import context_of
+from leto.server.log.repair.state import REPLACING_FILE
+from leto.server.program import NotDone, ObjectMachine
+from leto.server.program.base_machine import ProgramMachine
+from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.server.program.session_machine import SessionMachine
+from leto.server.server import Server
+from leto.server.settings import Settings
+from leto.server.world import ClockTicked, LogLevel, Stop
+from leto.wal.frames import segment_number
+from leto_adapters import logs
+from leto_adapters.certificates import Tls
+from leto_adapters.directory import DataDirectory, DirectoryInUse, DirectoryUnusable
+from leto_adapters.replicated.caller import Caller
+from leto_adapters.replicated.disk_adapter import DiskAdapter
+from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.disk_node import BytesCodec, DiskNode
+from leto_adapters.replicated.machine import Machine
+from leto_adapters.replicated.node import (
+    ReplicatedNode,
+    cancel_when_stopped,
+    replace_flags_with_arguments,
+    stopped_error,
+)
+from leto_adapters.replicated.objects import DiskObject, ReplicatedObject
+from leto_adapters.replicated.runner import ServerRunner
+
+_CATCH_UP_TIMEOUT_S: Final = 5.0  # after this, the block starts with possibly stale data
+_POLL_INTERVAL_S: Final = 0.02  # how often to check whether a starting node has joined
+
+
+@attrs.frozen(kw_only=True)
+class NodeOptions:
+    """The validated arguments of `replicate`."""
+
+    settings: Settings
+    directory: Path
+    initial: Path | None
+    join_timeout_s: float | None  # limits the wait for admission
+    timeout_s: float | None  # limits each later call
+    tls: Tls | None
+
+
+@asynccontextmanager
+async def run_node(
+    machine: Any,  # noqa: ANN401 - any kind of machine that `replicate` accepts
+    machine_wrapper: ReplicatedMachine | None,
+    options: NodeOptions,
+) -> AsyncGenerator[Any, None]:
+    """Start a node, wait until it has joined, run the block, and then stop the node.
+
+    `machine_wrapper` is the server's wrapper for a `Machine`, or None for any other machine. The
+    block gets a replicated object itself, and otherwise the node's handle.
+    """
+    async with AsyncExitStack() as resources:
+        directory = resources.enter_context(
+            closing(_lock_directory(options.directory, is_shareable=machine_wrapper is not None))
+        )
+        server_machine: ReplicatedMachine | DiskAdapter | ObjectMachine
+        if isinstance(machine, DiskObject | DiskMachine):
+            server_machine = await resources.enter_async_context(
+                _open_disk_machine(machine, directory, options.initial)
+            )
+        else:
+            server_machine = machine_wrapper or ObjectMachine(machine)
+        settings = _with_bootstrap_priority(options.settings, server_machine)
+        runner = ServerRunner(settings, server_machine, directory, options.tls)
+        if isinstance(server_machine, DiskAdapter):
+            server_machine.run_in_next_turn = partial(_run_in_turn, runner)
+        run_task = await runner.start()
+        try:
+            node_class = DiskNode if isinstance(machine, DiskMachine) else ReplicatedNode
+            node = node_class(machine, runner.server, runner.runtime, run_task, options.timeout_s)
+            caller = _attach_caller(machine, server_machine, node)
+            runner.on_restart = partial(_adopt_new_server, runner, node, caller)
+            await _wait_until_joined(runner, run_task, options.join_timeout_s)
+            if caller is not None:
+                await _catch_up(node, caller)
+            _warn_if_not_imported(server_machine, options.initial)
+            async with cancel_when_stopped(run_task):
+                yield machine if isinstance(machine, ReplicatedObject) else node
+        finally:
+            runner.request_stop("the program left the `with` block")
+            await _wait_until_done(run_task)
+        if not run_task.cancelled() and (
+            run_task.exception() is not None or run_task.result().exit_code
+        ):
+            raise stopped_error(run_task) from run_task.exception()
+
+
+def _lock_directory(path: Path, *, is_shareable: bool) -> DataDirectory:
+    """Open and lock the data directory; an error names the arguments of `replicate`."""
+    try:
+        return DataDirectory(path)
+    except DirectoryUnusable as error:
+        message = replace_flags_with_arguments(str(error))
+        if isinstance(error, DirectoryInUse) and is_shareable:
+            message += "; to let a web server's workers share one node, pass shared_by_workers=True"
+        error.args = (message,)
+        raise
+
+
+@asynccontextmanager
+async def _open_disk_machine(
+    machine: DiskObject | DiskMachine, directory: DataDirectory, initial: Path | None
+) -> AsyncGenerator[DiskAdapter, None]:
+    """Open a state machine on disk for the duration of a block, and yield the server's adapter."""
+    if isinstance(machine, DiskObject):
+        adapter = DiskAdapter(
+            machine.disk_machine, machine.call_codec, directory.path, machine.comparable_part
+        )
+    else:
+        adapter = DiskAdapter(machine, BytesCodec(), directory.path)
+    has_log = any(
+        segment_number(file.name) is not None or file.name == REPLACING_FILE
+        for file in directory.files()
+    )
+    try:
+        await adapter.open(None if has_log else initial)
+        yield adapter
+    finally:
+        closing_task = adapter.close()
+        await _wait_until_done(closing_task)
+        closing_task.result()
+
+
+def _with_bootstrap_priority(settings: Settings, server_machine: ProgramMachine) -> Settings:
+    """Return settings under which the node with the cluster's initial state bootstraps it.
+
+    The highest priority wins: a node with imported data, then the first node in `join`.
+    """
+    if isinstance(server_machine, DiskAdapter) and server_machine.is_imported:
+        return attrs.evolve(settings, bootstrap_priority=3)
+    own_address = str(settings.advertised or settings.listen_address)
+    is_listed_first = own_address in settings.join_addresses[:1]
+    return attrs.evolve(settings, bootstrap_priority=2 if is_listed_first else 1)
+
+
+def _run_in_turn(runner: ServerRunner, work: Callable[[], None]) -> None:
+    """Wake the node with a clock event, and run `work` when it next processes its events."""
+    runner.server.program.call_soon(work)
+    runner.runtime.post_event(ClockTicked())
+
+
+def _attach_caller(
+    machine: object, server_machine: ProgramMachine, node: ReplicatedNode[Any]
+) -> Caller | None:
+    """Route the commands of a machine with sessions to the node, and return their `Caller`.
+
+    `machine` is the program's object, and `server_machine` the server's wrapper around it. A plain
+    byte-level state machine has no sessions, so the result is None.
+    """
+    if not isinstance(server_machine, SessionMachine):
+        return None
+    caller = Caller(server_machine, node, node.program)
+    if isinstance(machine, Machine):
+        context_of(machine).caller = caller
+    elif isinstance(machine, DiskObject):
+        machine.caller = caller
+    elif isinstance(node, DiskNode):
+        node.caller = caller
+    return caller
+
+
+async def _catch_up(node: ReplicatedNode[Any], caller: Caller) -> None:
+    """Wait a while for the machine to be up to date, because programs also read it directly."""
+    with suppress(NotDone, TimeoutError):
+        async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
+            await node.query(lambda _: None, patience_s=None)
+            await caller.prepare_log(is_leader=node.is_leader)
+
+
+def _warn_if_not_imported(server_machine: ProgramMachine, initial: Path | None) -> None:
+    """Log a warning if there is an `initial` file, but the cluster was started without one."""
+    if initial and isinstance(server_machine, DiskAdapter) and not server_machine.is_imported:
+        logs.log(
+            LogLevel.WARNING,
+            "the initial file is ignored, because the cluster was started without it",
+            file=str(initial),
+        )
+
+
+def _adopt_new_server(
+    runner: ServerRunner, node: ReplicatedNode[Any], caller: Caller | None
+) -> None:
+    """Connect the program's handles to the server that `runner` has started for a repair."""
+    node.on_restart(runner.server, runner.runtime)
+    if caller is not None:
+        caller.reconnect(node.program)
+
+
+async def _wait_until_done(task: asyncio.Future[Any]) -> None:
+    """Wait for a task that closes files, and defer any cancellation until it has ended."""
+    deferred_cancellation: asyncio.CancelledError | None = None
+    while not task.done():
+        try:
+            await asyncio.wait((task,))
+        except asyncio.CancelledError as error:
+            deferred_cancellation = error
+    if deferred_cancellation is not None:
+        raise deferred_cancellation
+
+
+def _describe_join_timeout(server: Server, join_timeout_s: float) -> str:
+    """Return the error text for a node that no cluster admitted in time, with a hint if useful."""
+    settings, repair_wait_reason = server.settings, server.status.repair_state.wait_reason
+    if repair_wait_reason:
+        return (
+            "this node's data is damaged, and no healthy majority has replaced it in"
+            f" {join_timeout_s:g} s: {repair_wait_reason}"
+        )
+    text = f"no node at {settings.join} has let this node join within {join_timeout_s:g} s"
+    own_address = str(settings.advertised or settings.listen_address)
+    if len(settings.join_addresses) > 1 and own_address not in settings.join_addresses:
+        text += (
+            "; to bootstrap a cluster, list all nodes in the join= argument of each node,"
+            f" including {own_address}"
+        )
+    return text
+
+
+async def _wait_until_joined(
+    runner: ServerRunner, run_task: asyncio.Task[Stop], join_timeout_s: float | None
+) -> None:
+    """Wait until the node is ready to serve.
+
+    Raises:
+        TimeoutError: The node is still not a member after `join_timeout_s`.
+        NodeStopped: The node stopped while starting.
+    """
+    started_at = asyncio.get_running_loop().time()
+    while not (server := runner.server).program.is_ready or server.status.is_loading:
+        waited_s = asyncio.get_running_loop().time() - started_at
+        raft = server.status.raft
+        # A node that has a leader is admitted, and may be waiting for a large snapshot.
+        is_unadmitted = raft is not None and not raft.configuration.members and raft.leader is None
+        if not (is_unadmitted or server.status.repair_state.wait_reason):
+            started_at += waited_s
+        elif join_timeout_s is not None and waited_s > join_timeout_s:
+            raise TimeoutError(_describe_join_timeout(server, join_timeout_s))
+        await asyncio.wait((run_task,), timeout=_POLL_INTERVAL_S)
+        if run_task.done():
+            raise stopped_error(run_task)
