@@ -4,9 +4,10 @@ Nodes are selected by number (`victim`), and sets of nodes by bit mask (`left`, 
 keeps its meaning when shrinking removes other faults from the plan.
 """
 
+import re
 from collections.abc import Mapping
 from enum import Enum
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, get_args
 
 import attrs
 
@@ -67,7 +68,10 @@ class OnLinks:
 
 
 class Crash(EndsProcess):
-    """A process crash that loses unsynced data, followed by a restart."""
+    """A kill of the process, followed by a restart. The operating system keeps unsynced data.
+
+    A bare Raft core has no operating system, so there it is the same as `CutPower`.
+    """
 
 
 class Pause(OnNodeForAWhile):
@@ -389,6 +393,13 @@ class CutPower(EndsProcess):
     """A power cut that loses all that the operating system has not synced; then a reboot."""
 
 
+@attrs.frozen
+class CutAllPower:
+    """A `CutPower` of all machines at once."""
+
+    down_us: Micros
+
+
 class CutPowerWhileSaving(EndsProcess):
     """A power cut between two steps of the server's next rename or deletion of files."""
 
@@ -497,8 +508,28 @@ MachineFault: TypeAlias = (
     | CorruptKey
 )
 """The server-level faults that affect one machine."""
-ServerFault: TypeAlias = CommonFault | MachineFault | AdvanceAllClocks | SendCommand
+ServerFault: TypeAlias = CommonFault | MachineFault | CutAllPower | AdvanceAllClocks | SendCommand
 """All faults of the server level."""
+AnyFault: TypeAlias = Fault | ServerFault
+"""Every fault. Each kind of system supports some of them, and rejects the others."""
+
+
+class UnsupportedFault(ValueError):
+    """Raised if a fault is injected into a system that cannot have it."""
+
+    def __init__(self, fault: object, system: str) -> None:
+        super().__init__(f"the fault {type(fault).__name__} is not available for {system}")
+
+
+def fault_name(fault_class: type) -> str:
+    """Return a fault's name in snake case, which is also that of the method that injects it."""
+    return re.sub(r"(?<=.)(?=[A-Z])", "_", fault_class.__name__).lower()
+
+
+def fault_named(name: str) -> type[AnyFault]:
+    """Return the class of the fault whose `fault_name` is `name`, or raise `KeyError`."""
+    classes: dict[str, type[AnyFault]] = {fault_name(cls): cls for cls in get_args(AnyFault)}
+    return classes[name]
 
 
 @attrs.frozen

@@ -56,6 +56,9 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     clock = machine.clock
                     clock.unix_offset_ms += unix_ms + by_ms - clock.unix_ms(self.now_us)
                 self.inject(f.StopServer(f.LEADER, 0))
+            case f.CutAllPower(down_us):
+                for name in self._node_names:
+                    self._crash_and_restart(name, down_us, with_power=True)
             case f.RemoveNode(victim):  # the machine rejoins as a new node
                 self._with_victim(
                     victim, lambda name: self.operator.replace_node(self.machine(name))

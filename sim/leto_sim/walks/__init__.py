@@ -5,7 +5,7 @@ those meet often (swarm testing). A few general rules judge every step.
 
 - `scenario`: a walk's input, which can be saved, replayed and shrunk.
 - `walk`: the base class of all walks, and its adapter for `leto-sim`.
-- `limits`: how a walk shrinks the thresholds that are constants of Leto's modules.
+- `limit_table`, `limits`: the constants of Leto's modules that a walk can shrink, and how it does.
 - `eviction`: the settings for eviction, and the rules for evicted keys.
 - `server`: the walk over whole servers.
 - `connections`: the walk over the state of client connections.

@@ -1,12 +1,8 @@
-"""Temporary replacement of Leto's threshold constants, for randomized test runs (walks).
+"""Temporary replacement of the constants in `limit_table`.
 
-Many thresholds are not settings, because no operator should change them: what counts as long work,
-the size of a chunk, the capacity of a table. A walk replaces them with tiny values, so that tiny
-inputs reach the code behind them.
-
-A constant is identified by its name alone, and is replaced in every module of `leto` that defines
-or imports it. Values that were derived from it at import time, such as default arguments, do not
-change. The compiled build has its constants built in, so there the walk keeps them, and warns.
+A constant is replaced in the module that defines it, and in those that import it. Values that were
+derived from it at import time, such as default arguments, do not change. The compiled build has its
+constants built in, so there the run keeps them, and warns.
 """
 
 import sys
@@ -21,6 +17,7 @@ from types import ModuleType
 from typing import TypeAlias
 
 import leto
+from leto_sim.walks.limit_table import CONSTANTS, current_limit_name
 
 _Assignment: TypeAlias = tuple[ModuleType, str, int]
 _originals: list[_Assignment] = []  # of the constants that are replaced now
@@ -35,11 +32,8 @@ def replaced_constants(values: Mapping[str, int]) -> Generator[None]:
     """Give constants of Leto's modules other values within a `with` block.
 
     This affects the whole process, so only one thread may run walks.
-
-    Raises:
-        KeyError: No module has a constant with one of the names.
     """
-    places = [(module, name) for name in values for module in modules_by_constant()[name]]
+    places = [(*place, value) for limit, value in values.items() for place in places_of(limit)]
     if places and is_compiled():
         # Replacing them only in the interpreted modules would make the modules disagree.
         warnings.warn(
@@ -50,7 +44,7 @@ def replaced_constants(values: Mapping[str, int]) -> Generator[None]:
             stacklevel=1,
         )
         places = []
-    with _assigned([(module, name, values[name]) for module, name in places]) as previous:
+    with _assigned(places) as previous:
         _originals[:] = previous
         try:
             yield
@@ -79,14 +73,28 @@ def _assigned(assignments: Sequence[_Assignment]) -> Generator[list[_Assignment]
 
 
 @cache
-def modules_by_constant() -> Mapping[str, list[ModuleType]]:
-    """Return the modules that define or import each integer constant, by its name."""
-    modules: dict[str, list[ModuleType]] = {}
-    for module in _leto_modules():
-        for name, value in vars(module).items():
-            if name.isupper() and type(value) is int:
-                modules.setdefault(name, []).append(module)
-    return modules
+def places_of(limit: str) -> Sequence[tuple[ModuleType, str]]:
+    """Return the modules and attributes that a limit replaces; none if there is no such limit.
+
+    Files of earlier releases could name any integer constant, and meant all that have this name.
+    """
+    location = CONSTANTS.get(current_limit_name(limit))
+    if location is None:
+        return [
+            (module, limit) for module in _leto_modules() if type(vars(module).get(limit)) is int
+        ]
+    module_name, _, name = location.partition(":")
+    home = import_module(module_name)
+    value = getattr(home, name)
+    importers = [
+        module
+        for module in _leto_modules()
+        # A module that annotates the name defines a constant of its own.
+        if module is not home
+        and vars(module).get(name) is value
+        and name not in getattr(module, "__annotations__", ())
+    ]
+    return [(module, name) for module in (home, *importers)]
 
 
 @cache

@@ -27,7 +27,7 @@ class Step:
 class Limit:
     """A threshold, delay or option that differs from its default in one walk.
 
-    A name in capitals, such as `SESSIONS_MAX`, is a constant of Leto's modules. A name with a dot,
+    A name in capitals, such as `LONG_BYTES`, is a constant in `limit_table`. A name with a dot,
     such as `raft.append_bytes_max`, is a field of a settings class. Any other name is an option of
     the walk itself.
     """

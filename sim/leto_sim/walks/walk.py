@@ -17,7 +17,7 @@ from leto_sim.reports.text import ClientOperation
 from leto_sim.reports.trace import Halted, Journal
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.system_under_test import REGISTERS, SystemUnderTest
-from leto_sim.walks.limits import modules_by_constant, replaced_constants
+from leto_sim.walks.limits import places_of, replaced_constants
 from leto_sim.walks.scenario import Limit, Step, WalkScenario
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated, RunResult, Violation, describe_exception
@@ -246,5 +246,5 @@ class WalkLevel:
                     f"unknown action {step.action}; the actions are {', '.join(actions)}"
                 )
         for name in (limit.name for limit in scenario.limits):
-            if name not in (modules_by_constant() if name.isupper() else self.walk.limit_choices):
+            if not (places_of(name) if name.isupper() else name in self.walk.limit_choices):
                 raise InvalidWalk(f"no such limit: {name}")

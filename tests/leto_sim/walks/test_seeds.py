@@ -4,7 +4,6 @@ import pytest
 
 from leto_sim.levels import WALKS, any_level_named, run_seed
 from leto_sim.reports.text import render
-from leto_sim.walks.limits import modules_by_constant
 
 pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.ConstantsAreCompiled")
 
@@ -42,10 +41,3 @@ def test_tracing_does_not_change_a_walk(name, seed):
 
     assert plain.digest == traced.digest
     assert traced.last_events
-
-
-@pytest.mark.parametrize("name", WALKS)
-def test_every_constant_that_a_walk_shrinks_exists(name):
-    constants = [limit for limit in any_level_named(name).walk.limit_choices if limit.isupper()]
-
-    assert set(constants) <= set(modules_by_constant())

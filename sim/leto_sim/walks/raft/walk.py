@@ -103,8 +103,8 @@ class RaftWalk(Walk):
         "heals_quorum_first": (None, None, 1),
         "watches_healthy_cluster": (*[None] * 30, 1),
         "DELAYED_MESSAGES_MAX": (None, None, 4),
-        "_LAG_THRESHOLD_ENTRIES": (None, 2),
-        "_HAND_BACK_DOUBLINGS_MAX": (None, 1),
+        "LAG_THRESHOLD_ENTRIES": (None, 2),
+        "HAND_BACK_DOUBLINGS_MAX": (None, 1),
         "HEARTBEATS_BEFORE_RESENDING": (None, 2),
     }
 

@@ -41,8 +41,8 @@ class ObjectWalk(SessionClients):
         **SessionClients.limit_choices,
         "NAMES_MAX": (None, 2, 4),
         "NAME_TTL_MS": (None, 3_600_000),
-        "CHUNK_ELEMENTS": (None, 1, 3),
-        "CHUNK_BYTES": (None, 30),
+        "FIELD_CHUNK_ELEMENTS": (None, 1, 3),
+        "FIELD_CHUNK_BYTES": (None, 30),
         "REQUESTS_PER_STEP": (None, 2),
     }
 

@@ -50,7 +50,7 @@ class SessionClients(Walk):
     step_counts = (20, 60, 150)
     limit_choices = {  # noqa: RUF012 - never changed
         "COMMANDS_IN_FLIGHT_MAX": (None, 2),
-        "_SWEPT_SESSIONS_MAX": (None, 1),
+        "SWEPT_SESSIONS_MAX": (None, 1),
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:

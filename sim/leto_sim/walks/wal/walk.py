@@ -57,7 +57,7 @@ class WalWalk(Walk):
         "sizes.preallocate_bytes": (None, 64, 600),
         "sizes.read_bytes": (None, None, 37, 100),
         "joins": (None, 1),
-        "_ROLL_MIN_BYTES": (None, 1, 300),
+        "ROLL_MIN_BYTES": (None, 1, 300),
         "INDEX_INTERVAL_BYTES": (None, 1, 200),
         "LONG_BYTES": (None, 100),
         "TRANSFERS_MAX": (None, 1),
