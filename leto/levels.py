@@ -110,9 +110,6 @@ PYDANTIC_LEVEL: Final = 7
 LEADER_EXPIRY_LEVEL: Final = 7
 """In a command, `Machine.leader` no longer reports a leader whose lease has expired."""
 
-PROGRAMS_LEVEL: Final = 7
-"""The last level that affects application state machines. Their logs need no higher level."""
-
 EVICTION_LEVEL: Final = 7
 """The control command `EVICT`, and the settings that govern it; see `leto.kv.eviction`."""
 
@@ -129,6 +126,15 @@ NAMED_DENIALS_LEVEL: Final = 7
 """The ACL errors of scripts and sessions have the texts of Redis 7.4, which name the user."""
 
 # Level 8.
+
+IN_PLACE_ASSIGNMENT_LEVEL: Final = 8
+"""In a command, `self.items += ...` keeps the field's collection instead of storing a copy."""
+
+PROGRAMS_LEVEL: Final = 8
+"""The last level that affects application state machines. Their logs need no higher level."""
+
+PROGRAM_LEVELS: Final = (3, 4, 7, PROGRAMS_LEVEL)
+"""All levels that the log of a replicated object can have, in ascending order."""
 
 
 def level_of_version(version: str) -> int:

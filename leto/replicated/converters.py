@@ -27,13 +27,13 @@ from zoneinfo import ZoneInfo
 from cattrs import Converter
 from cattrs.preconf.json import make_converter
 
-from leto.levels import PROGRAMS_LEVEL, TAGGED_VALUES_LEVEL
+from leto.levels import PYDANTIC_LEVEL, TAGGED_VALUES_LEVEL
 from leto.replicated.codec import SCALARS, Convert, DecodeHook, Type, origin_of
 
 LEGACY_LEVEL: Final = 3
-CURRENT_LEVEL: Final = PROGRAMS_LEVEL
+CURRENT_LEVEL: Final = PYDANTIC_LEVEL
 ENCODING_LEVELS: Final = (LEGACY_LEVEL, TAGGED_VALUES_LEVEL, CURRENT_LEVEL)
-"""The command levels that the log of a program can have."""
+"""The command levels that changed the encoding. All higher levels use that of `CURRENT_LEVEL`."""
 
 # Values of these types are encoded with `str`, and decoded by calling the type.
 _TYPES_ENCODED_AS_TEXT: Final = (

@@ -26,11 +26,16 @@ from struct import Struct
 from typing import Final
 
 from leto.control_commands import DATABASE, LEVEL
-from leto.levels import PROGRAMS_LEVEL, TAGGED_VALUES_LEVEL
+from leto.levels import (
+    IN_PLACE_ASSIGNMENT_LEVEL,
+    NESTED_ROLLBACK_LEVEL,
+    PROGRAMS_LEVEL,
+    TAGGED_VALUES_LEVEL,
+)
 from leto.machine import SnapshotUnreadable
 from leto.raft.types import Index
 from leto.replicated import CommandTable, Machine, NotPlain, comparable_outcome
-from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
+from leto.replicated.converters import LEGACY_LEVEL
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.machine import clone_machine, context_of, convert_to_level
 from leto.replicated.state import StateReader, UnknownField, encode_lines, freeze
@@ -50,14 +55,15 @@ VERSION: Final = b"VERSION"
 NOT_INITIALIZED: Final = b""
 """The reply to a call that precedes the first VERSION request. The call was not executed."""
 
-# Maps each format byte to the log's command level, and the level at which the fields are encoded.
-# They differ before the first request: the log is at the oldest level, but the object is not yet
-# converted to it, because that level cannot encode every initial value.
+# Maps each format byte to the log's command level, and the level of the object. They differ before
+# the first request: the log is at the oldest level, but the object is not yet converted to it,
+# because that level cannot encode every initial value.
 SNAPSHOT_FORMATS: Final = {
     b"\x02": (LEGACY_LEVEL, LEGACY_LEVEL),
     b"\x03": (TAGGED_VALUES_LEVEL, TAGGED_VALUES_LEVEL),
-    b"\x04": (CURRENT_LEVEL, CURRENT_LEVEL),
-    b"\x05": (LEGACY_LEVEL, CURRENT_LEVEL),
+    b"\x04": (NESTED_ROLLBACK_LEVEL, NESTED_ROLLBACK_LEVEL),
+    b"\x05": (LEGACY_LEVEL, PROGRAMS_LEVEL),
+    b"\x06": (IN_PLACE_ASSIGNMENT_LEVEL, IN_PLACE_ASSIGNMENT_LEVEL),
 }
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"

@@ -177,3 +177,24 @@ def test_a_snapshot_from_before_the_first_request_keeps_the_initial_values():
     restored_account.begin(restored_account.initial_request(), 1_000)
 
     assert Decimal("0.10") == restored_account.machine.balance
+
+
+class Basket(Machine):
+    items: list[int]
+
+    @command
+    def add_through_alias(self) -> list[int]:
+        alias = self.items
+        self.items += [1]
+        alias.append(2)
+        return self.items
+
+
+@pytest.mark.parametrize("level, format_byte, items", [(7, 4, [1]), (8, 6, [1, 2])])
+def test_an_alias_survives_augmented_assignment_from_level_8(level, format_byte, items):
+    basket = ReplicatedMachine(Basket())
+    basket.begin(control_command(LEVEL, b"%d" % level), 1_000)
+    basket.begin(basket.initial_request(), 1_000)
+
+    assert items == call(basket, "add_through_alias")
+    assert format_byte == next(basket.snapshot(50))[0]
