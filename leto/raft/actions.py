@@ -198,6 +198,10 @@ class Refusal(Enum):
     CONFIGURATION_UNKNOWN = "this node does not know the cluster's configuration yet"
     FAILED = "this node's disk has failed"
     SPLIT_PENDING = "the cluster is being split"
+    INVALID_MEMBER = (
+        "a node id must fit in 64 bits and a priority in 32 bits, neither may be negative, and a"
+        " name or address must be at most 65,535 bytes of UTF-8"
+    )
 
     # Names from earlier releases.
     DIVISION_PENDING = "the cluster is being split"  # noqa: PIE796 - an alias

@@ -39,7 +39,8 @@ class Config:
             leader before the leader transfers the leadership to it. With 0 it never does, and
             priorities only bias elections.
         append_bytes_max: The maximum size of the entries in one `AppendEntries`. A single larger
-            entry is still sent.
+            entry is still sent. Heartbeats queue behind such a message, so the slowest link
+            should carry it within half an election timeout.
         appends_in_flight_max: The maximum number of unacknowledged `AppendEntries` messages for
             each follower (§10.2.2).
         bytes_in_flight_max: The limit on the total size of the entries in those messages.
@@ -49,11 +50,14 @@ class Config:
         log_memory_bytes: How many bytes of applied entries stay in memory. Older entries are
             fetched with `ReadEntries` when a follower needs them. With 0 the whole log stays in
             memory, and the driver need not implement that action.
-        snapshot_chunk_bytes: The size of the chunks in which a snapshot is sent.
+        snapshot_chunk_bytes: The maximum size of the chunks in which a snapshot is sent. Chunks
+            start at 32 KiB, and grow as far as the speed of the link allows.
         snapshot_bytes_in_flight_max: The limit on snapshot chunks that are being read or are
             unacknowledged, for all followers together. It leaves network and disk bandwidth for
             heartbeats and entries.
-        snapshot_after_entries: The number of applied entries that triggers a snapshot (§5.1.2).
+        snapshot_after_entries: The number of applied entries that triggers a snapshot (§5.1.2). A
+            leader postpones it while a live follower still needs the entries, until they are as
+            large as the previous snapshot.
         snapshot_amplification_max: If not 0, the number of entries triggers a snapshot only once
             the previous snapshot is at most this many times as large as those entries. A large
             state is then not rewritten after a few small changes.

@@ -7,6 +7,11 @@ A voter is *bound* to a leader while it follows a live leader (§4.2.3), or whil
 lasts: after acknowledging a leader, it withholds its vote for the lease duration, measured by its
 own clock (§6.4.1).
 
+In a *fast failover*, the voters know at about the same time that the leader is gone: its process
+has died, or their lease promises have ended. They campaign in the order of their *rank*, a few
+milliseconds apart. On a slow network these campaigns overlap, so a voter that grants a pre-vote to
+a better candidate also yields to it. Otherwise both would win their pre-votes and split the vote.
+
 Invariants:
     1. A node votes only for a candidate whose log is at least as up to date as its own (§3.6.1),
        and sends the vote only once it is durable (§3.8).
@@ -37,7 +42,7 @@ from leto.raft.role_changes import (
     vote_for,
 )
 from leto.raft.roles import Candidate, Follower, Leader, PreCandidate, PreVoteRound, Recovery
-from leto.raft.state import State
+from leto.raft.state import FastFailover, State
 from leto.raft.traces import Reason, Record
 from leto.raft.traces.elections import (
     CampaignPutOff,
@@ -57,8 +62,7 @@ from leto.raft.types import BEFORE_LOG, EntryId, Micros, NodeId
 FAILOVER_STEP_US = 10_000
 """The interval between the campaigns of successive voters after the leader's process has died.
 
-It is longer than an election takes, so the first candidate usually wins, but far shorter than an
-election timeout.
+It is longer than a pre-vote takes in one data centre, but far shorter than an election timeout.
 """
 
 
@@ -87,7 +91,8 @@ def on_election_timer(state: State, role: Follower | PreCandidate | Candidate) -
             role.postponed_since = state.now
         state.trace(CampaignPutOff, Reason.DISK_HANGS if disk_has_hung else Reason.NO_VOTER)
     elif state.now < state.promised_until:
-        role.deadline = state.promised_until  # §6.4.1: the promise also forbids voting for itself
+        # §6.4.1: the promise also forbids voting for itself. All promises end at about one time.
+        role.deadline = _start_fast_failover(state, state.promised_until)
         state.trace(CampaignPutOff, Reason.PROMISED)
     elif isinstance(role, Follower) and _try_defer_campaign(state, role):
         state.trace(CampaignPutOff, Reason.HAS_TO_APPLY)
@@ -128,30 +133,42 @@ def _has_deferred_campaign(role: Follower) -> bool:
 def on_peer_gone(state: State, event: PeerGone) -> None:
     """React to the death of a peer's process without waiting for a timeout.
 
-    A leader goes back to probing the dead follower. A follower of the dead leader forgets when it
-    saw that leader and when it last put off a campaign. It then schedules an early campaign, one
-    `FAILOVER_STEP_US` after the voter ranked before it, to avoid split votes. Until
-    `fast_failover_until`, failed campaigns are retried with short timeouts.
+    A leader sends the dead follower only heartbeats until it responds again. A follower of the dead
+    leader forgets when it saw that leader and when it last put off a campaign, and starts a fast
+    failover.
     """
     role, peer = state.role, event.node_id
     if isinstance(role, Leader):
         progress = role.progress.get(peer)
-        if progress is not None and progress.mode is Mode.REPLICATE:
-            progress.become_probe(progress.match_index + 1)  # the messages in flight are lost
+        if progress is not None:
+            progress.is_gone = True
+            if progress.mode is Mode.REPLICATE:
+                progress.become_probe(progress.match_index + 1)  # the messages in flight are lost
     elif isinstance(role, Follower) and role.leader == peer:
         role.leader_seen_at = role.postponed_since = role.deferred_since = role.ahead_since = None
-        state.fast_failover_until = state.now + state.config.election_timeout_max_us
-        campaign_at = state.now + (_failover_rank(state, peer) + 1) * FAILOVER_STEP_US
-        role.deadline = min(role.deadline, campaign_at)
+        role.deadline = min(role.deadline, _start_fast_failover(state, state.now))
         state.trace(LeaderDied, peer, role.deadline)
 
 
+def _start_fast_failover(state: State, started_at: Micros) -> Micros:
+    """Start a fast failover, and return when it is this node's turn to campaign."""
+    state.fast_failover = FastFailover(started_at)
+    return started_at + (_failover_rank(state) + 1) * FAILOVER_STEP_US
+
+
 def start_pre_vote(state: State) -> None:
-    """Become a pre-candidate, and send PreVote to the other voters (§9.6)."""
+    """Become a pre-candidate, and send PreVote to the other voters (§9.6).
+
+    A fast failover repeats an undecided round, because its responses may still be on their way.
+    """
     assert not is_bound_to_leader(state), (
         "§4.2.3, §6.4.1: a live leader or a lease forbids a campaign"
     )
-    _send_pre_votes(state, become_pre_candidate(state, state.new_id()).pre_vote)
+    previous_role = state.role
+    role = become_pre_candidate(state, state.new_id())
+    if isinstance(previous_role, PreCandidate) and state.current_failover is not None:
+        role.pre_vote = previous_role.pre_vote
+    _send_pre_votes(state, role.pre_vote)
 
 
 def start_disk_space_pre_vote(state: State, role: Follower) -> None:
@@ -205,6 +222,26 @@ def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
         sender,
         PreVoteResponse(term=state.current_term, round=message.round, vote_granted=granted),
     )
+    if granted:
+        _yield_in_fast_failover(state, sender, message.last)
+
+
+def _yield_in_fast_failover(state: State, candidate: NodeId, candidate_last: EntryId) -> None:
+    """Postpone this node's campaign for a candidate to which it has just granted a pre-vote.
+
+    A pre-candidate yields only to a longer log or a better rank, so of two rivals one continues. A
+    node yields once in a failover, so a candidate that cannot win does not hold up the others.
+    """
+    role, failover = state.role, state.current_failover
+    if failover is None or failover.has_yielded or not isinstance(role, Follower | PreCandidate):
+        return
+    if isinstance(role, PreCandidate):
+        is_better_ranked = _rank_key(state, candidate) < _rank_key(state, state.node_id)
+        if not (is_better_ranked or candidate_last > state.log.last):
+            return
+        role.pre_vote = PreVoteRound(round=state.new_id(), grants={state.node_id})
+    failover.has_yielded = True
+    role.deadline = max(role.deadline, state.now + state.campaign_timeout())
 
 
 def _record_lagging_candidate(state: State) -> None:
@@ -309,8 +346,13 @@ def on_request_vote_response(state: State, sender: NodeId, message: RequestVoteR
 
 
 def on_own_vote_written(state: State, role: Candidate) -> None:
-    """Count the candidate's own vote once it is durable."""
+    """Count the candidate's own vote once it is durable.
+
+    Its requests leave only now, so this is when the short timeout of a fast failover starts.
+    """
     if state.write_queue.written_seq >= role.own_vote_seq and state.node_id not in role.votes:
+        if state.current_failover is not None:
+            role.deadline = min(role.deadline, state.now + state.campaign_timeout())
         role.votes.add(state.node_id)
         state.trace(VoteCounted, state.node_id, len(role.votes))
         _count_votes(state, role)
@@ -429,16 +471,22 @@ def _may_be_only_candidate(configuration: Configuration, node_id: NodeId) -> boo
     )
 
 
-def _failover_rank(state: State, dead_leader: NodeId) -> int:
-    """Return this node's position in the order in which voters campaign after the leader died.
+def _failover_rank(state: State) -> int:
+    """Return this node's position among the voters that campaign after their leader is gone.
 
-    Voters are ordered by priority, then by id. A node with unapplied entries goes last.
+    A node with unapplied entries goes last.
     """
-    voters = [m for m in state.configuration.members if m.is_voter and m.node_id != dead_leader]
-    ranked = sorted(voters, key=lambda member: (-member.priority, member.node_id))
-    ranked_ids = [member.node_id for member in ranked]
-    is_ready = state.node_id in ranked_ids and not state.has_unapplied_entries
-    return ranked_ids.index(state.node_id) if is_ready else len(ranked_ids)
+    rivals = [voter for voter in state.configuration.voters if voter != state.leader]
+    if state.node_id not in rivals or state.has_unapplied_entries:
+        return len(rivals)
+    own_key = _rank_key(state, state.node_id)
+    return len([voter for voter in rivals if _rank_key(state, voter) < own_key])
+
+
+def _rank_key(state: State, node_id: NodeId) -> tuple[int, int]:
+    """Return the key that orders voters in a fast failover: by falling priority, and then by id."""
+    member = state.configuration.member(node_id)
+    return (0 if member is None else -member.priority), node_id
 
 
 def _count_pre_votes(state: State, pre_vote: PreVoteRound, *, is_transfer: bool) -> None:

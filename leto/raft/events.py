@@ -60,7 +60,8 @@ class CommandsProposed:
 
     The node appends all of the commands or none. It answers each proposal with `Committed` once it
     is applied, with `Refused` if it was not appended, or with `Unknown` if the node loses track of
-    it, for example by losing leadership.
+    it, for example by losing leadership. An appended command has no timeout: it stays pending while
+    the node leads a quorum that responds but cannot store it.
 
     Attributes:
         proposals: The commands, in log order.

@@ -118,7 +118,10 @@ def _update_progress_for_members(state: State) -> None:
     leader.may_commit = leader.is_changing_membership = True
     for progress in leader.progress.values():
         is_member = state.configuration.member(progress.node_id) is not None
-        progress.leaving_since = None if is_member else progress.leaving_since or state.now
+        if is_member:
+            progress.leaving_since = None
+        elif progress.leaving_since is None:
+            progress.leaving_since = state.now
     for member in state.configuration.everyone:
         if member.node_id not in leader.progress and member.node_id != state.node_id:
             leader.progress[member.node_id] = Progress(

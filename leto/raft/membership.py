@@ -171,6 +171,7 @@ def _check_changes(
     configuration: Configuration, changes: tuple[ConfigurationChange, ...]
 ) -> Refusal | None:
     """Return why applying `changes` in order would be invalid, or None if it is valid."""
+    before = configuration.members
     for change in changes:
         refusal = _check_change(configuration, change)
         if refusal is not None:
@@ -178,14 +179,23 @@ def _check_changes(
         if isinstance(change, ChangeRole) and not _may_take_role(configuration, change):
             return Refusal.SPLIT_PENDING
         configuration = configuration.with_change(change)
+    if not all(_is_storable(member) for member in configuration.members if member not in before):
+        return Refusal.INVALID_MEMBER
     if not configuration.voters:
         return Refusal.LAST_VOTER
     has_eligible_leader = any(
         member.is_voter and member.priority > 0 for member in configuration.members
     )
-    return (
-        None if has_eligible_leader else Refusal.NOBODY_TO_LEAD
-    )  # no node could win the next election
+    return None if has_eligible_leader else Refusal.NOBODY_TO_LEAD
+
+
+def _is_storable(member: Member) -> bool:
+    """Return whether `leto.wire` can encode the member. If not, its entry would stop every node."""
+    try:
+        text_bytes = max(len(member.name.encode()), len(member.address.encode()))
+    except UnicodeEncodeError:
+        return False
+    return 0 <= member.node_id < 1 << 64 and 0 <= member.priority < 1 << 32 and text_bytes < 1 << 16
 
 
 def _check_change(configuration: Configuration, change: ConfigurationChange) -> Refusal | None:

@@ -72,8 +72,8 @@ class AppendEntriesResponse:
         round: The heartbeat round that the follower acknowledges.
         match_index: The index up to which the follower's log matches the leader's and is durable.
         conflict: The reason for a rejection, or None on success.
-        is_lagging: Whether the follower has so many unapplied entries that it should not become
-            leader.
+        is_lagging: Whether the follower's state machine is so far behind, in entries or in time,
+            that the follower should not become leader.
     """
 
     term: Term

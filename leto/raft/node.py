@@ -29,7 +29,7 @@ from leto.raft import (
     split,
     transfer,
 )
-from leto.raft.actions import Action, AnnounceRole, RoleName
+from leto.raft.actions import Action, AnnounceRole, Refusal, RoleName
 from leto.raft.boot import initial_state
 from leto.raft.config import Config
 from leto.raft.entries import Restored
@@ -136,7 +136,8 @@ class Node:
     def deadline(self) -> Micros | None:
         """The time at which the driver must pass `TimerFired`, or None if the node has failed.
 
-        Any call to `handle` can change it.
+        Any call to `handle` can change it. Before the first call, the node does not know the
+        driver's clock, and this is 0: start the node with `TimerFired`.
         """
         state = self._state
         role = state.role
@@ -164,8 +165,8 @@ class Node:
             event: The event.
             now: The current time of a monotonic clock, in microseconds.
             is_last: False if the driver will pass another event immediately. The node may then hold
-                back actions, and return them for the whole batch. The last event of a batch must
-                have True.
+                back actions, and return them for the whole batch. The events of a batch may come in
+                any order, and the last one must have True.
 
         Returns:
             The actions, which can all be started immediately, in order. At most one is a `Write`,
@@ -247,7 +248,7 @@ class Node:
             SnapshotChunkRead: partial(snapshot_sending.on_snapshot_chunk_read, state),
             ReadFailed: partial(snapshots.on_read_failed, state),
             SnapshotTaken: partial(snapshots.on_snapshot_taken, state),
-            SnapshotRestored: partial(snapshots.on_snapshot_restored, state),
+            SnapshotRestored: self._on_snapshot_restored,
             SnapshotRequested: partial(snapshots.on_snapshot_requested, state),
             ChangeRequested: partial(membership.on_change_requested, state),
             TransferRequested: partial(transfer.on_transfer_requested, state),
@@ -280,12 +281,20 @@ class Node:
 
     def _on_applied(self, event: Applied) -> None:
         """Record a completed `Apply`, then start any campaign or snapshot that waited for it."""
+        commitment.on_applied(self._state, event.index)
+        self._resume_campaign_if_applied()
+        snapshots.take_snapshot_if_needed(self._state)
+
+    def _on_snapshot_restored(self, event: SnapshotRestored) -> None:
+        """Record a completed `RestoreSnapshot`, then start any campaign that waited for it."""
+        snapshots.on_snapshot_restored(self._state, event)
+        self._resume_campaign_if_applied()
+
+    def _resume_campaign_if_applied(self) -> None:
         state = self._state
-        commitment.on_applied(state, event.index)
         if type(state.role) is Follower and not state.has_unapplied_entries:
             election.on_log_applied(state, state.role)
             transfer.on_log_applied(state, state.role)
-        snapshots.take_snapshot_if_needed(self._state)
 
     def _on_disk_space_changed(self, event: DiskSpaceChanged) -> None:
         """Record whether the disk is full; if it is not, cancel a planned leadership transfer.
@@ -347,6 +356,7 @@ class Node:
             state.trace(SteppedDown, Reason.DISK_HANGS if disk_has_hung else Reason.QUORUM_LOST)
             become_follower(state, state.current_term, None)
             return
+        reads.expire_unconfirmed_reads(state, leader)
         transfer.abort_if_timed_out(state, leader)
         transfer.transfer_if_disk_full(state, leader)
         if state.config.hand_back_after_us:
@@ -396,7 +406,7 @@ class Node:
         if isinstance(role, Leader):
             transfer.on_leadership_ended(state, role)
             replication.abandon_joint_request(state, role)
-            reads.reject_unconfirmed_reads(state, role)
+            reads.reject_unconfirmed_reads(state, role, Refusal.NOT_LEADER)
             replication.abandon_proposals(state)
         elif isinstance(role, Candidate):
             forced_recovery.on_candidacy_ended(state, role)
@@ -432,7 +442,7 @@ class Node:
             transfer.send_timeout_now_when_ready(state, leader)
         if leader.is_changing_membership:
             membership.drop_removed_members(state, leader)
-            if membership.is_removed(state):
+            if membership.is_removed(state) and transfer.hand_over_after_removal(state, leader):
                 replication.send_heartbeats(state, leader)  # §4.2.2: announce the commit first
                 state.trace(SteppedDown, Reason.REMOVED)
                 become_follower(state, state.current_term, None)

@@ -41,10 +41,14 @@ class SnapshotTransfer:
     id: int
     snapshot: SnapshotMark
     offset: int
-    is_reading: bool  # a ReadSnapshotChunk action is pending
-    requested_at: Micros  # when the chunk at `offset` was last queued, read or sent
-    is_waiting: bool = False  # queued until the shared window has capacity
-    was_lost: bool = False  # the last chunk timed out, so other transfers go first
+    chunk_bytes: int  # the size of a chunk, which follows the speed of the link
+    requested_at: Micros  # when the chunk at `offset` was last queued or sent
+    is_waiting: bool = True  # queued until the shared window has capacity
+    is_reading: bool = False  # a ReadSnapshotChunk action is pending
+    was_lost: bool = False  # the last chunk was lost, so other transfers go first
+    sent_round: int = 0  # the leader's heartbeat round when the chunk was sent
+    overtaken_at: Micros | None = None  # when a heartbeat sent after the chunk had been answered
+    fastest_response_us: Micros | None = None  # the shortest time from a chunk to its response
     # If not 0, the chunk waits until the follower has acknowledged this heartbeat round.
     required_round: int = 0
 
@@ -58,19 +62,21 @@ class Progress:
     last_ack_at: Micros
     match_index: Index = 0
     matched_round: int = 0  # the leader's heartbeat round when `match_index` last advanced
+    is_gone: bool = False  # the driver has reported `PeerGone` since the follower's last response
     has_lost_entries: bool = False  # the follower lacks entries that it acknowledged in this term
     acked_round: int = 0
     mode: Mode = Mode.PROBE
     # The last index and the size in bytes of the entries in the probe that is in flight, if any.
     probe: tuple[Index, int] | None = None
+    probe_round: int = 0  # the leader's heartbeat round when that probe was sent
     pending_read_id: int = 0  # the id of the pending `ReadEntries` for this follower, or 0
     commit_sent: Index = 0  # the commit index that was last sent to the follower
     awaited_commit_index: Index = 0  # the follower is notified as soon as this index is committed
     transfer: SnapshotTransfer | None = None
     catch_up_to: Index = 0  # §4.2.1: the last log index at the start of the catch-up round
     is_disk_full: bool = False  # the follower has reported a full disk
-    is_lagging: bool = False  # the follower has reported many unapplied entries
-    failed_transfer_count: int = 0  # leadership transfers to this follower that timed out
+    is_lagging: bool = False  # the follower has reported that its state machine is behind
+    failed_transfer_count: int = 0  # leadership transfers to this follower that were aborted
     hand_back_at: Micros | None = None  # when it gets the leadership, if it keeps up until then
     leaving_since: Micros | None = None  # when it was removed from the configuration
     # The last index and the size in bytes of each unacknowledged batch of entries.

@@ -145,7 +145,7 @@ def finish_confirmed_reads(state: State, leader: Leader) -> None:
     confirmation = leader.confirmation
     if confirmation is None or confirmed_round(state, leader) < confirmation.round:
         return
-    leader.confirmation = None
+    leader.confirmation = leader.reads_deadline = None
     if confirmation.broadcast_deadline is None:
         leader.fastest_followers = tuple(
             progress.node_id
@@ -192,8 +192,22 @@ def release_applied_reads(state: State) -> None:
     state.reads_awaiting_apply.extend(still_waiting)
 
 
-def reject_unconfirmed_reads(state: State, leader: Leader) -> None:
-    """Reject the local and remote reads that a former leader had not yet confirmed."""
+def expire_unconfirmed_reads(state: State, leader: Leader) -> None:
+    """Reject a leader's reads if it has confirmed none for an election timeout.
+
+    This runs at every heartbeat. Check-quorum does not end such a wait if the followers respond,
+    but cannot store the no-op, or have lost entries and therefore confirm nothing.
+    """
+    if leader.confirmation is None and not leader.waiting_reads:
+        return
+    if leader.reads_deadline is None:
+        leader.reads_deadline = state.now + state.config.election_timeout_max_us
+    elif state.now >= leader.reads_deadline:
+        reject_unconfirmed_reads(state, leader, Refusal.TIMED_OUT)
+
+
+def reject_unconfirmed_reads(state: State, leader: Leader, refusal: Refusal) -> None:
+    """Reject the local and remote reads that a leader has not confirmed yet."""
     readers = leader.confirmation.readers if leader.confirmation is not None else []
     for reader in (*readers, *leader.waiting_reads):
         if isinstance(reader, RemoteReader):
@@ -202,7 +216,8 @@ def reject_unconfirmed_reads(state: State, leader: Leader) -> None:
             )
             state.send(reader.node_id, response)
         else:
-            _reject(state, reader, Refusal.NOT_LEADER)
+            _reject(state, reader, refusal)
+    leader.confirmation, leader.waiting_reads, leader.reads_deadline = None, [], None
 
 
 def reject_unapplied_reads(state: State) -> None:

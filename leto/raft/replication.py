@@ -11,6 +11,8 @@ Invariants:
     1. A follower truncates its log only at an entry that conflicts with the leader's, and never at
        a committed entry.
     2. The entries that a follower acknowledges are durable and match the leader's.
+    3. A follower that does not respond is sent one in-flight window at most, and then only
+       heartbeats.
 """
 
 from collections.abc import Collection
@@ -120,8 +122,7 @@ def quorum_lacks_space(state: State, leader: Leader) -> bool:
 
     def can_store_commands(node_id: NodeId) -> bool:
         return node_id == state.node_id or (
-            not progress[node_id].is_disk_full
-            and _is_recent_ack(state, progress[node_id].last_ack_at)
+            not progress[node_id].is_disk_full and state.is_responsive(progress[node_id])
         )
 
     return leader.is_any_disk_full and not state.configuration.has_quorum(can_store_commands)
@@ -181,7 +182,9 @@ def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
     must first be read from disk. A follower with a full disk is probed only with Raft's own entries
     (no-ops and configurations), or with commands that free space.
     """
-    if progress.mode is _SNAPSHOT:
+    if progress.mode is _SNAPSHOT or (
+        progress.mode is _PROBE and not state.is_responsive(progress)
+    ):
         return
     if progress.next_index <= state.log.before_log.index:
         if not progress.is_disk_full:
@@ -277,7 +280,7 @@ def _is_next_entry_internal(state: State, progress: Progress) -> bool:
 
 
 def send_heartbeats(state: State, leader: Leader, recipients: Collection[NodeId] = ()) -> None:
-    """Start a new round, and send a heartbeat to all followers, or to those in `only`.
+    """Start a new round, and send a heartbeat to all followers, or to `recipients`.
 
     Heartbeats are not subject to flow control.
     """
@@ -288,9 +291,13 @@ def send_heartbeats(state: State, leader: Leader, recipients: Collection[NodeId]
 
 
 def reset_probes(leader: Leader) -> None:
-    """Forget the probes in flight, so that lost ones are resent. This runs at every heartbeat."""
+    """Forget each probe that a later heartbeat has overtaken, so that it is sent again.
+
+    This runs at every heartbeat. A timeout could not tell a lost probe from one on a slow link.
+    """
     for progress in leader.progress.values():
-        progress.probe = None
+        if progress.acked_round > progress.probe_round:
+            progress.probe = None
 
 
 def _send_heartbeat(state: State, leader: Leader, progress: Progress) -> None:
@@ -326,7 +333,7 @@ def _send_entries(
     _send_append(state, leader, progress, state.log.id_at(index - 1), entries)
     last_index_and_size = last_index, state.log.size_of(index, until=last_index)
     if progress.mode is _PROBE:
-        progress.probe = last_index_and_size
+        progress.probe, progress.probe_round = last_index_and_size, leader.round
     else:
         progress.record_sent(*last_index_and_size)
 
@@ -379,7 +386,7 @@ def on_append_entries_response(
         or message.match_index > state.log.last.index
     ):
         return  # an unknown sender, or a response to something that was never sent
-    progress.last_ack_at = state.now
+    progress.last_ack_at, progress.is_gone = state.now, False
     if message.conflict is None or not _denies_match(progress, message.conflict):
         # A follower that has lost entries may have forgotten a later term, and confirms nothing.
         progress.acked_round = max(progress.acked_round, message.round)
@@ -392,6 +399,8 @@ def on_append_entries_response(
         if progress.mode is _PROBE and progress.match_index + 1 >= progress.next_index:
             progress.become_replicate()
             state.trace(FollowerMatched, sender, progress.match_index)
+            if progress.in_flight and message.round > progress.probe_round:
+                _send_heartbeat(state, leader, progress)  # it is rejected if the probe was lost
     elif message.conflict == NO_SPACE:
         _on_follower_disk_full(leader, progress)
     else:
@@ -446,7 +455,8 @@ def has_lost_quorum(state: State, leader: Leader) -> bool:
     def last_ack_at(node_id: NodeId) -> Micros:
         return state.now if node_id == state.node_id else leader.progress[node_id].last_ack_at
 
-    return not _is_recent_ack(state, state.configuration.quorum_value(last_ack_at))
+    silence_us = state.now - state.configuration.quorum_value(last_ack_at)
+    return silence_us > state.config.election_timeout_min_us
 
 
 def is_caught_up(state: State, progress: Progress) -> bool:
@@ -466,11 +476,6 @@ def must_step_down_for_hung_disk(state: State) -> bool:
     return state.disk_has_hung and not state.configuration.has_quorum(
         lambda node_id: node_id == state.node_id
     )
-
-
-def _is_recent_ack(state: State, last_ack_at: Micros) -> bool:
-    """Return whether `last_ack_at` is within the minimum election timeout."""
-    return state.now - last_ack_at <= state.config.election_timeout_min_us
 
 
 def abandon_proposals(state: State) -> None:
@@ -577,8 +582,18 @@ def _send_append_response(
             round=message_round,
             match_index=match_index,
             conflict=conflict,
-            is_lagging=state.commit_index - state.last_applied > _LAG_THRESHOLD_ENTRIES,
+            is_lagging=is_machine_lagging(state),
         ),
+    )
+
+
+def is_machine_lagging(state: State) -> bool:
+    """Return whether the state machine is too far behind for this node to take over as leader."""
+    unapplied_count = state.commit_index - state.last_applied
+    return unapplied_count > 0 and (
+        unapplied_count > _LAG_THRESHOLD_ENTRIES
+        or state.snapshots.needs_restore
+        or 2 * state.apply_lag.estimate_us(state.now) > state.config.election_timeout_min_us
     )
 
 

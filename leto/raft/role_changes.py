@@ -42,7 +42,7 @@ def become_follower(state: State, term: Term, leader: NodeId | None) -> Follower
     if term > state.current_term:
         _set_hard_state(state, attrs.evolve(state.hard_state, current_term=term, voted_for=None))
     if leader is not None:
-        state.fast_failover_until = 0
+        state.fast_failover = None
     role = Follower(leader=leader, deadline=state.now + state.election_timeout())
     _enter_role(state, role)
     state.trace(BecameFollower, leader)
@@ -78,7 +78,7 @@ def become_candidate(state: State, recovery: Recovery | None = None) -> Candidat
         state, attrs.evolve(state.hard_state, current_term=term, voted_for=state.node_id)
     )
     role = Candidate(
-        deadline=state.now + state.campaign_timeout(),
+        deadline=state.now + state.election_timeout(),
         own_vote_seq=state.write_queue.hard_state_seq,
         recovery=recovery,
     )
@@ -95,6 +95,7 @@ def become_leader(state: State) -> Leader:
     role = Leader(
         noop_index=next_index,
         heartbeat_deadline=state.now + state.config.heartbeat_interval_us,
+        leased_until=state.now,
         progress={
             member.node_id: Progress(member.node_id, next_index, last_ack_at=state.now)
             for member in state.configuration.everyone

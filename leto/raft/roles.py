@@ -7,12 +7,13 @@ survive it. The transitions are in `role_changes`, and the behaviour of each rol
 
 from collections import deque
 from collections.abc import Mapping
+from enum import Enum
 from typing import Final, TypeAlias
 
 import attrs
 
 from leto.raft.actions import RoleName
-from leto.raft.messages import AppendEntries
+from leto.raft.messages import AppendEntries, TimeoutNow
 from leto.raft.progress import Progress
 from leto.raft.read_queue import Reader, ReadRound
 from leto.raft.types import Index, Micros, NodeId, RequestId, Seq
@@ -24,6 +25,14 @@ class PreVoteRound:
 
     round: int
     grants: set[NodeId]  # never iterated, because set order is not deterministic
+
+
+@attrs.frozen(kw_only=True)
+class DeferredTakeover:
+    """A TimeoutNow that a follower obeys once it has applied its log, if that is by `deadline`."""
+
+    message: TimeoutNow
+    deadline: Micros
 
 
 @attrs.define(kw_only=True)
@@ -41,7 +50,7 @@ class Follower:
     postponed_since: Micros | None = None  # when it timed out but was not eligible to campaign
     ahead_since: Micros | None = None  # when it rejected a candidate whose log was behind
     deferred_since: Micros | None = None  # when it let others campaign first, to apply its log
-    takeover_deadline: Micros = 0  # until when it obeys a TimeoutNow after applying its log
+    deferred_takeover: DeferredTakeover | None = None
     pre_vote: PreVoteRound | None = None  # requested by a leader that wants to hand over
     pre_vote_deadline: Micros = 0  # when that pre-vote times out
     name = RoleName.FOLLOWER
@@ -83,14 +92,23 @@ class Candidate:
     name = RoleName.CANDIDATE
 
 
+class TransferReason(Enum):
+    """The reason for a leadership transfer."""
+
+    REQUESTED = "requested"
+    DISK_FULL = "full disks block commands"
+    HAND_BACK = "the target has a higher priority"
+    REMOVED = "the leader is no longer a voter"
+
+
 @attrs.define
 class LeadershipTransfer:
     """A leadership transfer in progress (§3.10)."""
 
-    request_id: RequestId | None  # None if the leader started it by itself
     to: NodeId
+    reason: TransferReason
     deadline: Micros
-    is_hand_back: bool = False  # the reason is the target's higher priority
+    request_id: RequestId | None  # None if the leader started it by itself
     has_sent_timeout_now: bool = False
 
 
@@ -120,15 +138,15 @@ class Leader:
     # ReadIndex (§6.4): the reads that wait for the next round, and the round in progress.
     waiting_reads: list[Reader] = attrs.field(factory=list[Reader])
     confirmation: ReadRound | None = None
-    fastest_followers: tuple[
-        NodeId, ...
-    ] = ()  # the fastest followers that made a quorum for a read round
+    reads_deadline: Micros | None = None  # when those reads time out, unless a round completes
+    fastest_followers: tuple[NodeId, ...] = ()  # those that first made a quorum for a read round
     # Leases (§6.4.1): each unacknowledged round with the expiry that it would give the lease, and
     # the expiry of the current lease.
     leased_rounds: deque[tuple[int, Micros]] = attrs.field(factory=deque[tuple[int, Micros]])
-    leased_until: Micros = 0
+    leased_until: Micros
     leadership_transfer: LeadershipTransfer | None = None
     has_sent_timeout_now: bool = False  # disables the lease for the rest of the term
+    has_sought_successor: bool = False  # it was removed, and has tried to transfer its leadership
     disk_full_transfer_at: Micros | None = None  # when to transfer leadership if disks stay full
     joint_request: RequestId | None = None  # the request to answer when C_new is committed
     name = RoleName.LEADER

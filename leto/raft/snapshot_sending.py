@@ -1,13 +1,23 @@
 """The leader's side of InstallSnapshot, for followers that need compacted entries (§5.1).
 
 Each transfer has one chunk in flight: the driver reads it, the leader sends it, and the follower
-requests the next. All transfers share one flow-control window, and unacknowledged chunks are
-resent. The follower's side is `leto.raft.snapshot_receiving`.
+requests the next. All transfers share one flow-control window. The follower's side is
+`leto.raft.snapshot_receiving`.
+
+The leader does not know the speed of a link, so it uses no fixed timeout and no fixed chunk size.
+A chunk counts as lost only if the follower keeps answering heartbeats that were sent after it.
+Chunks start small, and grow while the link carries them quickly: heartbeats queue behind a chunk,
+and a follower that gets none for an election timeout would drop out of the quorum.
 
 A snapshot would hide that a follower has lost acknowledged entries. So with
 `Config.checks_snapshot_receivers`, heartbeats name the last entry that the follower acknowledged,
 and the first chunk and each resent one wait until the follower has accepted a new heartbeat.
+
+Invariants:
+    1. On a link that neither loses nor reorders messages, a transfer sends each byte once.
 """
+
+from typing import Final
 
 from leto.raft.actions import ReadSnapshotChunk
 from leto.raft.config import KIB
@@ -20,11 +30,11 @@ from leto.raft.state import State
 from leto.raft.traces.snapshots import SnapshotSendAbandoned, SnapshotSendStarted, SnapshotSent
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId
 
-HEARTBEATS_BEFORE_RESENDING = 5
-"""The base timeout for a chunk, in heartbeat intervals. It includes the follower's fsync."""
+HEARTBEATS_BEFORE_RESENDING: Final = 5
+"""For how many heartbeat intervals, at least, a chunk may be late on a network that reorders."""
 
-BYTES_PER_HEARTBEAT = 64 * KIB
-"""The assumed throughput of a slow link. A chunk's timeout grows with its size at this rate."""
+FIRST_CHUNK_BYTES: Final = 32 * KIB
+"""The size of a transfer's first chunk, and the smallest size to which chunks shrink."""
 
 
 def start_transfer(state: State, leader: Leader, progress: Progress) -> None:
@@ -36,12 +46,15 @@ def start_transfer(state: State, leader: Leader, progress: Progress) -> None:
         return  # wait for a snapshot with content, which the next heartbeat orders
     progress.become_snapshot(
         SnapshotTransfer(
-            state.new_id(), state.snapshot, offset=0, is_reading=False, requested_at=state.now
+            state.new_id(),
+            state.snapshot,
+            offset=0,
+            chunk_bytes=_smallest_chunk_bytes(state),
+            requested_at=state.now,
         )
     )
     state.trace(SnapshotSendStarted, progress.node_id, state.snapshot.last_included)
     _require_check(state, leader, progress)
-    _queue_chunk_read(state, progress)
     _read_queued_chunks(state)
 
 
@@ -63,40 +76,41 @@ def _require_check(state: State, leader: Leader, progress: Progress) -> None:
         progress.transfer.required_round = leader.round + 1
 
 
-def _is_held_back(state: State, progress: Progress, transfer: SnapshotTransfer) -> bool:
-    """Return whether the follower has lost acknowledged entries, or has yet to show otherwise."""
-    return state.config.checks_snapshot_receivers and (
-        progress.has_lost_entries or progress.acked_round < transfer.required_round
+def _can_receive(state: State, progress: Progress) -> bool:
+    """Return whether a follower responds, has disk space, and may be given a snapshot."""
+    return (
+        state.is_responsive(progress)
+        and not progress.is_disk_full
+        and not (state.config.checks_snapshot_receivers and progress.has_lost_entries)
     )
 
 
-def _queue_chunk_read(state: State, progress: Progress) -> None:
-    """Mark the follower's next chunk as waiting for capacity in the shared window."""
-    transfer = progress.transfer
-    assert transfer is not None, "a follower in snapshot mode must have a transfer"
-    transfer.is_waiting, transfer.requested_at = True, state.now
+def _queue_chunk_read(state: State, transfer: SnapshotTransfer) -> None:
+    """Mark the transfer's next chunk as waiting for capacity in the shared window."""
+    transfer.is_waiting, transfer.requested_at, transfer.overtaken_at = True, state.now, None
 
 
 def _read_queued_chunks(state: State) -> None:
     """Start reading the waiting chunks, as far as the shared window allows.
 
-    The longest-waiting transfer goes first, except that transfers that timed out go last. Sharing
-    the window leaves network and disk bandwidth for heartbeats and entries, however many followers
-    need a snapshot.
+    The longest-waiting transfer goes first, except that transfers that lost a chunk go last.
+    Sharing the window leaves network and disk bandwidth for heartbeats and entries, however many
+    followers need a snapshot. A follower that cannot receive holds no share of it.
     """
     leader = state.role
     assert isinstance(leader, Leader), "only a leader sends snapshots"
-    transfers = [p.transfer for p in leader.progress.values() if p.transfer is not None]
-    in_flight_bytes = sum(_current_chunk_size(state, t) for t in transfers if not t.is_waiting)
-    waiting = [
-        p.transfer
-        for p in leader.progress.values()
-        if p.transfer is not None
-        and p.transfer.is_waiting
-        and not _is_held_back(state, p, p.transfer)
-    ]
+    in_flight_bytes = 0
+    waiting: list[SnapshotTransfer] = []
+    for progress in leader.progress.values():
+        transfer = progress.transfer
+        if transfer is None or not _can_receive(state, progress):
+            continue
+        if not transfer.is_waiting:
+            in_flight_bytes += _current_chunk_size(transfer)
+        elif progress.acked_round >= transfer.required_round:
+            waiting.append(transfer)
     for transfer in sorted(waiting, key=lambda t: (t.was_lost, t.requested_at)):
-        size_bytes = _current_chunk_size(state, transfer)
+        size_bytes = _current_chunk_size(transfer)
         if (
             in_flight_bytes
             and in_flight_bytes + size_bytes > state.config.snapshot_bytes_in_flight_max
@@ -106,23 +120,40 @@ def _read_queued_chunks(state: State) -> None:
         _read_chunk(state, transfer)
 
 
-def _current_chunk_size(state: State, transfer: SnapshotTransfer) -> int:
-    """Return the size of the transfer's current chunk."""
-    remaining = transfer.snapshot.size_bytes - transfer.offset
-    return min(remaining, state.config.snapshot_chunk_bytes)
+def _current_chunk_size(transfer: SnapshotTransfer) -> int:
+    return min(transfer.snapshot.size_bytes - transfer.offset, transfer.chunk_bytes)
+
+
+def _smallest_chunk_bytes(state: State) -> int:
+    return min(FIRST_CHUNK_BYTES, state.config.snapshot_chunk_bytes)
+
+
+def _adapt_chunk_size(state: State, transfer: SnapshotTransfer) -> None:
+    """Double or halve the chunks, so that one occupies the link for under half an election timeout.
+
+    The fastest response so far stands for the round trip and the follower's sync, which a smaller
+    chunk would not shorten.
+    """
+    config, response_us = state.config, state.now - transfer.requested_at
+    if transfer.fastest_response_us is None or response_us < transfer.fastest_response_us:
+        transfer.fastest_response_us = response_us
+    transmission_us = response_us - transfer.fastest_response_us
+    if 4 * transmission_us < config.election_timeout_min_us:
+        transfer.chunk_bytes = min(2 * transfer.chunk_bytes, config.snapshot_chunk_bytes)
+    elif 2 * transmission_us > config.election_timeout_min_us:
+        transfer.chunk_bytes = max(transfer.chunk_bytes // 2, _smallest_chunk_bytes(state))
 
 
 def _read_chunk(state: State, transfer: SnapshotTransfer) -> None:
     """Emit `ReadSnapshotChunk` for the transfer's current chunk."""
-    transfer.is_waiting, transfer.is_reading, transfer.requested_at = False, True, state.now
-    transfer.required_round = 0
+    transfer.is_waiting, transfer.is_reading, transfer.required_round = False, True, 0
     state.snapshots.reading[transfer.id] = transfer.snapshot.last_included
     state.actions.append(
         ReadSnapshotChunk(
             transfer=transfer.id,
             last_included=transfer.snapshot.last_included,
             offset=transfer.offset,
-            size_bytes=_current_chunk_size(state, transfer),
+            size_bytes=_current_chunk_size(transfer),
         )
     )
 
@@ -141,6 +172,7 @@ def on_snapshot_chunk_read(state: State, event: SnapshotChunkRead) -> None:
         transfer = progress.transfer
         if transfer is not None and transfer.id == event.transfer and transfer.is_reading:
             transfer.is_reading, transfer.requested_at = False, state.now
+            transfer.sent_round = state.role.round
             message = InstallSnapshot(
                 term=state.current_term,
                 transfer=transfer.id,
@@ -161,46 +193,60 @@ def on_install_snapshot_response(
     progress = leader.progress.get(sender)
     if progress is None or message.match_index > state.log.last.index:
         return
-    progress.last_ack_at = state.now
+    progress.last_ack_at, progress.is_gone = state.now, False
     if progress.advance(message.match_index):
         leader.may_commit = True
         progress.matched_round = leader.round
     transfer = progress.transfer
     if transfer is None or transfer.id != message.transfer:
         return
-    # On a slow link, every response may arrive after its timeout, while the resend awaits a check.
-    if transfer.is_reading or (transfer.is_waiting and not transfer.required_round):
+    if transfer.is_reading or (transfer.is_waiting and not transfer.was_lost):
         return  # a late or duplicate response
     if message.match_index >= transfer.snapshot.last_included.index:
         state.trace(SnapshotSent, sender, transfer.snapshot.last_included)
         progress.become_probe(message.match_index + 1)
+    elif message.next_offset == transfer.offset:
+        return  # a duplicate: if it were answered, every later chunk would be sent twice
     elif 0 <= message.next_offset <= transfer.snapshot.size_bytes:
+        if not transfer.was_lost:  # otherwise it is unknown which copy was answered
+            _adapt_chunk_size(state, transfer)
         transfer.offset, transfer.was_lost = message.next_offset, False
-        _queue_chunk_read(state, progress)
+        _queue_chunk_read(state, transfer)
     _read_queued_chunks(state)
 
 
 def resend_lost_chunks(state: State, leader: Leader) -> None:
-    """Resend timed-out chunks, or abandon their transfer if a newer snapshot exists."""
+    """Resend the lost chunks, and abandon each stalled transfer if a newer snapshot exists.
+
+    This runs at every heartbeat.
+    """
     for progress in leader.progress.values():
         transfer = progress.transfer
         if transfer is None or transfer.is_reading:
             continue
-        timeout_heartbeats = (
-            HEARTBEATS_BEFORE_RESENDING
-            + _current_chunk_size(state, transfer) // BYTES_PER_HEARTBEAT
-        )
-        if (
-            state.now - transfer.requested_at
-            < timeout_heartbeats * state.config.heartbeat_interval_us
-        ):
-            continue
-        if state.snapshot is not None and transfer.snapshot != state.snapshot:
-            last_included = transfer.snapshot.last_included
-            state.trace(SnapshotSendAbandoned, progress.node_id, last_included)
+        is_lost = not transfer.is_waiting and _detect_loss(state, progress, transfer)
+        if transfer.snapshot != state.snapshot and (is_lost or not _can_receive(state, progress)):
+            state.trace(SnapshotSendAbandoned, progress.node_id, transfer.snapshot.last_included)
             progress.become_probe(progress.match_index + 1)  # start over with the newer snapshot
-        elif not transfer.is_waiting:
-            transfer.was_lost = True
+        elif is_lost:
+            transfer.was_lost, transfer.chunk_bytes = True, _smallest_chunk_bytes(state)
             _require_check(state, leader, progress)  # the follower may have restarted
-            _queue_chunk_read(state, progress)
+            _queue_chunk_read(state, transfer)
     _read_queued_chunks(state)
+
+
+def _detect_loss(state: State, progress: Progress, transfer: SnapshotTransfer) -> bool:
+    """Return whether the chunk in flight, or its response, was lost. Also set `overtaken_at`.
+
+    Once a later heartbeat is answered, the chunk has arrived if it ever will, and the follower only
+    has to sync it. A sync that takes longer than an election timeout silences the follower. So if
+    it still responds after that time, it is not writing the chunk.
+    """
+    if transfer.overtaken_at is None:
+        if progress.acked_round > transfer.sent_round:
+            transfer.overtaken_at = progress.last_ack_at
+        return False
+    config = state.config
+    return progress.last_ack_at - transfer.overtaken_at > max(
+        config.election_timeout_min_us, HEARTBEATS_BEFORE_RESENDING * config.heartbeat_interval_us
+    )

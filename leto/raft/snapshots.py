@@ -27,11 +27,12 @@ from leto.raft.actions import (
     TakeSnapshot,
     Unknown,
 )
+from leto.raft.apply_lag import ApplyLag
 from leto.raft.entries import CHECKPOINT_CHECKSUM, SnapshotMark
 from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import ReadFailed, SnapshotRequested, SnapshotRestored, SnapshotTaken
 from leto.raft.messages import InstallSnapshotResponse
-from leto.raft.progress import Progress
+from leto.raft.progress import Mode, Progress
 from leto.raft.roles import Leader
 from leto.raft.snapshot_state import OwnSnapshot, SnapshotRecordWrite
 from leto.raft.state import State
@@ -89,24 +90,27 @@ def _is_worth_compacting(state: State) -> bool:
     """Return whether to take a snapshot of a log that has reached one of its thresholds.
 
     The answer is yes once the entries applied since the last snapshot are larger than that
-    snapshot. Before that, an ordinary snapshot needs enough entries, and must not exceed the write
-    amplification limit. An on-disk state machine (`snapshots_on_demand`) instead waits until no
-    responsive follower needs the entries that would be compacted. Otherwise a long snapshot
-    transfer would end behind the log, and the next one would begin.
+    snapshot. Before that, a snapshot with content needs enough entries, and must not exceed the
+    write amplification limit. A leader also waits until no live follower needs the entries that
+    would be compacted. Otherwise a long snapshot transfer would end behind the log, and the next
+    one would begin.
     """
     snapshot, config = state.snapshot, state.config
     if snapshot is None or state.applied_bytes >= snapshot.size_bytes:
         return True
-    if not config.snapshots_on_demand:
-        entry_count = state.last_applied - snapshot.last_included.index
-        is_too_costly = (
-            0 < config.snapshot_amplification_max * state.applied_bytes < snapshot.size_bytes
-        )
-        return entry_count >= config.snapshot_after_entries and not is_too_costly
+    if not config.snapshots_on_demand and (
+        state.last_applied - snapshot.last_included.index < config.snapshot_after_entries
+        or 0 < config.snapshot_amplification_max * state.applied_bytes < snapshot.size_bytes
+    ):
+        return False
     last_compacted_id = _trailing_start(state, state.log.id_at(state.last_applied))
-    return all(
-        follower.match_index >= last_compacted_id.index for follower in _live_followers(state)
-    )
+    return all(_lacks_nothing(follower, last_compacted_id) for follower in _live_followers(state))
+
+
+def _lacks_nothing(follower: Progress, until: EntryId) -> bool:
+    """Return whether the entries up to `until` are stored on a follower, or are on their way."""
+    is_pipelined = follower.mode is Mode.REPLICATE
+    return (follower.next_index - 1 if is_pipelined else follower.match_index) >= until.index
 
 
 def take_snapshot_if_awaited(state: State) -> None:
@@ -151,11 +155,10 @@ def _live_followers(state: State) -> list[Progress]:
     """Return the followers of this leader that respond and have disk space."""
     if not isinstance(state.role, Leader):
         return []
-    responded_since = state.now - state.config.election_timeout_min_us
     return [
         follower
         for follower in state.role.progress.values()
-        if follower.last_ack_at >= responded_since and not follower.is_disk_full
+        if state.is_responsive(follower) and not follower.is_disk_full
     ]
 
 
@@ -216,18 +219,18 @@ def _take_snapshot(state: State) -> None:
     if not configuration.members:
         # The bootstrap configuration is not in the log. So a new node that replays the log from the
         # start has no configuration for a snapshot until it has applied one.
-        _reject_requests(state, Refusal.CONFIGURATION_UNKNOWN)
+        reject_snapshot_requests(state, Refusal.CONFIGURATION_UNKNOWN)
         return
     if configuration.member(state.node_id) is None and state.configurations.has_admitted(
         state.node_id, state.commit_index
     ):
         # This node was removed. A snapshot would erase the evidence that it was ever a member, and
         # it would then try to join again.
-        _reject_requests(state, Refusal.NOT_A_MEMBER)
+        reject_snapshot_requests(state, Refusal.NOT_A_MEMBER)
         return
     if configuration.splitting:
         # Splitting members need the log entries, not a snapshot; see `leto.raft.split`.
-        _reject_requests(state, Refusal.SPLIT_PENDING)
+        reject_snapshot_requests(state, Refusal.SPLIT_PENDING)
         return
     needs_content = not state.config.snapshots_on_demand or _is_content_awaited(state)
     state.snapshots.taking = OwnSnapshot(last_included, configuration, needs_content)
@@ -346,7 +349,7 @@ def _complete_requests(state: State) -> None:
         state.actions.append(Answer(request_id, done))
 
 
-def _reject_requests(state: State, refusal: Refusal) -> None:
+def reject_snapshot_requests(state: State, refusal: Refusal) -> None:
     """Reject all waiting snapshot requests."""
     snapshot_state = state.snapshots
     request_ids, snapshot_state.requested_by = snapshot_state.requested_by, []
@@ -422,9 +425,12 @@ def on_snapshot_restored(state: State, event: SnapshotRestored) -> None:
         )
     state.snapshots.restoring = None
     state.last_applied = last_included.index
+    state.apply_lag = ApplyLag()
     state.applied_bytes = 0
     # The snapshot skipped these proposals from an earlier leadership, so their results are unknown.
     while state.proposals and state.proposals[0][0].index <= last_included.index:
         _, request_id = state.proposals.popleft()
         state.actions.append(Answer(request_id, Unknown(state.leader)))
+    if not _is_snapshot_in_progress(state):
+        _complete_requests(state)  # they arrived during the `Apply` that preceded this restore
     _replace_damaged_data(state)

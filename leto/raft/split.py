@@ -21,6 +21,8 @@ Invariants:
 
 import attrs
 
+from leto.raft.actions import Refusal
+from leto.raft.apply_lag import ApplyLag
 from leto.raft.configuration import Configuration, MemberRole
 from leto.raft.election import FAILOVER_STEP_US
 from leto.raft.entries import Command, Entry
@@ -29,7 +31,8 @@ from leto.raft.events import SplitApplied
 from leto.raft.log_updates import extend_log, truncate_log
 from leto.raft.reads import reject_unapplied_reads
 from leto.raft.role_changes import become_follower
-from leto.raft.state import State
+from leto.raft.snapshots import reject_snapshot_requests
+from leto.raft.state import FastFailover, State
 from leto.raft.types import EntryId
 
 
@@ -51,7 +54,7 @@ def on_split_applied(state: State, event: SplitApplied) -> None:
             f"SplitApplied names entry {index}, but the configuration at that entry does not list"
             " this node as a splitting member"
         )
-    state.applying_index = 0
+    state.applying_index, state.apply_lag = 0, ApplyLag()
     state.commit_index = state.last_applied = index
     if state.log.last.index > index:
         truncate_log(state, index + 1)
@@ -65,9 +68,10 @@ def on_split_applied(state: State, event: SplitApplied) -> None:
     )
     state.write_queue.record_cluster(event.cluster_id)
     reject_unapplied_reads(state)  # their read indexes refer to the old cluster's log
-    state.promised_until = 0  # §6.4.1: the old leader's lease does not depend on a learner
+    reject_snapshot_requests(state, Refusal.SPLIT_PENDING)  # they waited for this `Apply`
+    state.promised_until = state.now  # §6.4.1: the old leader's lease does not depend on a learner
     # The new cluster has no leader yet, so its nodes campaign in turn, as in a fast failover.
-    state.fast_failover_until = state.now + state.config.election_timeout_max_us
+    state.fast_failover = FastFailover(state.now)
     role = become_follower(state, state.current_term, None)
     role.deadline = (
         state.now + (new_configuration.voters.index(state.node_id) + 1) * FAILOVER_STEP_US

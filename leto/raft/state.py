@@ -12,11 +12,13 @@ from typing import Final, ParamSpec
 import attrs
 
 from leto.raft.actions import Action, ReadEntries, Send, Trace
+from leto.raft.apply_lag import ApplyLag
 from leto.raft.config import Config
 from leto.raft.configuration import Configuration, ConfigurationHistory
 from leto.raft.entries import HardState, SnapshotMark
 from leto.raft.log import Log
 from leto.raft.messages import Message
+from leto.raft.progress import Progress
 from leto.raft.read_queue import FollowerReads, ReadableAt
 from leto.raft.roles import Follower, Leader, Role
 from leto.raft.snapshot_state import SnapshotState
@@ -25,10 +27,21 @@ from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Rng, Term
 from leto.raft.write_queue import WriteQueue
 
 Fields = ParamSpec("Fields")
-# The range of campaign timeouts in a fast failover: several times as long as an election takes
-# on busy nodes.
+# The range of campaign timeouts at the start of a fast failover: several times as long as an
+# election takes on busy nodes in one data centre.
 FAST_FAILOVER_TIMEOUT_MIN_US: Final = 50_000
 FAST_FAILOVER_TIMEOUT_MAX_US: Final = 150_000
+
+
+@attrs.define
+class FastFailover:
+    """A period in which the leader is known to be gone, so that voters campaign in turn.
+
+    It ends when a leader appears, or after the maximum election timeout. See `leto.raft.election`.
+    """
+
+    started_at: Micros
+    has_yielded: bool = False  # this node has let another candidate go first
 
 
 @attrs.define(kw_only=True)
@@ -51,6 +64,7 @@ class State:
     commit_index: Index
     last_applied: Index
     applying_index: Index = 0  # the last index of the pending `Apply`, or 0
+    apply_lag: ApplyLag = attrs.field(factory=ApplyLag)
     applied_bytes: int = 0  # the size of the entries applied since the last snapshot
     # The requests for which this node appended an entry as leader, in log order. Each is answered
     # when its entry is applied.
@@ -63,7 +77,7 @@ class State:
     follower_reads: FollowerReads = attrs.field(factory=FollowerReads)
     reads_awaiting_apply: deque[ReadableAt] = attrs.field(factory=deque[ReadableAt])
     ids_issued: int = 0
-    fast_failover_until: Micros = 0  # campaigns use short timeouts until then: the leader died
+    fast_failover: FastFailover | None = None
     promised_until: Micros = 0  # the lease promise: the node does not vote until then (§6.4.1)
     disk_full_since: Micros | None = None  # None while the disk has free space
     has_disk_reserve: bool = False  # commands that free space may use the reserve of a full disk
@@ -107,11 +121,27 @@ class State:
         return self.write_queue.has_hung(self.now, self.config.election_timeout_min_us)
 
     @property
+    def current_failover(self) -> FastFailover | None:
+        """The fast failover, unless there is none or its time is over."""
+        failover = self.fast_failover
+        if (
+            failover is None
+            or self.now - failover.started_at >= self.config.election_timeout_max_us
+        ):
+            return None
+        return failover
+
+    @property
     def was_admitted(self) -> bool:
         """True if this node is, or ever was, in a configuration that is certainly committed."""
         return self.hard_state.was_admitted or self.configurations.has_admitted(
             self.node_id, self.commit_index
         )
+
+    def is_responsive(self, follower: Progress) -> bool:
+        """Return whether a follower has responded within an election timeout, and still lives."""
+        silence_us = self.now - follower.last_ack_at
+        return silence_us <= self.config.election_timeout_min_us and not follower.is_gone
 
     def election_timeout(self) -> Micros:
         """Return a random election timeout (§3.4).
@@ -128,12 +158,17 @@ class State:
     def campaign_timeout(self) -> Micros:
         """Return a random timeout for a pre-vote or an election; a short one in a fast failover.
 
-        The randomness separates two candidates that have split the vote (§3.4).
+        The randomness separates two candidates that have split the vote (§3.4). The short timeout
+        grows by the time that the failover has taken so far. That time includes this node's round
+        trips and syncs, so the timeout suits a slow network or disk without a setting.
         """
-        if self.now >= self.fast_failover_until:
-            return self.election_timeout()
-        spread = FAST_FAILOVER_TIMEOUT_MAX_US - FAST_FAILOVER_TIMEOUT_MIN_US
-        return FAST_FAILOVER_TIMEOUT_MIN_US + int(self.rng.random() * spread)
+        ordinary_us, failover = self.election_timeout(), self.current_failover
+        if failover is None:
+            return ordinary_us
+        elapsed_us = max(0, self.now - failover.started_at)
+        spread_us = FAST_FAILOVER_TIMEOUT_MAX_US - FAST_FAILOVER_TIMEOUT_MIN_US + elapsed_us
+        short_us = FAST_FAILOVER_TIMEOUT_MIN_US + elapsed_us + int(self.rng.random() * spread_us)
+        return min(short_us, ordinary_us)
 
     def new_id(self) -> int:
         """Return an id that this node has never used before, even before a restart.

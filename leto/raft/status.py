@@ -16,7 +16,7 @@ from leto.raft.forced_recovery import without_quorum_since
 from leto.raft.progress import Mode
 from leto.raft.reads import pending_read_ids
 from leto.raft.replication import check_disk_space
-from leto.raft.roles import Follower, Leader
+from leto.raft.roles import Follower, Leader, TransferReason
 from leto.raft.state import State
 from leto.raft.types import EntryId, Index, Micros, NodeId, Term
 
@@ -308,21 +308,18 @@ class Status:
 
     @property
     def is_transferring_for_full_disk(self) -> bool:
-        """True if the leader has started a leadership transfer because full disks block commits.
-
-        A transfer that the leader starts by itself has no request id. Its only other reason is a
-        hand-back to a voter with a higher priority.
-        """
-        role = self._state.role
-        transfer = role.leadership_transfer if isinstance(role, Leader) else None
-        return transfer is not None and transfer.request_id is None and not transfer.is_hand_back
+        """True if the leader has started a leadership transfer because full disks block commits."""
+        return self._is_transferring_for(TransferReason.DISK_FULL)
 
     @property
     def is_handing_back(self) -> bool:
         """True if the leader has started a leadership transfer to a voter of a higher priority."""
+        return self._is_transferring_for(TransferReason.HAND_BACK)
+
+    def _is_transferring_for(self, reason: TransferReason) -> bool:
         role = self._state.role
         transfer = role.leadership_transfer if isinstance(role, Leader) else None
-        return transfer is not None and transfer.is_hand_back
+        return transfer is not None and transfer.reason is reason
 
     @property
     def leased_until(self) -> Micros | None:

@@ -5,17 +5,18 @@ TimeoutNow. If the target does not take over in time, the leader resumes normal 
 also starts a transfer by itself if it cannot commit commands because its own disk, or too many of
 its followers' disks, are full. With `Config.hand_back_after_us`, it also hands the leadership back
 to a voter with a higher priority. The target of such an automatic transfer first runs a pre-vote,
-so one that cannot win does not end the term.
+so one that cannot win does not end the term. Lastly, a leader that is removed from the cluster
+transfers its leadership before it steps down, so that writes need not wait for an election timeout.
 
 Invariants:
     1. TimeoutNow is sent only when the leader's whole log is durable on the target.
     2. A leader that has sent TimeoutNow serves no lease reads for the rest of its term, because
        voters ignore their lease promise in a transfer.
-    3. A node with many unapplied entries is never the target, because the cluster could serve no
-       commands until it had applied them. A target with a few applies them first.
-    4. A leader starts a transfer by itself only after full disks have blocked commands for an
-       election timeout, or to hand back. Either succeeds only if a quorum with free space would
-       vote for the target.
+    3. A node whose state machine is lagging is never the target, because the cluster could serve no
+       commands until it had caught up. A target with a few unapplied entries applies them first.
+    4. A leader that is a voter starts a transfer by itself only after full disks have blocked
+       commands for an election timeout, or to hand back. Either succeeds only if a quorum with free
+       space would vote for the target.
     5. A hand-back goes only to a higher priority, so the leadership comes to rest.
 """
 
@@ -27,13 +28,14 @@ from leto.raft.events import TransferRequested
 from leto.raft.messages import TimeoutNow
 from leto.raft.progress import Mode, Progress
 from leto.raft.replication import check_disk_space, is_caught_up, quorum_lacks_space
-from leto.raft.roles import Follower, Leader, LeadershipTransfer
+from leto.raft.roles import DeferredTakeover, Follower, Leader, LeadershipTransfer, TransferReason
 from leto.raft.state import State
 from leto.raft.traces.cluster import TransferAsked, TransferGivenUp, TransferStarted
 from leto.raft.traces.reads import LeaseVoided
 from leto.raft.types import NodeId, RequestId
 
 _HAND_BACK_DOUBLINGS_MAX: Final = 6
+_REASONS_WITH_PRE_VOTE: Final = (TransferReason.DISK_FULL, TransferReason.HAND_BACK)
 
 
 def on_transfer_requested(state: State, event: TransferRequested) -> None:
@@ -48,7 +50,7 @@ def on_transfer_requested(state: State, event: TransferRequested) -> None:
         if target is None or not _can_lead(state, leader, target):
             _complete_request(state, event.request_id, Refused(Refusal.CANNOT_LEAD, state.leader))
         else:
-            _start_transfer(state, leader, event.request_id, target)
+            _start_transfer(state, leader, target, TransferReason.REQUESTED, event.request_id)
 
 
 def transfer_if_disk_full(state: State, leader: Leader) -> None:
@@ -76,7 +78,7 @@ def transfer_if_disk_full(state: State, leader: Leader) -> None:
     if target is None or not _follower_has_space(state, leader, leader.progress[target]):
         return
     if state.configuration.has_quorum(may_have_space):
-        _start_transfer(state, leader, None, target)
+        _start_transfer(state, leader, target, TransferReason.DISK_FULL)
 
 
 def hand_back_if_due(state: State, leader: Leader) -> None:
@@ -96,18 +98,29 @@ def hand_back_if_due(state: State, leader: Leader) -> None:
         elif progress.hand_back_at is None:
             doublings = min(progress.failed_transfer_count, _HAND_BACK_DOUBLINGS_MAX)
             progress.hand_back_at = now + (config.hand_back_after_us << doublings)
-        elif (
-            now >= progress.hand_back_at
-            # Do not stop writes for a follower that may just have failed.
-            and now - progress.last_ack_at <= 2 * config.heartbeat_interval_us
-        ):
+        elif now >= progress.hand_back_at and not _may_have_just_failed(state, progress):
             ready_targets.append((priority, progress.match_index, node_id))
     is_changing_members = (
         leader.is_changing_membership or state.configurations.effective_index > state.commit_index
     )
     if ready_targets and not is_changing_members and check_disk_space(state, leader) is None:
         _, _, target = max(ready_targets)
-        _start_transfer(state, leader, None, target, is_hand_back=True)
+        _start_transfer(state, leader, target, TransferReason.HAND_BACK)
+
+
+def hand_over_after_removal(state: State, leader: Leader) -> bool:
+    """Make one attempt to transfer a removed leader's leadership; return whether that is over.
+
+    Departure: in §4.2.2, the leader steps down as soon as its removal is committed.
+    """
+    if leader.leadership_transfer is None and not leader.has_sought_successor:
+        target = _best_target(state, leader)
+        if target is not None:
+            _start_transfer(state, leader, target, TransferReason.REMOVED)
+            send_timeout_now_when_ready(state, leader)
+    leader.has_sought_successor = True
+    transfer = leader.leadership_transfer
+    return transfer is None or transfer.has_sent_timeout_now
 
 
 def _is_ready_to_take_over(state: State, leader: Leader, progress: Progress) -> bool:
@@ -118,6 +131,11 @@ def _is_ready_to_take_over(state: State, leader: Leader, progress: Progress) -> 
         and is_caught_up(state, progress)
         and _follower_has_space(state, leader, progress)
     )
+
+
+def _may_have_just_failed(state: State, progress: Progress) -> bool:
+    """Return whether a follower has missed a heartbeat, so that a transfer to it is a risk."""
+    return state.now - progress.last_ack_at > 2 * state.config.heartbeat_interval_us
 
 
 def _priority_of(state: State, node_id: NodeId) -> int:
@@ -137,18 +155,20 @@ def send_timeout_now_when_ready(state: State, leader: Leader) -> None:
         state.trace(TransferAsked, transfer.to)
         if state.configuration.lease_us:
             state.trace(LeaseVoided)
-        # In an automatic transfer, the target first runs a pre-vote among the nodes with space.
-        needs_space = transfer.request_id is None
+        needs_space = transfer.reason in _REASONS_WITH_PRE_VOTE
         state.send(transfer.to, TimeoutNow(term=state.current_term, needs_space=needs_space))
 
 
 def abort_if_timed_out(state: State, leader: Leader) -> None:
     """Abort a leadership transfer that has passed its deadline, and answer its request (§3.10).
 
-    Also delay the next automatic transfer, which full disks would trigger, by an election timeout.
+    Abort it earlier if the target has fallen silent or is lagging, because no writes are accepted
+    meanwhile. Also delay the next transfer that full disks would trigger by an election timeout.
     """
     transfer = leader.leadership_transfer
-    if transfer is not None and state.now >= transfer.deadline:
+    if transfer is not None and (
+        state.now >= transfer.deadline or not _can_lead(state, leader, transfer.to)
+    ):
         leader.leadership_transfer = None
         leader.disk_full_transfer_at = state.now + state.config.election_timeout_max_us
         leader.progress[transfer.to].failed_transfer_count += 1
@@ -173,9 +193,8 @@ def on_leadership_ended(state: State, leader: Leader) -> None:
 def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
     """Start an election at the leader's request (§3.10).
 
-    If there are unapplied entries, the election waits until they are applied, but at most until
-    `takeover_deadline`. If the leader has started the transfer itself (`needs_space`), start with
-    a pre-vote among the nodes that have free space.
+    If there are unapplied entries, the election waits until they are applied, but at most for an
+    election timeout.
     """
     role = state.role
     if (
@@ -184,35 +203,45 @@ def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
         or not state.configuration.is_voter(state.node_id)
     ):
         return
-    if message.needs_space:
-        if state.has_disk_space:
-            start_disk_space_pre_vote(state, role)
-    elif state.has_unapplied_entries:
-        role.takeover_deadline = state.now + state.config.election_timeout_min_us
+    if state.has_unapplied_entries:
+        deadline = state.now + state.config.election_timeout_min_us
+        role.deferred_takeover = DeferredTakeover(message=message, deadline=deadline)
     else:
-        start_election(state, is_transfer=True)
+        _take_over(state, role, message)
 
 
 def on_log_applied(state: State, role: Follower) -> None:
-    """Start the election that TimeoutNow requested, if it waited for entries to be applied.
+    """Start the election that TimeoutNow requested, if it waited for entries to be applied."""
+    takeover = role.deferred_takeover
+    if takeover is not None:
+        role.deferred_takeover = None
+        if state.now < takeover.deadline:
+            _take_over(state, role, takeover.message)
 
-    `takeover_deadline` is when that request expires, and is 0 if there was none.
-    """
-    if state.now < role.takeover_deadline:
+
+def _take_over(state: State, role: Follower, message: TimeoutNow) -> None:
+    """Start the election, or a pre-vote among the nodes with free space if the message says so."""
+    if not message.needs_space:
         start_election(state, is_transfer=True)
+    elif state.has_disk_space:
+        start_disk_space_pre_vote(state, role)
 
 
 def _start_transfer(
     state: State,
     leader: Leader,
-    request_id: RequestId | None,
     target: NodeId,
-    *,
-    is_hand_back: bool = False,
+    reason: TransferReason,
+    request_id: RequestId | None = None,
 ) -> None:
-    """Begin a transfer to `target`. `request_id` is None if the leader started it by itself."""
-    deadline = state.now + state.config.election_timeout_max_us
-    leader.leadership_transfer = LeadershipTransfer(request_id, target, deadline, is_hand_back)
+    """Begin a transfer to `target`. From now on, the leader rejects proposals."""
+    config = state.config
+    # A removed leader that waits delays the election that would follow without a transfer.
+    is_removed = reason is TransferReason.REMOVED
+    timeout_us = config.election_timeout_min_us if is_removed else config.election_timeout_max_us
+    leader.leadership_transfer = LeadershipTransfer(
+        target, reason, state.now + timeout_us, request_id
+    )
     state.trace(TransferStarted, target)
 
 
@@ -225,15 +254,19 @@ def _complete_request(state: State, request_id: RequestId | None, outcome: Outco
 def _best_target(state: State, leader: Leader) -> NodeId | None:
     """Return the most suitable follower to become leader, or None if none is eligible.
 
-    Prefer, in this order: free disk space, fewer failed transfers, a higher priority, a longer
-    matching log, and a lower id.
+    Prefer, in this order: free disk space, a fresh response, fewer failed transfers, a higher
+    priority, a longer matching log, and a lower id.
     """
 
-    def rank(progress: Progress) -> tuple[bool, int, int, int, int]:
-        priority = _priority_of(state, progress.node_id)
-        has_space = _follower_has_space(state, leader, progress)
-        failure_count = progress.failed_transfer_count
-        return has_space, -failure_count, priority, progress.match_index, -progress.node_id
+    def rank(progress: Progress) -> tuple[int, ...]:
+        return (
+            int(_follower_has_space(state, leader, progress)),
+            -int(_may_have_just_failed(state, progress)),
+            -progress.failed_transfer_count,
+            _priority_of(state, progress.node_id),
+            progress.match_index,
+            -progress.node_id,
+        )
 
     candidates = [p for p in leader.progress.values() if _can_lead(state, leader, p.node_id)]
     return max(candidates, key=rank).node_id if candidates else None
@@ -244,19 +277,25 @@ def _follower_has_space(state: State, leader: Leader, progress: Progress) -> boo
 
     It has responded in this term if it stores the no-op entry with which the term began.
     """
-    is_responsive = state.now - progress.last_ack_at < state.config.election_timeout_min_us
-    return is_responsive and progress.match_index >= leader.noop_index and not progress.is_disk_full
+    return (
+        state.is_responsive(progress)
+        and progress.match_index >= leader.noop_index
+        and not progress.is_disk_full
+    )
 
 
 def _can_lead(state: State, leader: Leader, node_id: NodeId) -> bool:
-    """Return whether the node is a voter with a priority above 0 that is not far behind."""
-    member = state.configuration.member(node_id)
+    """Return whether the node is a live voter with a priority above 0 that is not far behind.
+
+    A voter that a joint configuration is removing does not count.
+    """
     progress = leader.progress.get(node_id)
     return (
-        member is not None
-        and member.is_voter
-        and member.priority > 0
+        node_id in state.configuration.voters
+        and _priority_of(state, node_id) > 0
         and progress is not None
+        and state.is_responsive(progress)
+        and not progress.has_lost_entries
         and progress.mode is not Mode.SNAPSHOT
         and not progress.is_lagging
     )

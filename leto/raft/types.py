@@ -11,7 +11,7 @@ Index: TypeAlias = int
 """A position in the log. The first entry has index 1; 0 is the position before it."""
 
 Micros: TypeAlias = int
-"""A duration, or a time of a monotonic clock with an arbitrary origin, in microseconds."""
+"""A duration, or a time of a monotonic clock, in microseconds. Times may be negative."""
 
 NodeId = NewType("NodeId", int)
 """A 64-bit node id. It is created with the node's data, so a wiped node gets a new id."""

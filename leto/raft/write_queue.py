@@ -72,9 +72,16 @@ class WriteQueue:
         self._ensure_next_write().hard_state = hard_state
 
     def record_truncation(self, index: Index) -> None:
-        """Add a truncation at `index` to the next write, and lower the durable index."""
-        write = self._ensure_next_write()
-        assert not self._appended, "a write must truncate before it appends"
+        """Add a truncation at `index` to the next write, and lower the durable index.
+
+        A write truncates before it appends. But a leader that is deposed within a batch of events
+        may already have added entries to this write, so those from `index` on are taken out again.
+        """
+        write, appended = self._ensure_next_write(), self._appended
+        if appended and appended[0].id.index < index:
+            del appended[index - appended[0].id.index :]
+            return
+        appended.clear()
         assert write.truncate_from is None, "a write can truncate only once"
         write.truncate_from = index
         self.durable_index = min(self.durable_index, index - 1)

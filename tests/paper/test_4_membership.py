@@ -120,9 +120,10 @@ def test_any_server_of_either_configuration_may_lead_meanwhile():
 
     pass_patience(cluster)
     cluster[3].tick()
+    while not cluster[3].plays(RoleName.LEADER):
+        assert any([*(host.work() for host in cluster.hosts.values()), cluster.deliver()])
     cluster.settle()
 
-    assert (2, NodeId(3)) == (cluster[2].term, cluster[2].status.leader)
     assert (1, 2, 4) == voters(cluster[2])
     assert RoleName.FOLLOWER is cluster[3].role  # it was to leave, and has
 

@@ -169,9 +169,9 @@ class Host:
 
     # --- events ---------------------------------------------------------------------
 
-    def handle(self, event, *, after=0):
+    def handle(self, event, *, after=0, is_last=True):
         self.now += after
-        actions = self.node.handle(event, self.now)
+        actions = self.node.handle(event, self.now, is_last=is_last)
         for action in actions:
             self._note(action)
         return actions

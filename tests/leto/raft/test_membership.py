@@ -17,7 +17,9 @@ from leto.raft.configuration import (
 from leto.raft.events import TransferRequested
 from leto.raft.leases import LEASE_MAX_US
 from leto.raft.types import EntryId, NodeId
-from tests.support.hosts import matched
+from leto.wire import decode_stored, encode_stored
+from tests.support.hosts import matched, member
+from tests.support.situations import led
 
 VOTER, LEARNER, JOINING = MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING
 
@@ -203,3 +205,34 @@ def test_a_member_that_is_added_again_is_not_forgotten(cluster, make):
         cluster.beat(1)
 
     assert [2, 3] == [follower.node_id for follower in leader.status.followers]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"node_id": 1 << 64},
+        {"node_id": -1},
+        {"priority": -1},
+        {"priority": 1 << 32},
+        {"name": "é" * (1 << 15)},
+        {"address": "\ud800"},
+    ],
+)
+def test_a_member_that_could_not_be_stored_is_refused(fields):
+    leader = led()[1]
+
+    request = leader.change(AddMember(attrs.evolve(member(4, MemberRole.LEARNER), **fields)))
+
+    assert Refused(Refusal.INVALID_MEMBER, NodeId(1)) == leader.answers[request]
+
+
+def test_the_largest_member_that_is_accepted_can_be_stored():
+    leader = led()[1]
+    largest = attrs.evolve(member((1 << 64) - 1), priority=(1 << 32) - 1, name="n" * 65_535)
+
+    refused = leader.change(ChangePriority(NodeId(2), -1))
+    leader.change(AddMember(largest))
+
+    assert Refused(Refusal.INVALID_MEMBER, NodeId(1)) == leader.answers[refused]
+    (entry,) = leader.writes[0].entries
+    assert entry == decode_stored(encode_stored(entry))

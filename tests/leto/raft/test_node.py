@@ -18,7 +18,8 @@ from leto.raft.node import Node
 from leto.raft.traces import Reason
 from leto.raft.traces.elections import SteppedDown
 from leto.raft.types import EntryId, NodeId
-from tests.support.hosts import append, matched
+from tests.support.hosts import Make, append, entry, matched
+from tests.support.situations import led
 from tests.support.values import any_message
 
 # --- several events at a time ---------------------------------------------------------
@@ -48,6 +49,37 @@ def test_what_has_waited_is_done_before_the_disk_fails(cluster):
     leader.fail()
 
     assert [b"x"] == [one.payload.data for one in leader.applies[0].entries]
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        append(entry(2, 2), prev=EntryId(1, 1), term=2),
+        append(entry(3, 2), prev=EntryId(1, 2), term=2),
+        append(entry(4, 2), prev=EntryId(1, 3), term=2),
+        append(entry(5, 2), prev=EntryId(1, 4), term=2),
+        messages.InstallSnapshot(
+            term=2,
+            transfer=1,
+            snapshot=SnapshotMark(
+                last_included=EntryId(2, 9), configuration=Make.configuration(1, 2, 3)
+            ),
+            offset=0,
+            data=b"",
+        ),
+    ],
+)
+def test_a_leader_that_is_deposed_within_a_batch_stores_the_same_log_as_without_batches(message):
+    def stored(*, is_last):
+        leader = led()[1]
+        leader.propose(b"a")
+        proposals = tuple(events.Proposal(leader.new_request(), data) for data in (b"b", b"c"))
+        leader.handle(events.CommandsProposed(proposals), is_last=is_last)
+        leader.receive(2, message)
+        leader.written()
+        return leader.disk, leader.answers, leader.status.durable_index
+
+    assert stored(is_last=True) == stored(is_last=False)
 
 
 # --- the caller's mistakes -----------------------------------------------------------

@@ -8,7 +8,6 @@ import pytest
 from leto.raft.entries import SnapshotMark, SnapshotPart
 from leto.raft.events import DiskSpaceChanged
 from leto.raft.messages import InstallSnapshot, InstallSnapshotResponse
-from leto.raft.snapshot_sending import HEARTBEATS_BEFORE_RESENDING
 from leto.raft.types import EntryId, NodeId
 from tests.support.hosts import Host, append
 from tests.support.situations import KEEP_NOTHING, behind, chunk, until_transfer
@@ -137,7 +136,7 @@ def test_a_part_of_another_content_is_found_out_and_received_anew():
     restarted.disk.contents = follower.disk.contents
     cluster.hosts[NodeId(3)] = restarted
 
-    for _ in range(HEARTBEATS_BEFORE_RESENDING + 5):
+    for _ in range(15):
         cluster.beat(1)
 
     assert b"abcdefghi" == restarted.disk.contents[EntryId(1, 3)]

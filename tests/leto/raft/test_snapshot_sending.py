@@ -8,7 +8,6 @@ from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import SnapshotChunkRead
 from leto.raft.messages import InstallSnapshot, InstallSnapshotResponse
 from leto.raft.progress import Mode
-from leto.raft.snapshot_sending import BYTES_PER_HEARTBEAT, HEARTBEATS_BEFORE_RESENDING
 from leto.raft.types import EntryId, NodeId
 from tests.support.hosts import append
 from tests.support.situations import KEEP_NOTHING, behind, until_transfer
@@ -96,7 +95,7 @@ def test_who_does_not_answer_leaves_its_turn_to_who_waits(needy):
     needy.settle()
     assert EntryId(1, 3) not in needy[5].disk.contents
 
-    for _ in range(HEARTBEATS_BEFORE_RESENDING):
+    for _ in range(11):  # an election timeout
         needy.beat(1)
 
     assert b"abcdefghijkl" == needy[5].disk.contents[EntryId(1, 3)]
@@ -117,25 +116,13 @@ def leader_transfer(leader, number):
     return role.progress[NodeId(number)].transfer
 
 
-def test_a_slow_link_has_time_for_a_large_chunk(make):
-    config = attrs.evolve(KEEP_NOTHING, snapshot_chunk_bytes=5 * BYTES_PER_HEARTBEAT)
-    cluster = make.cluster(1, 2, 3, config=config)
-    leader = cluster.elect(1)
-    cluster.cut_off = {3}
-    leader.propose(bytes(5 * BYTES_PER_HEARTBEAT))
-    cluster.settle()
-    leader.request_snapshot()
-    cluster.settle()
-    cluster.cut_off = set()
-    leader.tick()
-    while not leader.chunk_reads:
-        cluster.deliver()
-    cluster.cut_off = {3}
-    cluster.settle()
+def test_a_duplicate_response_causes_no_second_chunk(cluster):
+    leader = until_transfer(cluster)
+    wanted = InstallSnapshotResponse(term=1, transfer=leader.chunk_reads[0].transfer, next_offset=4)
+    leader.read_chunk()
 
-    for _ in range(HEARTBEATS_BEFORE_RESENDING + 4):
-        cluster.beat(1)
-    assert not leader_transfer(leader, 3).was_lost
+    for _ in range(2):
+        leader.receive(3, wanted)
+        leader.work_all()
 
-    cluster.beat(1)
-    assert leader_transfer(leader, 3).was_lost
+    assert [0, 4] == [chunk.offset for chunk in leader.sent(InstallSnapshot)]

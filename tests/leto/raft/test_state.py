@@ -5,7 +5,7 @@ import pytest
 
 from leto.raft.configuration import Configuration
 from leto.raft.role_changes import become_follower
-from leto.raft.state import FAST_FAILOVER_TIMEOUT_MAX_US, FAST_FAILOVER_TIMEOUT_MIN_US
+from leto.raft.state import FAST_FAILOVER_TIMEOUT_MAX_US, FAST_FAILOVER_TIMEOUT_MIN_US, FastFailover
 from leto.raft.types import NodeId
 
 
@@ -39,7 +39,7 @@ def test_patience_is_longer_for_each_step_below_the_best_priority(make):
 
 
 def test_a_campaign_for_a_dead_leaders_place_is_repeated_soon(state):
-    state.fast_failover_until = 1_000_000
+    state.fast_failover = FastFailover(state.now)
 
     hurried = [state.campaign_timeout() for _ in range(100)]
 
@@ -48,15 +48,17 @@ def test_a_campaign_for_a_dead_leaders_place_is_repeated_soon(state):
         for timeout in hurried
     )
     assert len(set(hurried)) > 50
-    state.now = 1_000_000
+    state.now += 200_000
+    assert state.campaign_timeout() >= 200_000 + FAST_FAILOVER_TIMEOUT_MIN_US
+    state.now += state.config.election_timeout_max_us
     assert state.campaign_timeout() >= state.config.election_timeout_min_us
 
 
 def test_whoever_follows_again_is_in_no_hurry(state):
-    state.fast_failover_until = 1_000_000
+    state.fast_failover = FastFailover(state.now)
     become_follower(state, 1, None)
-    still = state.fast_failover_until
+    still = state.current_failover
 
     become_follower(state, 1, NodeId(2))
 
-    assert (1_000_000, 0) == (still, state.fast_failover_until)
+    assert (FastFailover(state.now), None) == (still, state.current_failover)
