@@ -7,8 +7,6 @@ Each call of `handle_all` is one *turn*, which has four phases:
     3. Run the log and the frontends until both are idle.
     4. Return the actions: one per link and per client with all of its output, then the disk jobs.
 
-This module also implements graceful shutdown.
-
 A write passes through `clients.connections` (parsing), `keys.routing`, `keys.submission`,
 `log.batches`, `log.proposer` on the leader (one log entry), `log.raft_driver` (the Raft core),
 `log.applier` (the state machine), `log.pending` (the reply) and `clients.connections` again
@@ -19,10 +17,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, assert_never
 
+from leto.server.admin.shutdown import Shutdown, reject_new_requests
 from leto.server.host.host import EXIT_FAILED, Host
 from leto.server.host.links import Links
 from leto.server.host.shared_port import shared_port_acceptor
-from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.machine_files import as_machine_files
 from leto.server.log.member import FrontendMessage, LocalMember, LogListener
@@ -92,7 +90,7 @@ class ServerLoop(LogListener):
         self._observer = observer
         self._links = Links(host)
         self._member: LocalMember | None = None  # None until the node has booted
-        self._stop_timer = Timer(host.timers, lambda: self.terminate(exit_code=0, message=""))
+        self._shutdown: Shutdown | None = None  # set once a graceful stop has been requested
         self._has_stopped = False
 
     @property
@@ -323,40 +321,18 @@ class ServerLoop(LogListener):
         if links.outgoing and not self._has_stopped:
             links.flush()
         self._frontend.end_turn()
-        if self._stop_timer.deadline is not None and not self._has_stopped:
-            self._stop_if_drained()
+        if self._shutdown is not None and not self._has_stopped:
+            self._shutdown.advance()
 
     # --- shutdown ----------------------------------------------------------------------
 
     def _begin_shutdown(self, reason: str) -> None:
-        """Start a graceful shutdown: reject new requests and transfer leadership.
-
-        The stop timer bounds the shutdown, so it has a deadline only once a shutdown has begun.
-        """
-        if self._stop_timer.deadline is not None:
-            return  # a repeated request must not extend the shutdown deadline
-        self._turn.log_info("stopping", reason=reason)
-        self._reject_all()
-        self._stop_timer.set_in(self._host.settings.limits.stop_within_us)
-        if self._member is not None:
-            self._member.transfer_before_shutdown()
-
-    def _reject_all(self) -> None:
-        """Reject all future requests, and the queued ones that have not been sent to the log."""
-        self._log.admission.stop()
-        self._frontend.reject_all(errors.STOPPING)
-        self._log.batches.reject_unsent(errors.STOPPING)
-
-    def _stop_if_drained(self) -> None:
-        """Finish a graceful shutdown if no reply or leadership transfer is pending."""
-        has_pending_replies = (
-            self._log.deadlines.has_pending or self._frontend.clients.has_partial_reply
-        )
-        if not (
-            has_pending_replies
-            or (self._member is not None and self._member.is_transferring_for_shutdown)
-        ):
-            self.terminate(exit_code=0, message="")
+        """Start a graceful stop. A repeated request does not extend its deadline."""
+        if self._shutdown is None:
+            self._turn.log_info("stopping", reason=reason)
+            self._shutdown = Shutdown(
+                self._host, self._log, self._frontend, lambda: self.terminate(0, "")
+            )
 
     def terminate(self, exit_code: int, message: str) -> None:
         """Fail all pending requests, close the links to peers, and emit the `Stop` order.
@@ -370,7 +346,8 @@ class ServerLoop(LogListener):
         if self._has_stopped:
             return
         self._has_stopped = True
-        self._reject_all()
+        reject_new_requests(self._log, self._frontend)
+        self._log.batches.reject_unsent(errors.STOPPING)
         self._log.deadlines.time_out_until(self._turn.now)
         while self._frontend.clients.flush():
             pass

@@ -2,6 +2,7 @@
 
 Reading order:
 - `frontend` wires these modules together, and `status` is the view of the node that they share.
+  `shutdown` stops the node gracefully.
 - `health` has the health checks, each of which may find a `condition`. `health_monitor` logs those,
   and feeds the `progress_history` by which lag is measured in time.
 - `info` serves INFO, and `check_result` holds the result of the last consistency check.

@@ -130,6 +130,10 @@ class AdminFrontend:
         """Return whether the node should take a snapshot now to free the log's memory."""
         return False
 
+    def drain_clients(self) -> None:
+        """Finish the clients' requests that have arrived, and ignore later ones: see `shutdown`."""
+        self.clients.drain()
+
     def reject_all(self, error: ErrorReply) -> None:
         """Fail the waiting requests that are not in the log's queues; this frontend has none."""
 

@@ -31,6 +31,9 @@ _PROTOCOL_WARNING_INTERVAL_US: Final = 1_000_000
 _MAXCLIENTS_WARNING_INTERVAL_US: Final = 60_000_000
 _IDLE_CHECK_INTERVAL_US: Final = 1_000_000
 _CLIENTS_ALWAYS_ACCEPTED: Final = 128  # regardless of memory, so that an operator can connect
+# After a closed connection, another node could not tell whether its write was applied. So a
+# stopping node rejects its requests instead.
+_MODES_OF_NODES: Final = (ClientMode.NODE, ClientMode.SHARD)
 _CLIENT_MODES: Final = {
     WriteMode.MOVED: ClientMode.CLUSTER,
     WriteMode.READONLY: ClientMode.SENTINEL,
@@ -73,6 +76,7 @@ class ClientTable(ConnectionOwner):
         self._large_parse_turn = 0  # the last turn in which a large request was parsed
         self.flush_queue: list[ClientConnection] = []
         self._idle_timer = Timer(host.timers, self._close_idle)
+        self._is_draining = False
         self._next_protocol_warning_at = 0
         self._next_maxclients_warning_at = 0
 
@@ -112,6 +116,24 @@ class ClientTable(ConnectionOwner):
         """True if a large reply to some client has been sent only in part."""
         return any(client.replies.partly_sent is not None for client in self.connected.values())
 
+    @property
+    def are_drained(self) -> bool:
+        """True if the requests that arrived before `drain` all have their replies."""
+        return all(client.is_drained for client in self.connected.values() if client.closing)
+
+    def drain(self) -> None:
+        """Finish the requests that have arrived, and ignore later ones, as the node is stopping."""
+        self._is_draining = True
+        for connection in self.connected.values():
+            if connection.client_mode not in _MODES_OF_NODES:
+                connection.drain_for_shutdown()
+
+    def close_undrained(self) -> None:
+        """Stop serving the clients that `drain` has not finished, and close after their replies."""
+        for connection in self.connected.values():
+            if connection.closing and not connection.is_drained:
+                connection.close_after_replies()
+
     def accept(self, accepted: ConnectionAccepted) -> Endpoint:
         """Create the connection for a new client; reject it if there is no capacity for it."""
         self.statistics.accepted_count += 1
@@ -129,6 +151,8 @@ class ClientTable(ConnectionOwner):
         self.assign_default_user(connection)
         self.connected[accepted.connection] = connection
         self.schedule_idle_check()
+        if self._is_draining:
+            connection.drain_for_shutdown()
         return connection
 
     def schedule_idle_check(self) -> None:

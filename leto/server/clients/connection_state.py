@@ -100,9 +100,10 @@ class Closing(enum.IntEnum):
     """
 
     NO = 0
-    DRAINING = 1  # the node closes once it has served the requests that have arrived
-    INPUT_ENDED = 2  # the client has half-closed, but still reads the replies to its requests
-    AFTER_REPLY = 3  # no more requests are served; the node closes after the last pending reply
+    NODE_STOPPING = 1  # the node serves the requests that have arrived, and closes when it exits
+    DRAINING = 2  # the node closes once it has served the requests that have arrived
+    INPUT_ENDED = 3  # the client has half-closed, but still reads the replies to its requests
+    AFTER_REPLY = 4  # no more requests are served; the node closes after the last pending reply
 
 
 class ClientState:

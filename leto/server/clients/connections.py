@@ -10,7 +10,8 @@ Invariants:
     1. Replies are sent in the order of the requests.
     2. The connection is never closed instead of replying, because a client would then retry a
        command such as INCR. It is closed only on request, on a protocol violation, when the client
-       disconnects, or when too many replies are unread.
+       disconnects, when too many replies are unread, or when the node stops. A request that a
+       stopping node leaves without a reply has not been executed.
     3. The memory per client is bounded: there are limits on the number and size of pending
        commands, and on the size of unread replies.
 """
@@ -157,6 +158,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def has_deferred_requests(self) -> bool:
         """True if parsed requests have been put back with `defer`, to be served later."""
         return bool(self._deferred_requests)
+
+    @property
+    def is_drained(self) -> bool:
+        """True if every complete request that has arrived has its reply."""
+        return not (self.pending or self._has_more_requests) and self.is_serving
 
     @property
     def input_buffer_bytes(self) -> int:
@@ -393,6 +399,13 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Serve the requests that have arrived, ignore further input, and then close."""
         self._start_closing(Closing.DRAINING)
 
+    def drain_for_shutdown(self) -> None:
+        """Serve the requests that have arrived, and ignore further input, as the node is stopping.
+
+        The connection stays open until the node exits, so that a subscriber still gets messages.
+        """
+        self._start_closing(Closing.NODE_STOPPING)
+
     def drop_pending(self) -> None:
         """Drop all pending replies and any backup, and mark the connection for closing."""
         self.replies.drop_all()
@@ -500,7 +513,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         there once all received requests are served. If the client has half-closed (INPUT_ENDED)
         while a command such as BLPOP blocks, the pending replies are dropped instead.
         """
-        if self.closing is Closing.INPUT_ENDED:
+        if self.closing is Closing.NODE_STOPPING:
+            if self.replies.is_head_blocked and self.blocked is not None:
+                self.blocked.end_for_shutdown()
+        elif self.closing is Closing.INPUT_ENDED:
             if self.replies.is_head_blocked:
                 self.drop_pending()  # as Redis does: the client has probably disconnected
             elif self.is_serving and not self._has_more_requests:

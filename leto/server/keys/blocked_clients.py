@@ -12,8 +12,8 @@ found it empty. It then delays that many of its own next attempts, so that those
 
 Invariants:
     1. Every blocked client gets exactly one reply: an element; null on timeout; or an error if this
-       node stops, no longer accepts writes, or the key has moved to another shard. If an attempt's
-       outcome remains undecided, the reply is UNKNOWN.
+       node no longer accepts writes, or the key has moved to another shard. If an attempt's outcome
+       remains undecided, the reply is UNKNOWN. A stopping node closes the connection instead.
     2. If an attempt pops an element for a client that has disconnected, the element is pushed back
        to the same end of the list for the next client, and the key keeps its expiry. An element
        that BLMOVE has moved stays at its destination.
@@ -133,6 +133,10 @@ class BlockedClient(PendingBlocked):
         """Drop the reply and leave all queues, because the client has disconnected."""
         super().drop()
         self.blocked_clients.remove(self)
+
+    def end_for_shutdown(self) -> None:
+        """Close the connection. No attempt is in flight, so nothing has been popped."""
+        self.client.drop_pending()
 
     def unblock(self, reply: Reply) -> None:
         """Unblock the client with `reply`, unless an attempt is in flight.

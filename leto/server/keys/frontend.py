@@ -240,6 +240,11 @@ class KeyValueFrontend(AdminFrontend):
         raft = self.status.raft
         return raft is not None and self._memory_limit.wants_snapshot(raft.log_memory_bytes)
 
+    def drain_clients(self) -> None:
+        """Drain the clients, except for paused ones, whose requests must not be executed."""
+        super().drain_clients()
+        self._interceptors.close_paused_clients()
+
     def reject_all(self, error: ErrorReply) -> None:
         """End any pause, and fail all blocked commands with this error."""
         self._interceptors.end_pause()

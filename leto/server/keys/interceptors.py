@@ -92,6 +92,13 @@ class Interceptors:
         self._paused_until = self._split_paused_until = 0
         self._retry_paused_clients()
 
+    def close_paused_clients(self) -> None:
+        """Close the connections that are paused and closing, without serving their requests."""
+        for connection, placeholder in self.paused_clients.items():
+            if connection.closing:
+                connection.close_after_replies()
+                placeholder.resolve(())
+
     def _retry_paused_clients(self) -> None:
         """Clear the pauses that have expired, and let every paused client retry its requests.
 

@@ -44,7 +44,8 @@ class AdmissionControl:
     ) -> None:
         """Start in the booting state, in which all reads and writes are rejected."""
         self.cluster_view: ClusterView | None = None  # None while the node is booting
-        self.is_stopping = False
+        self.is_stopping = False  # a stop has begun, but requests may still be admitted
+        self.is_closed = False  # the stop has advanced so far that all requests are rejected
         # True while this leader waits for the requests under way, before it proposes a split.
         self.is_draining_for_split = False
         self.forwards_writes = forwards_writes
@@ -71,9 +72,9 @@ class AdmissionControl:
         """Reject writes briefly after a long process pause, since their clients have timed out."""
         self._stall_recovery_until = self._turn.now + _STALL_RECOVERY_US
 
-    def stop(self) -> None:
+    def close(self) -> None:
         """Reject all requests from now on, because the node is shutting down."""
-        self.is_stopping = True
+        self.is_stopping = self.is_closed = True
 
     def set_diverged(self, *, has_diverged: bool) -> None:
         """Record whether this node's data differs from a majority's; if so, it serves nothing."""
@@ -88,7 +89,7 @@ class AdmissionControl:
 
     def check_read(self) -> ErrorReply | None:
         """Return the error for reads if this node cannot serve them now, otherwise None."""
-        if self.is_stopping:
+        if self.is_closed:
             return errors.STOPPING
         return None if self.is_state_usable else errors.LOADING
 
@@ -122,11 +123,11 @@ class AdmissionControl:
         """
         view = self.cluster_view
         if view is None:  # the node is still booting
-            return errors.STOPPING if self.is_stopping else errors.LOADING
+            return errors.STOPPING if self.is_closed else errors.LOADING
         raft = view.raft
         if raft.role is not RoleName.LEADER and not (self.forwards_writes or force_forward):
             return self.not_leader_error()
-        if self.is_stopping:
+        if self.is_closed:
             return errors.STOPPING
         if self._turn.now < self._stall_recovery_until:
             return errors.STALLED

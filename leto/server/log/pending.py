@@ -501,6 +501,13 @@ class PendingBlocked(PendingReply):
         """
         raise NotImplementedError
 
+    def end_for_shutdown(self) -> None:
+        """End the wait by closing the connection without a reply, because the node is stopping.
+
+        If the command turns out to have taken an element, the client still gets that.
+        """
+        raise NotImplementedError
+
 
 class PendingAdminReply(PendingReply):
     """A pending reply to a command for the node itself, such as JOIN, LEAVE or SNAPSHOT."""

@@ -127,7 +127,7 @@ class PendingProxied(PendingBlocked):
         start, self._start = self._start, None
         if start is None:
             return
-        if self._log.admission.is_stopping:
+        if self._log.admission.is_closed:
             self.reject(errors.STOPPING)
         else:
             start(self)
@@ -182,6 +182,17 @@ class _PendingProxiedBlock(PendingProxied):
         elif not self._is_unblocked:
             self._is_unblocked = True
             self._interrupt(reply)
+
+    def end_for_shutdown(self) -> None:
+        """Interrupt the wait. `finish` closes the connection unless an element was popped."""
+        self.unblock(errors.STOPPING)
+
+    def finish(self, replies: list[bytes]) -> None:
+        """Store the reply; if it only says that this node is stopping, close instead."""
+        if self.client.closing and replies == [encode_reply(errors.STOPPING, self.protocol)]:
+            self.client.close_after_replies()
+            replies = []
+        super().finish(replies)
 
     def drop(self) -> None:
         """End the wait of a client that has disconnected."""

@@ -149,24 +149,6 @@ def test_a_node_told_to_stop_answers_and_says_goodbye(world):
     ]
 
 
-def test_a_stopping_node_waits_a_second_for_what_is_on_its_way(world):
-    machine = world.founded()
-    client = world.client(machine)
-    machine.holds_disk = True
-    client.send("SET a 1")
-    client.send("SET b 1")  # one is being written: this one waits
-
-    machine.ask_to_stop()
-    client.send("SET c 1")
-
-    assert not machine.has_ended
-    world.run(1_100)
-    unknown = ErrorReply("UNKNOWN the write may still be applied")
-    stopping = ErrorReply("CLUSTERDOWN this node is stopping, not applied")
-    assert [unknown, stopping, stopping] == client.received()
-    assert machine.has_ended
-
-
 def test_a_second_request_to_stop_does_not_put_off_the_end(world):
     machine = world.founded()
     machine.holds_disk = True
@@ -313,22 +295,7 @@ def test_a_leader_without_a_successor_stops_all_the_same(world):
     assert not machines[0].has_ended
     world.run(1_000)
     assert 0 == machines[0].exit_code
-    assert [errors.UNKNOWN, errors.STOPPING] == client.received()
-
-
-def test_a_stopping_follower_names_the_leader(world):
-    machines = world.cluster()
-    client = world.client(machines[1])
-    machines[0].is_frozen = machines[2].is_frozen = True
-    client.send("GET a")  # no leader confirms it
-
-    machines[1].ask_to_stop()
-
-    client.send("SET a b")
-    assert not machines[1].has_ended
-    world.run(1_000)
-    assert 0 == machines[1].exit_code
-    assert [errors.READ_TIMED_OUT, ErrorReply("not leader 127.0.0.1:1379")] == client.received()
+    assert [errors.UNKNOWN] == client.received()
 
 
 class Loud(KeyValueMachine):

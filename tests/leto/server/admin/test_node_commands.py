@@ -21,7 +21,7 @@ def test_a_booting_node_is_loading(world, command):
 
 
 @pytest.mark.parametrize("command", [*ORDERS, "GET a", "SET a b"])
-def test_a_stopping_node_says_so(world, command):
+def test_a_stopping_node_does_not_execute_new_requests(world, command):
     machine = world.founded()
     client = world.client(machine)
     machine.holds_disk = True
@@ -31,7 +31,7 @@ def test_a_stopping_node_says_so(world, command):
     client.send(command)
     machine.release_disk()
 
-    assert [OK, errors.STOPPING] == client.received()
+    assert ([OK], True) == (client.received(), client.is_closed)
 
 
 @pytest.mark.parametrize(

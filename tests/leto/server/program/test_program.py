@@ -202,6 +202,7 @@ def test_commands_that_wait_when_the_node_stops_were_not_done(world):
         office.propose(command)
 
     office.machine.ask_to_stop()
+    world.run(600)
 
     assert errors.STOPPING.message == one(office.told, Refused)
 

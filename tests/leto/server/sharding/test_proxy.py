@@ -246,13 +246,13 @@ def test_clients_of_redis_cluster_and_clients_with_a_cache_are_sent_there(divide
         assert divided.moved_to(divided.new_leader, 15495) == client.execute("GET a")
 
 
-def test_a_node_that_stops_answers_the_clients_that_wait_at_another_group(divided, client, world):
+def test_a_node_that_stops_disconnects_clients_that_wait_at_another_shard(divided, client, world):
     client.send("BLPOP d 0")
     world.run(100)
 
     divided.old[1].ask_to_stop()
 
-    assert [errors.STOPPING] == client.received()
+    assert ([], True) == (client.received(), client.is_closed)
 
 
 def test_a_client_is_not_sent_to_a_leader_that_this_node_cannot_reach(divided, world, monkeypatch):

@@ -1,0 +1,83 @@
+"""A stopping node finishes what has arrived, and closes connections without an error."""
+
+import pytest
+
+from leto.resp import OK, Simple
+from leto.server import WriteMode
+from leto.server.log import errors
+
+
+@pytest.mark.parametrize("node", [0, 1])
+@pytest.mark.parametrize("command", ["BRPOP jobs 0", "XREAD BLOCK 0 STREAMS events $"])
+def test_a_blocked_client_is_disconnected_without_an_error(world, node, command):
+    machine = world.cluster(writes=WriteMode.FORWARD)[node]
+    client = world.client(machine)
+    client.send(command, "INCR later")
+
+    machine.ask_to_stop()
+
+    assert ([], True, 0) == (client.received(), client.is_closed, machine.exit_code)
+    assert None is world.client(world.leader()).execute("GET later")
+
+
+@pytest.mark.parametrize("writes,node", [(WriteMode.REFUSE, 0), (WriteMode.FORWARD, 1)])
+def test_requests_that_have_arrived_are_finished_and_later_ones_are_not_executed(
+    world, writes, node
+):
+    machine = world.cluster(writes=writes)[node]
+    client = world.client(machine)
+    machine.holds_disk = True
+    client.send("INCR n")
+    client.send("INCR n", "WATCH n", "MULTI", "INCR n", "EXEC")
+
+    machine.ask_to_stop()
+    client.send("INCR n")
+    newcomer = world.client(machine)
+    newcomer.send("INCR n")
+    machine.release_disk()
+    world.run(50)
+
+    assert [1, 2, OK, OK, Simple("QUEUED"), (3,)] == client.received()
+    assert ([], True, 0) == (newcomer.received(), newcomer.is_closed, machine.exit_code)
+    assert b"3" == world.client(world.leader()).execute("GET n")
+
+
+def test_an_element_that_is_being_popped_is_still_delivered(world):
+    machine = world.founded()
+    worker, producer = world.client(machine), world.client(machine)
+    assert 1 == producer.execute("RPUSH jobs a")
+    machine.holds_disk = True
+    worker.send("BLPOP jobs 0")
+
+    machine.ask_to_stop()
+    machine.release_disk()
+
+    assert ([(b"jobs", b"a")], 0) == (worker.received(), machine.exit_code)
+
+
+def test_a_stop_does_not_execute_paused_writes(world):
+    machine = world.founded()
+    assert OK == world.client(machine).execute("CLIENT PAUSE 60000 WRITE")
+    client = world.client(machine)
+    client.send("SET a 1")
+
+    machine.ask_to_stop()
+
+    assert ([], 0) == (client.received(), machine.exit_code)
+    machine.start()
+    assert None is world.client(world.leader()).execute("GET a")
+
+
+def test_writes_that_cannot_finish_in_a_second_get_an_error_that_tells_their_outcome(world):
+    machine = world.founded()
+    client = world.client(machine)
+    machine.holds_disk = True
+    client.send("SET a 1")
+    client.send("SET b 1")  # waits for the disk write of the first
+
+    machine.ask_to_stop()
+
+    world.run(900)
+    assert not machine.has_ended
+    world.run(200)
+    assert ([errors.UNKNOWN, errors.STOPPING], 0) == (client.received(), machine.exit_code)
