@@ -106,6 +106,7 @@ class Command:
     kind: Kind
     runs_in_machine: bool  # true for reads and writes, which the state machine executes
     is_blocking: bool  # the command may wait for data
+    may_overtake: bool  # it runs outside the log, but need not wait for its client's earlier ones
     flags: tuple[str, ...]  # Redis's command flags
     categories: tuple[str, ...]  # only the explicitly declared ACL categories
     key_specs: tuple[KeySpec, ...]
@@ -247,6 +248,7 @@ class CommandGroup:
         needs_memory_check: Callable[[Request], bool] | None = None,
         arity: int = 0,
         writes_with: str = "",
+        may_overtake: bool = False,
     ) -> Command:
         """Declare and register a command, or a subcommand of an already declared command.
 
@@ -265,6 +267,8 @@ class CommandGroup:
                 (`leto.kv.storage.meter`).
             arity: The arity, if it does not follow from the syntax.
             writes_with: The options that make the command a write; without them it only reads.
+            may_overtake: For a command that the state machine does not execute: whether it may run
+                while earlier requests of its client are pending, because nobody could notice that.
 
         Returns:
             The new command, which can decorate its implementation.
@@ -292,6 +296,7 @@ class CommandGroup:
             kind=kind,
             runs_in_machine=kind in {Kind.WRITE, Kind.READ},
             is_blocking="blocking" in flags,
+            may_overtake=may_overtake,
             flags=tuple(flags),
             categories=categories,
             key_specs=key_specs,

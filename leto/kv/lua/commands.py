@@ -76,7 +76,13 @@ server_command = CommandGroup("server", kind=Kind.SERVER)
 CommandGroup("scripting", kind=Kind.CONNECTION)(
     "SCRIPT DEBUG (YES | SYNC | NO)", "3.2.0", "Set the debug mode for scripts", known_level=4
 )
-connection_command("ECHO message", "loading stale fast; 1.0.0", "Return the given string")
-connection_command("PING [message]", "fast; 1.0.0", "Return PONG, or the given message")
-connection_command("SELECT index", "loading stale fast; 1.0.0", "Select a database")
+connection_command(
+    "ECHO message", "loading stale fast; 1.0.0", "Return the given string", may_overtake=True
+)
+connection_command(
+    "PING [message]", "fast; 1.0.0", "Return PONG, or the given message", may_overtake=True
+)
+connection_command(
+    "SELECT index", "loading stale fast; 1.0.0", "Select a database", may_overtake=True
+)
 server_command("TIME", "loading stale fast; 2.6.0", "Return the time of this node")

@@ -76,8 +76,7 @@ class BackupCommands:
         """Serve RAFT BACKUP BEGIN, RAFT BACKUP NEXT, RAFT BACKUP DONE, or SYNC.
 
         Except with LOCAL, a backup starts after a read barrier, so that it is up to date. `member`
-        is this node's Raft side. `pending` is the placeholder for the reply; its `transform`
-        function sees each reply just before it is encoded.
+        is this node's Raft side. `pending` is the placeholder for the reply.
         """
         args = [arg.upper() for arg in request]
 
@@ -99,14 +98,8 @@ class BackupCommands:
             else:
                 self._reply_with_metadata(member, pending)
 
-        def resume_after_error(error: Reply) -> Reply:
-            connection.resume_requests()
-            return error
-
         if args == [b"SYNC"]:
-            connection.suspend_requests()
-            # Only errors reach this: the dump is sent as raw bytes.
-            pending.transform = resume_after_error
+            connection.replies.make_exclusive(pending)
         match args:
             case (
                 [b"SYNC"]
@@ -179,10 +172,12 @@ class BackupCommands:
         marker_seed = f"{member.identity.node_id} {member.raft_driver.applied_index} {turn.now} {turn.unix_ms}"
         eof_marker = sha1(marker_seed.encode(), usedforsecurity=False).hexdigest().encode()
         pending.reply_raw(b"$EOF:%b\r\n" % eof_marker)
+        placeholder = connection.hold_back_requests()
 
         def send_chunk() -> None:
             if connection.backup is not backup:
                 connection.close_after_replies()  # the client has disconnected, or stopped reading
+                placeholder.resolve(())
                 return
             if connection.replies.unsent_bytes <= limits.output_soft_bytes:
                 backup.requested_at = turn.now
@@ -190,7 +185,7 @@ class BackupCommands:
                 connection.push(eof_marker if chunk is None else chunk)
                 if chunk is None:
                     connection.backup = None
-                    connection.resume_requests()
+                    placeholder.resolve(())
                     return
             self._timers.call_in(limits.snapshot_chunk_interval_us, send_chunk)
 

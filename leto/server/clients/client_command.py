@@ -38,14 +38,19 @@ command(
     "Manage the connections of this node",
     differs="LIST, KILL, UNBLOCK and PAUSE concern only the clients of this node. Keys expire during a PAUSE.",
 )
-command("CLIENT CACHING (YES | NO)", "6.0.0", "Track or skip the keys of the next command")
-command("CLIENT GETNAME", "2.6.9", "Return the name of the connection")
+command(
+    "CLIENT CACHING (YES | NO)",
+    "6.0.0",
+    "Track or skip the keys of the next command",
+    may_overtake=True,
+)
+command("CLIENT GETNAME", "2.6.9", "Return the name of the connection", may_overtake=True)
 command(
     "CLIENT GETREDIR",
     "6.0.0",
     "Return the id of the client that receives this connection's invalidation messages",
 )
-command("CLIENT ID", "5.0.0", "Return the id of the connection")
+command("CLIENT ID", "5.0.0", "Return the id of the connection", may_overtake=True)
 command("CLIENT INFO", "6.2.0", "Describe the connection")
 command(
     f"CLIENT KILL (ip:port | {_FILTER_SYNTAX})",
@@ -68,13 +73,21 @@ command(
     "admin; 2.9.50",
     "Suspend the commands of all clients, or their writes",
 )
-command("CLIENT REPLY (ON | OFF | SKIP)", "3.2.0", "Choose whether the connection gets replies")
+command(
+    "CLIENT REPLY (ON | OFF | SKIP)",
+    "3.2.0",
+    "Choose whether the connection gets replies",
+    may_overtake=True,
+)
 command(
     "CLIENT SETINFO (LIB-NAME libname | LIB-VER libver)",
     "7.2.0",
     "Set the name or version of the client library",
+    may_overtake=True,
 )
-command("CLIENT SETNAME connection-name", "2.6.9", "Set the name of the connection")
+command(
+    "CLIENT SETNAME connection-name", "2.6.9", "Set the name of the connection", may_overtake=True
+)
 command(
     "CLIENT TRACKING (ON | OFF) [REDIRECT client-id] [PREFIX prefix] ... [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
     "6.0.0",

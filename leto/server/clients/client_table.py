@@ -306,7 +306,7 @@ class ClientTable(ConnectionOwner):
         idle_timeout_us = self._runtime_config.idle_client_s * 1_000_000
         for connection in list(self.connected.values()) if idle_timeout_us else ():
             is_waiting = connection.pending or connection.subscriptions or connection.is_monitoring
-            if connection.idle_us > idle_timeout_us and connection.is_serving and not is_waiting:
+            if connection.idle_us > idle_timeout_us and not is_waiting:
                 self.disconnect(connection, None)
         if self.connected:
             self.schedule_idle_check()

@@ -28,7 +28,10 @@ command = CommandGroup("connection", kind=Kind.CONNECTION)
 node_command = CommandGroup("connection", kind=Kind.SERVER)
 cluster_command = CommandGroup("cluster", kind=Kind.CONNECTION)
 cluster_command(
-    "ASKING", "fast @connection; 3.0.0", "Signal that the next command follows an ASK redirect"
+    "ASKING",
+    "fast @connection; 3.0.0",
+    "Signal that the next command follows an ASK redirect",
+    may_overtake=True,
 )
 
 _PING_WITH_MESSAGE_ARGS: Final = 2
@@ -144,6 +147,7 @@ def auth(connection: ClientConnection, request: Request, access: AccessControl) 
     "loading stale fast @connection; 3.0.0",
     "Accept reads that may be stale",
     differs="This node answers the reads of this connection without asking the leader, so the data may be slightly old.",
+    may_overtake=True,
 ).server_handler
 def readonly(connection: ClientConnection, _request: Request) -> Reply:
     """Serve READONLY: execute this connection's reads locally, possibly on stale data."""
@@ -152,7 +156,7 @@ def readonly(connection: ClientConnection, _request: Request) -> Reply:
 
 
 @cluster_command(
-    "READWRITE", "loading stale fast @connection; 3.0.0", "End READONLY"
+    "READWRITE", "loading stale fast @connection; 3.0.0", "End READONLY", may_overtake=True
 ).server_handler
 def readwrite(connection: ClientConnection, _request: Request) -> Reply:
     """Serve READWRITE, which undoes READONLY."""
@@ -171,6 +175,7 @@ def unwatch(connection: ClientConnection, _request: Request) -> Reply:
     "noscript loading stale fast no_auth allow_busy; 1.0.0",
     "Close the connection",
     arity=-1,
+    may_overtake=True,
 ).server_handler
 def quit_(connection: ClientConnection, _request: Request) -> Reply:
     """Serve QUIT: close the connection after its last reply."""

@@ -126,7 +126,6 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         # `is_closed_loop` is True if the client sends its next request right after a reply.
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
         self.append_deadline: Micros | None = None  # set by the proxy of another node
-        self.is_serving = True  # False while later requests must wait for a reply
         self._backpressure = Backpressure(self.id, self.replies, owner.connection_table, limits)
         self._connected_at = self._last_seen_at = turn.now
         self._owner = owner
@@ -136,7 +135,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._parser = _new_parser(limits)
         self._is_flush_scheduled = False
         self._has_more_requests = False  # the parser or `_deferred_requests` may have more
-        self._deferred_requests: list[Request] = []  # parsed, but waiting for `resume_requests`
+        self._deferred_requests: list[Request] = []  # parsed, but not served yet
         # The requests being served, if the parser still has their raw bytes.
         self._current_requests: list[Request] | None = None
         self._accounted_bytes = 0  # buffered bytes reported to the owner; 0 below the threshold
@@ -155,6 +154,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         )
 
     @property
+    def is_serving(self) -> bool:
+        """False while an exclusive reply holds back later requests: see `reply_queue`."""
+        return not (self.replies.exclusive and self.replies.holds_back_requests())
+
+    @property
     def has_deferred_requests(self) -> bool:
         """True if parsed requests have been put back with `defer`, to be served later."""
         return bool(self._deferred_requests)
@@ -162,7 +166,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     @property
     def is_drained(self) -> bool:
         """True if every complete request that has arrived has its reply."""
-        return not (self.pending or self._has_more_requests) and self.is_serving
+        return not (self.pending or self._has_more_requests)
 
     @property
     def input_buffer_bytes(self) -> int:
@@ -298,6 +302,19 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Queue a placeholder for replies that will be resolved later."""
         self.replies.add_pending(pending)
 
+    def add_exclusive(self, pending: PendingReply, start: Callable[[], None] | None = None) -> None:
+        """Queue a placeholder that holds back the later requests until it is resolved.
+
+        `start`, if given, is called once all earlier requests have their replies, which may be now.
+        """
+        self.replies.add_exclusive(pending, start)
+
+    def hold_back_requests(self) -> PendingReply:
+        """Queue and return an exclusive placeholder for no request. Resolve it with `()`."""
+        placeholder = PendingReply(self, [], self._turn.now)
+        self.add_exclusive(placeholder)
+        return placeholder
+
     def insert_pending(self, pending: PendingReply, successor: PendingReply) -> None:
         """Queue `pending` just before `successor`, from which it has taken its requests."""
         self.replies.insert_pending(pending, successor)
@@ -347,36 +364,24 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self.guard = guard
         self._parser.is_unauthenticated = needs_auth
 
-    def suspend_requests(self) -> None:
-        """Stop serving requests until `resume_requests` is called."""
-        self.is_serving = False
+    def wait_for_earlier_replies(self, on_answered: Callable[[Micros], None] | None) -> None:
+        """Hold back later requests until all earlier ones have their replies.
 
-    def suspend_until_answered(self, on_resume: Callable[[Micros], None] | None) -> None:
-        """Stop serving requests until all earlier ones have their replies.
-
-        `on_resume` is then called with the time at which the wait began.
+        `on_answered` is then called with the time at which the wait began.
         """
         placeholder = PendingReply(self, [], self._turn.now)
 
-        def resume() -> None:
+        def release() -> None:
             placeholder.resolve(())
-            self.resume_requests()
-            if on_resume is not None:
-                on_resume(placeholder.received_at)
+            if on_answered is not None:
+                on_answered(placeholder.received_at)
 
-        self.suspend_requests()
-        self.add_pending(placeholder)
-        self.replies.call_at_head(placeholder, resume)
+        self.add_exclusive(placeholder, release)
 
     def defer(self, requests: list[Request]) -> None:
-        """Keep already parsed requests, to serve them after `resume_requests`."""
+        """Keep already parsed requests, to serve them once nothing holds them back."""
         self._deferred_requests += requests
         self._has_more_requests = self._has_more_requests or bool(requests)
-
-    def resume_requests(self) -> None:
-        """Continue serving requests after `suspend_requests`."""
-        self.is_serving = True
-        self.schedule_flush()
 
     def close_after_replies(self) -> None:
         """Stop serving requests, and close the connection once the pending replies are sent."""
@@ -439,7 +444,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def _process_requests(self) -> None:
         """Serve the deferred requests, or else as many new ones as the pipeline limit allows.
 
-        Deferred requests were parsed earlier, but had to wait while the connection was suspended.
+        Deferred requests were parsed earlier, but had to wait behind an exclusive reply.
         `_accounted_bytes` is the size of the connection's buffers; only one client per turn may
         parse a large request. After the last valid request, a protocol error is reported and the
         connection is closed.
@@ -516,14 +521,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         if self.closing is Closing.NODE_STOPPING:
             if self.replies.is_head_blocked and self.blocked is not None:
                 self.blocked.end_for_shutdown()
-        elif self.closing is Closing.INPUT_ENDED:
-            if self.replies.is_head_blocked:
-                self.drop_pending()  # as Redis does: the client has probably disconnected
-            elif self.is_serving and not self._has_more_requests:
-                self.closing = Closing.AFTER_REPLY
-        elif not self._has_more_requests and (self.is_serving or self.blocked is not None):
-            # A connection that is suspended but not blocked must wait: a long request may still be
-            # being checked in the background, without a pending reply yet.
+        elif self.closing is Closing.INPUT_ENDED and self.replies.is_head_blocked:
+            self.drop_pending()  # as Redis does: the client has probably disconnected
+        elif not self._has_more_requests and (
+            self.closing is not Closing.INPUT_ENDED or self.blocked is None
+        ):
             self.closing = Closing.AFTER_REPLY
         return self.close_after_reply and not self.pending
 
@@ -537,7 +539,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         replies = self.replies
         if replies.partly_sent is not None:
             self._update_memory_use()
-        output = replies.take_ready(self.blocked)
+        output = replies.take_ready()
         if not self.pending:
             self._backpressure.pending_input_bytes = self._parser.buffered_bytes
             if self._accounted_bytes:
@@ -561,12 +563,12 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self._owner.timers.call_in(0, self.resume)
 
     def _can_accept_requests(self) -> bool:
-        """Return whether the connection is neither suspended, closing nor backlogged.
+        """Return whether the connection is neither held back, closing nor backlogged.
 
         It must also have CPU allowance left in this turn.
         """
         if (
-            not self.is_serving
+            (self.replies.exclusive and self.replies.holds_back_requests())
             or self.has_spent_cpu_allowance
             or self.closing is Closing.AFTER_REPLY
         ):

@@ -69,7 +69,7 @@ class CommandDispatcher:
         return self.immediate_handlers[command.name](connection, request)
 
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
-        """Check and dispatch requests in order, until the connection suspends or closes.
+        """Check and dispatch requests in order, until one is exclusive or the connection closes.
 
         Glob patterns count against the connection's CPU allowance for this event loop iteration.
         Once that is spent (`has_spent_cpu_allowance`), the remaining requests are deferred.

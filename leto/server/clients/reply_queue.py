@@ -1,10 +1,18 @@
-"""The queue of one client's replies, which keeps them in the order of the requests.
-`unbatched_reads` are the reads that no later write has taken into its batch; a batched read runs
-when that batch is applied. A *turn* is one iteration of the event loop.
+"""The queue of one client's replies, which owns the order of its pipeline.
 
 The queue holds encoded replies, and `PendingReply` placeholders that are resolved later. A read
 executes when it reaches the head of the queue, and only while the output buffer has capacity for
 its reply. A large reply is sent in chunks, one per turn.
+
+Most requests are served while earlier ones are still pending, because the log keeps their order. An
+*exclusive* pending reply is for a request that needs more than that, such as WATCH or BLPOP. It can
+wait until it is at the head of the queue before it starts, and it holds back all later requests
+until it is resolved. Resolving it is the only way to release them, so no part of the server can end
+a wait that another part has begun.
+
+Invariants:
+    1. Replies leave the queue in the order of the requests.
+    2. No request is served while an exclusive reply of its connection is unresolved.
 """
 
 from collections import deque
@@ -17,8 +25,6 @@ from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.pending import (
     REPLY_CHUNK_BYTES,
-    DeferredReply,
-    PendingBlocked,
     PendingRead,
     PendingReply,
     PendingTransaction,
@@ -50,7 +56,9 @@ class ReplyQueue:
     Attributes:
         items: The encoded replies and the placeholders, oldest first.
         command_count: The number of commands that `items` answer.
-        unbatched_reads: The reads among `items` that no write batch has taken yet.
+        exclusive: The exclusive replies among `items`; some may be resolved already.
+        unbatched_reads: The reads among `items` that no later write has taken into its batch. A
+            batched read runs when that batch is applied.
         unsent_bytes: The size of the replies that have left the queue, but that the client has not
             read. The I/O layer reports it.
         partly_sent: The large reply at the head, while it is being sent in chunks.
@@ -63,6 +71,7 @@ class ReplyQueue:
     ) -> None:
         self.items: deque[PendingReply | bytes] = deque()
         self.command_count = 0
+        self.exclusive: deque[PendingReply] = deque()
         self.unbatched_reads: deque[PendingRead] = deque()
         self.unsent_bytes = 0
         self.partly_sent: PendingReply | None = None
@@ -103,6 +112,13 @@ class ReplyQueue:
             return not self._is_waiting_for_exec()
         return head.encoded_reply is not None or (isinstance(head, PendingRead) and head.is_ready)
 
+    def holds_back_requests(self) -> bool:
+        """Return whether an exclusive reply is unresolved, so that later requests must wait."""
+        exclusive = self.exclusive
+        while exclusive and exclusive[0].encoded_reply is not None:
+            self._head_callbacks.pop(exclusive.popleft(), None)  # it may have timed out unstarted
+        return bool(exclusive)
+
     def may_have_unresolved(self) -> bool:
         """Return whether a request may still lack its result. A long queue is not searched."""
         return len(self.items) > _SEARCHED_ITEMS_MAX or any(map(_is_unresolved, self.items))
@@ -127,6 +143,20 @@ class ReplyQueue:
         """Queue a placeholder for replies that will be resolved later."""
         self.items.append(pending)
         self.command_count += len(pending.requests)
+
+    def add_exclusive(self, pending: PendingReply, start: Callable[[], None] | None) -> None:
+        """Queue a placeholder that holds back later requests until it is resolved.
+
+        `start`, if given, is called once all earlier replies have left the queue.
+        """
+        self.add_pending(pending)
+        self.make_exclusive(pending)
+        if start is not None:
+            self.call_at_head(pending, start)
+
+    def make_exclusive(self, pending: PendingReply) -> None:
+        """Let the placeholder that has just been queued hold back later requests."""
+        self.exclusive.append(pending)
 
     def insert_pending(self, pending: PendingReply, successor: PendingReply) -> None:
         """Queue `pending` just before `successor`, from which it has taken its requests."""
@@ -182,15 +212,16 @@ class ReplyQueue:
             if isinstance(item, PendingReply):
                 item.drop()
         self.items.clear()
+        self.exclusive.clear()
         self._head_callbacks.clear()
         self.unbatched_reads.clear()
         self.partly_sent = None
 
-    def take_ready(self, blocked: PendingBlocked | None) -> bytes:
+    def take_ready(self) -> bytes:
         """Remove the ready replies from the head of the queue, and return them for sending.
 
         Reads are executed as they reach the head. This stops at the first unresolved reply, or
-        after one chunk of a large reply. `blocked` is the client's blocking command, if it has one.
+        after one chunk of a large reply.
 
         If only some requests of a pipelined read fitted into the output buffer, the others (its
         *remainder*) go back to the head of the queue, at index 0. `_filter` implements CLIENT
@@ -210,7 +241,7 @@ class ReplyQueue:
                 ready_bytes += len(head)
                 queue.popleft()
                 continue
-            if head.encoded_reply is None and not self._try_resolve(head, ready_bytes, blocked):
+            if head.encoded_reply is None and not self._try_resolve(head, ready_bytes):
                 break
             reply = head.encoded_reply
             if not isinstance(reply, bytes) or len(reply) >= _LARGE_REPLY_BYTES:
@@ -232,22 +263,16 @@ class ReplyQueue:
         self._just_sent_bytes += len(output)
         return output
 
-    def _try_resolve(
-        self, head: PendingReply, ready_bytes: int, blocked: PendingBlocked | None
-    ) -> bool:
+    def _try_resolve(self, head: PendingReply, ready_bytes: int) -> bool:
         """Try to resolve the reply at the head of the queue, and return whether it is resolved.
 
         A ready read executes as far as the output buffer has capacity; `ready_bytes` are about to
         be added to that buffer. Its requests that do not fit (the *remainder*) are queued right
-        behind it, at index 1, once its own result is known (`is_result_fixed`). A blocking or
-        deferred command is notified that it has reached the head.
+        behind it, at index 1, once its own result is known (`is_result_fixed`). A request that has
+        waited to reach the head is started.
         """
         if not isinstance(head, PendingRead) or not head.is_ready:
-            if blocked is not None and head is blocked:
-                blocked.on_head_of_queue()
-            elif isinstance(head, DeferredReply):
-                head.on_head_of_queue()
-            elif head in self._head_callbacks:
+            if head in self._head_callbacks:
                 self._head_callbacks.pop(head)()
             return head.encoded_reply is not None
         if not self.unbatched_reads or self.unbatched_reads[0] is not head:

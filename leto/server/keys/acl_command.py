@@ -33,6 +33,7 @@ from leto.server.clients.connections import ClientConnection, CommandHandler
 from leto.server.host.randomness import SecureRandom
 from leto.server.host.timers import Timers
 from leto.server.keys.submission import Submitter
+from leto.server.log.pending import unchanged
 from leto.server.log.upgrade import Upgrade
 
 _PASSWORD_BITS: Final = 256
@@ -157,14 +158,8 @@ class AclCommands:
         `level` is the command level (the version of the log's features) that the change needs. The
         client's later requests wait for the reply, so that the new rules apply to them.
         """
-
-        def resume(reply: Reply) -> Reply:
-            connection.resume_requests()
-            return reply
-
-        connection.suspend_requests()
         request = control_command(CHANGE_USERS, *change)
-        self._submitter.submit_write(connection, request, resume, level=level)
+        self._submitter.submit_write(connection, request, unchanged, level=level, is_exclusive=True)
 
     def _read_only_reply(self, connection: ClientConnection, request: Request) -> Reply:
         """Build the reply to an ACL subcommand that changes no user."""

@@ -97,13 +97,12 @@ class _BarrierWait(PendingReply):
         self._deadlines = deadlines
 
     def retry(self) -> None:
-        """Resume the connection so that it serves the request again, unless it has disconnected.
+        """Let the connection serve the request again, unless it has disconnected.
 
         The time spent waiting counts against the request's reply deadline.
         """
         if self.encoded_reply is None:
             self.resolve(())
-            self._client.resume_requests()
             self._deadlines.backdate_deadline(self.received_at, self._client)
 
     def reject(self, _error: ErrorReply) -> None:
@@ -311,9 +310,8 @@ class RequestAdmission:
         """Defer these requests until after a read barrier, because this node's ACL may be stale."""
         connection.barrier_request = requests[0]
         wait = _BarrierWait(connection, self._turn.now, self._log.deadlines)
-        connection.add_pending(wait)
+        connection.add_exclusive(wait)
         self._log.deadlines.add_pending(wait)
-        connection.suspend_requests()
         connection.defer(requests)
         # Retry from a timer, because `ClusterConfig` also applies changed settings from a timer.
         self._log.reads.after_read_barrier(partial(self._timers.call_in, 0, wait.retry))

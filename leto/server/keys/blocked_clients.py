@@ -123,7 +123,7 @@ class BlockedClient(PendingBlocked):
         """True if the client is only waiting, with no attempt in flight."""
         return not self.is_attempt_pending
 
-    def on_head_of_queue(self) -> None:
+    def start_timeout(self) -> None:
         """Start the timeout, now that all earlier requests of the client have their replies."""
         if self.timeout_ms:
             self.timeout_timer.set_in(self.timeout_ms * 1000)
@@ -207,17 +207,14 @@ class BlockedClients:
             connection.reply(parsed)
             return
         command, timeout_ms = parsed
-        connection.suspend_requests()
         blocked = connection.blocked = BlockedClient(self, connection, request, command)
-        connection.add_pending(blocked)
+        blocked.timeout_ms = timeout_ms
+        connection.add_exclusive(blocked, blocked.start_timeout)
         self._batches.stop_expecting(connection)
         for key in command.keys:
             queues = self._queues.setdefault((blocked.db_index, key), {})
             queues.setdefault(blocked.queue_id, {})[blocked] = None
             self._machine.add_blocking_key(blocked.db_index, key)
-        blocked.timeout_ms = timeout_ms
-        if connection.pending[0] is blocked:
-            blocked.on_head_of_queue()
         if command.is_stream_read:
             self._start_attempt(blocked, command.keys, command.keys[0])
             return
@@ -321,11 +318,9 @@ class BlockedClients:
         return list(clients)
 
     def reply_and_unblock(self, blocked: BlockedClient, reply: Reply) -> None:
-        """Remove a client from all queues, send it the reply, and resume its requests."""
+        """Remove a client from all queues, and send it the reply."""
         self.remove(blocked)
         blocked.resolve([reply])
-        if blocked.client.blocked is None:  # otherwise it was proxied to another shard
-            blocked.client.resume_requests()
 
     def remove(self, blocked: BlockedClient) -> None:
         """Remove a client from the queues of all its keys, and cancel its timeout."""

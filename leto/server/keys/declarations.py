@@ -7,19 +7,33 @@ So the command table is complete in every process, and ACL rules mean the same e
 from leto.kv import CommandGroup, Kind
 
 transaction_command = CommandGroup("transactions", kind=Kind.CONNECTION)
-transaction_command("MULTI", "noscript loading stale fast allow_busy; 1.2.0", "Begin a transaction")
-transaction_command("EXEC", "noscript loading stale; 1.2.0", "Execute a transaction")
 transaction_command(
-    "DISCARD", "noscript loading stale fast allow_busy; 2.0.0", "Cancel a transaction"
+    "MULTI",
+    "noscript loading stale fast allow_busy; 1.2.0",
+    "Begin a transaction",
+    may_overtake=True,
+)
+transaction_command(
+    "EXEC", "noscript loading stale; 1.2.0", "Execute a transaction", may_overtake=True
+)
+transaction_command(
+    "DISCARD",
+    "noscript loading stale fast allow_busy; 2.0.0",
+    "Cancel a transaction",
+    may_overtake=True,
 )
 transaction_command(
     "WATCH key ...",
     "noscript loading stale fast allow_busy; RO; 2.2.0",
     "Abort the next transaction if any of these keys changes",
     differs="A key that is changed and then set back to its old value and expiry counts as unchanged.",
+    may_overtake=True,
 )
 transaction_command(
-    "UNWATCH", "noscript loading stale fast allow_busy; 2.2.0", "Stop watching all keys"
+    "UNWATCH",
+    "noscript loading stale fast allow_busy; 2.2.0",
+    "Stop watching all keys",
+    may_overtake=True,
 )
 
 command = CommandGroup("server", kind=Kind.SERVER)

@@ -9,7 +9,7 @@ Invariants:
     1. A connection's requests keep their order: if one is delayed, all later ones are too.
 """
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from leto.kv import Command, KeyValueMachine, Kind, command_for, find_command
 from leto.resp import OK, ErrorReply, Request
@@ -19,7 +19,9 @@ from leto.server.host.timers import Timer
 from leto.server.keys.routing import Router
 from leto.server.keys.slowlog import SlowLog
 from leto.server.log.deadlines import ReplyDeadlines
-from leto.server.log.pending import PendingReply
+
+if TYPE_CHECKING:
+    from leto.server.log.pending import PendingReply
 
 _ESCAPE_TABLE: Final = {
     **{byte: f"\\x{byte:02x}" for byte in range(256) if not 32 <= byte < 127},  # noqa: PLR2004 - ASCII
@@ -117,7 +119,6 @@ class Interceptors:
         for connection, placeholder in paused.items():
             if placeholder.encoded_reply is None:  # otherwise the client has disconnected
                 placeholder.resolve(())
-                connection.resume_requests()
                 if not had_client_pause:  # a split pause counts against the reply deadline
                     self._deadlines.backdate_deadline(placeholder.received_at, connection)
 
@@ -185,13 +186,10 @@ class Interceptors:
         )
 
     def _pause_client(self, connection: ClientConnection) -> None:
-        """Suspend a client's requests until `_retry_paused_clients` runs."""
+        """Hold back a client's requests until `_retry_paused_clients` runs."""
         if connection in self.paused_clients:
             return  # a transaction contained two CLIENT PAUSE commands
-        # With a placeholder in the queue, backpressure limits the input during the pause.
-        self.paused_clients[connection] = placeholder = PendingReply(connection, [], self._turn.now)
-        connection.add_pending(placeholder)
-        connection.suspend_requests()
+        self.paused_clients[connection] = connection.hold_back_requests()
 
     def _is_paused_for(self, connection: ClientConnection, request: Request) -> bool:
         """Return whether a pause applies to this request.

@@ -17,7 +17,7 @@ from leto.kv.errors import DUMP_TOO_BIG
 from leto.kv.generic.dumps import unpacked_size, value_bytes_max
 from leto.kv.storage.databases import request_size_bytes
 from leto.kv.storage.meter import NEEDS_TOO_MUCH_MEMORY
-from leto.resp import ErrorReply, Reply, Request, encode_request_in_steps
+from leto.resp import ErrorReply, Request, encode_request_in_steps
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
 from leto.server.log import errors
@@ -53,8 +53,8 @@ class LargeWrites:
 
         `may_grow` says whether the write may add data, so that it needs free memory and disk space.
         """
-        self._queue_reply_and_suspend_client(connection, write)
-        self._background.add(self._submit_and_resume(connection, write, may_grow=may_grow))
+        self._queue_exclusive_reply(connection, write)
+        self._background.add(self._encode_and_submit(write, may_grow=may_grow))
 
     def add_restore(
         self, connection: ClientConnection, write: PendingWrite, requests: Sequence[Request]
@@ -65,14 +65,7 @@ class LargeWrites:
         later requests wait for the reply, so that its next dump is compared with the memory left by
         then.
         """
-        inner_transform = write.transform
-
-        def resume_and_transform(reply: Reply) -> Reply:
-            connection.resume_requests()
-            return reply if inner_transform is None else inner_transform(reply)
-
-        write.transform = resume_and_transform
-        self._queue_reply_and_suspend_client(connection, write)
+        self._queue_exclusive_reply(connection, write)
         self._background.add(self._check_size_and_submit(write, requests), write.is_unresolved)
 
     def reserve_or_require_size_check(self, requests: Sequence[Request]) -> bool:
@@ -116,23 +109,10 @@ class LargeWrites:
         self._batches.open_batch.unpacked_bytes_max += growth_bytes
         return None
 
-    def _queue_reply_and_suspend_client(
-        self, connection: ClientConnection, write: PendingWrite
-    ) -> None:
-        """Queue the write's pending reply, start its deadline, and suspend the client."""
-        connection.add_pending(write)
+    def _queue_exclusive_reply(self, connection: ClientConnection, write: PendingWrite) -> None:
+        """Queue the write's pending reply, which later requests wait for, with its deadline."""
+        connection.add_exclusive(write)
         self._deadlines.add_pending(write)
-        connection.suspend_requests()
-
-    def _submit_and_resume(
-        self, connection: ClientConnection, write: PendingWrite, *, may_grow: bool
-    ) -> Steps[None]:
-        """Encode and submit a write incrementally, and then resume the client's requests.
-
-        `may_grow` says whether the write may add data, so that it needs free memory and disk space.
-        """
-        yield from self._encode_and_submit(write, may_grow=may_grow)
-        connection.resume_requests()
 
     def _check_size_and_submit(
         self, write: PendingWrite, requests: Sequence[Request]

@@ -26,8 +26,8 @@ from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import (
-    DeferredReply,
     InternalRequester,
+    PendingAdminReply,
     PendingRead,
     PendingWrite,
     report_reply,
@@ -112,13 +112,11 @@ class LeaderProxy:
             pending.reply(_SHARD_UNKNOWN if self._proxy.should_proxy(connection, reply) else reply)
 
         unsent_error = errors.NOT_PROPOSED if is_write else errors.READ_TIMED_OUT
-        pending = DeferredReply(connection, request, self._turn.now, unsent_error, send)
-        pending.transform = partial(self._resume, connection, pending)
+        pending = PendingAdminReply(connection, request, self._turn.now, unsent_error)
+        pending.transform = partial(self._backdate_after_timeout, connection, pending)
         connection.is_ahead_of_node = True
-        connection.suspend_requests()
-        connection.add_pending(pending)
-        connection.schedule_flush()
         self._deadlines.add_pending(pending)
+        connection.add_exclusive(pending, send)
 
     def _does_leader_check_slots(self) -> bool:
         """Return whether the leader's release understands a request that names the slots."""
@@ -129,18 +127,12 @@ class LeaderProxy:
             and cluster_view.links.peer_versions.supports_slot_check(leader)
         )
 
-    def _resume(self, connection: ClientConnection, pending: DeferredReply, reply: Reply) -> Reply:
-        """Resume the connection if `pending` was its last proxied request; return `reply`.
-
-        Each proxied request is a `DeferredReply` in the connection's reply queue.
-        """
-        if not any(
-            isinstance(queued, DeferredReply) and queued is not pending and queued.is_unresolved()
-            for queued in reversed(connection.pending)
-        ):
-            connection.resume_requests()
-            if reply == pending.timeout_error:  # later requests have already waited as long
-                self._deadlines.backdate_deadline(pending.received_at, connection)
+    def _backdate_after_timeout(
+        self, connection: ClientConnection, pending: PendingAdminReply, reply: Reply
+    ) -> Reply:
+        """Return `reply`. After a timeout, the later requests have already waited as long."""
+        if reply == pending.timeout_error and connection.replies.exclusive[-1] is pending:
+            self._deadlines.backdate_deadline(pending.received_at, connection)
         return reply
 
     # --- on the leader ---

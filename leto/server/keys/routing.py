@@ -5,7 +5,7 @@ A *run* is a list of one client's consecutive reads or writes, which share one p
 The router has each request checked (`admission`), and splits a pipeline into *runs*: consecutive
 requests of one kind (read or write), which share one pending reply. It passes the runs on to
 `submission`, in order. A command that this node executes outside the log, such as SUBSCRIBE, would
-overtake the runs before it. If the client could notice that, the command waits for their replies.
+overtake the runs before it. So it waits for their replies, unless it is declared `may_overtake`.
 """
 
 from collections.abc import Iterator
@@ -49,15 +49,6 @@ _COMMAND_NAME_OF: Final = itemgetter(0)
 _DUMP_COMMANDS: Final = frozenset({"restore", "session"})
 _SERVED_SINGLY: Final = frozenset({"forwarded", "restore"})
 _AUTH_COMMANDS: Final = frozenset({"auth", "hello"})
-_WAIT_FOR_EARLIER_REPLIES: Final = frozenset(
-    [
-        # These decide which messages a client gets, or in which protocol.
-        *["subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe"],
-        *["client|tracking", "hello", "monitor", "reset"],
-        # These describe or save this node's data.
-        *["bgrewriteaof", "bgsave", "info", "save", "snapshot", "sync"],
-    ]
-)
 
 
 class _RunBuilder:
@@ -157,14 +148,14 @@ class Router(CommandDispatcher):
         """Check requests one by one, collecting consecutive reads or writes into runs.
 
         A request that cannot join a run first submits the current one, to keep the order. If a
-        request suspends the connection, or the connection has spent its CPU allowance for this
+        request is exclusive, or the connection has spent its CPU allowance for this
         event loop iteration (`has_spent_cpu_allowance`), the remaining ones are deferred.
 
         The checks yield a command, an error, or a `Detour`. `barrier_request` is the request that
         has waited for a read barrier to refresh the ACL, so a denial of it is final.
         """
         run = _RunBuilder(self._submitter, connection)
-        # A request that is proxied to the leader suspends the later ones.
+        # A request that is proxied to the leader holds back the later ones.
         may_form_runs = not self._admission.is_disk_full_follower
         for original in remaining:
             if connection.has_spent_cpu_allowance:
@@ -249,7 +240,7 @@ class Router(CommandDispatcher):
     def _try_postpone(
         self, connection: ClientConnection, command: Command, request: Request
     ) -> bool:
-        """Suspend the client if this request must wait for earlier ones; return whether it must."""
+        """Hold this request back if it must wait for earlier ones; return whether it must."""
         if not connection.pending:
             return False
         inner_request = unwrap_envelope(request)
@@ -262,7 +253,7 @@ class Router(CommandDispatcher):
         self.statistics.calls[command.name] -= 1  # it is counted again when it is served
         # The wait counts against the reply deadline, which a blocking command does not have.
         backdate = partial(self._deadlines.backdate_deadline, connection=connection)
-        connection.suspend_until_answered(None if command.is_blocking else backdate)
+        connection.wait_for_earlier_replies(None if command.is_blocking else backdate)
         return True
 
     def _try_serve_outside_run(
@@ -351,7 +342,7 @@ def _depends_on_earlier_requests(command: Command, request: Request) -> bool:
     """
     if command.is_blocking:
         return command.name != "xreadgroup" and may_block(request)
-    return command.name in _WAIT_FOR_EARLIER_REPLIES
+    return not (command.runs_in_machine or command.may_overtake)
 
 
 def _shared_fast_path_command(requests: list[Request]) -> Command | None:

@@ -95,6 +95,7 @@ class Submitter:
         transform: ReplyTransform,
         *,
         is_tracked: bool = False,
+        is_exclusive: bool = False,
     ) -> None:
         """Submit a read that the server has built from a client's command, such as WATCH.
 
@@ -103,6 +104,7 @@ class Submitter:
             request: The request for the state machine.
             transform: Converts the result, or a rejection, into the client's reply.
             is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
+            is_exclusive: Whether the client's later requests must wait for the reply.
         """
         rejection = self._admission.check_read()
         if rejection is not None:
@@ -112,6 +114,8 @@ class Submitter:
         read = PendingRead(connection, [request], self._turn.now, is_local=is_local)
         read.transform, read.is_tracked = transform, is_tracked
         self._enqueue_read(connection, read)
+        if is_exclusive:
+            connection.replies.make_exclusive(read)
 
     def submit_write(
         self,
@@ -122,6 +126,7 @@ class Submitter:
         level: int = CONTROL_COMMANDS_LEVEL,
         force_forward: bool = False,
         is_tracked: bool = False,
+        is_exclusive: bool = False,
         inner_requests: Sequence[Request] = (),
     ) -> None:
         """Submit an internal log command that the server has built from a client's, such as EXEC.
@@ -136,6 +141,7 @@ class Submitter:
             level: The command level (the version of the log's features) that this write needs.
             force_forward: Forward the write to the leader even if this node normally redirects.
             is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
+            is_exclusive: Whether the client's later requests must wait for the reply.
             inner_requests: The commands of a transaction.
         """
         admission = self._admission
@@ -168,6 +174,8 @@ class Submitter:
         # If there is no space, `Transactions` has already rejected commands that may add data.
         adds_data = admission.check_space() is None and any(map(may_grow, inner_requests))
         self._enqueue_write(connection, write, body, may_grow=adds_data)
+        if is_exclusive:
+            connection.replies.make_exclusive(write)
 
     def kind_of(self, connection: ClientConnection, command: Command, request: Request) -> Kind:
         """Classify a request, usually as a read or a write.

@@ -47,7 +47,7 @@ from leto.server.keys.routing import Router
 from leto.server.keys.submission import Submitter
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
-from leto.server.log.pending import ReplyTransform, unchanged
+from leto.server.log.pending import PendingReply, ReplyTransform, unchanged
 from leto.server.sharding.manager import ShardManager
 from leto.server.sharding.shared_changes import (
     NOT_WITH_DATA,
@@ -178,7 +178,6 @@ class Transactions:
             return
 
         def store_tokens(reply: Reply) -> Reply:
-            connection.resume_requests()
             if self._proxy.should_proxy(connection, reply):  # the shard has split meanwhile
                 reply = (_MOVED_KEY_TOKEN,) * len(keys)
             if not isinstance(reply, tuple):
@@ -192,8 +191,7 @@ class Transactions:
             connection, [(db_index, key) for key in keys], ()
         )
         if outcome is None:
-            connection.suspend_requests()
-            self._submitter.submit_read(connection, watch_request, store_tokens)
+            self._submitter.submit_read(connection, watch_request, store_tokens, is_exclusive=True)
         elif isinstance(outcome, ErrorReply):
             connection.reply(outcome)
         else:
@@ -214,7 +212,7 @@ class Transactions:
         if isinstance(plan, ErrorReply):
             connection.reply(plan)
         elif not (plan.requests or plan.config_commands or watched):
-            connection.reply(self._resume_and_merge(connection, plan, ()))
+            connection.reply(self._merge_local_replies(connection, plan, ()))
         elif self._must_reach_all_shards(connection, plan):
             self._submit_to_all_shards(connection, plan)
         elif not self._redirect_or_proxy(connection, plan):
@@ -311,56 +309,59 @@ class Transactions:
         return True
 
     def _encode_and_submit(self, connection: ClientConnection, plan: ExecPlan) -> None:
-        """Encode a transaction, in the background if it is large, and submit it.
-
-        `has_local_replies` means that some commands, such as SELECT, run on this node afterwards,
-        and `transform` merges their replies into the result. `is_tracked` says whether CLIENT
-        TRACKING must record the keys that are read.
-        """
-        is_large = plan.is_large
-        transform: ReplyTransform = unchanged
-        if is_large or plan.has_local_replies:  # later requests must wait for the reply
-            connection.suspend_requests()
-            transform = partial(self._resume_and_merge, connection, plan)
+        """Encode a transaction, in the background if it is large, and submit it."""
         tracking = connection.tracking
         is_tracked = tracking is not None and tracking.consume_tracking_decision()
-        if is_large:
+        if plan.is_large:
+            placeholder = connection.hold_back_requests()
             self._background.add(
-                self._encode_in_steps_and_submit(connection, plan, transform, is_tracked=is_tracked)
+                self._encode_in_steps_and_submit(
+                    connection, plan, placeholder, is_tracked=is_tracked
+                ),
+                placeholder.is_unresolved,
             )
         else:
             arguments = encode_transaction(plan.watched, plan.requests + plan.config_commands)
-            self._submit(connection, plan, transform, arguments, is_tracked=is_tracked)
+            self._submit(
+                connection,
+                plan,
+                arguments,
+                is_tracked=is_tracked,
+                is_exclusive=plan.has_local_replies,
+            )
 
     def _encode_in_steps_and_submit(
         self,
         connection: ClientConnection,
         plan: ExecPlan,
-        transform: ReplyTransform,
+        placeholder: PendingReply,
         *,
         is_tracked: bool,
     ) -> Steps[None]:
-        """Encode a large transaction in steps, and submit it unless the client is gone."""
+        """Encode a large transaction in steps; its own pending reply then follows `placeholder`."""
         requests = plan.requests + plan.config_commands
         arguments = yield from encode_transaction_in_steps(plan.watched, requests)
-        if not connection.close_after_reply:
-            self._submit(connection, plan, transform, arguments, is_tracked=is_tracked)
+        self._submit(connection, plan, arguments, is_tracked=is_tracked, is_exclusive=True)
+        placeholder.resolve(())
 
     def _submit(
         self,
         connection: ClientConnection,
         plan: ExecPlan,
-        transform: ReplyTransform,
         arguments: tuple[bytes, bytes],
         *,
         is_tracked: bool,
+        is_exclusive: bool,
     ) -> None:
         """Submit an encoded transaction: as a write if anything in it writes, else as a read.
 
-        `arguments` are the encoded watched keys and the encoded commands. `transform` converts the
-        result into the client's reply, and `is_tracked` says whether CLIENT TRACKING must record
-        the keys that are read.
+        `arguments` are the encoded watched keys and the encoded commands. `is_tracked` says whether
+        CLIENT TRACKING must record the keys that are read. If the transaction `is_exclusive`, the
+        client's later requests wait for it, and so it may contain commands such as SELECT.
         """
+        transform: ReplyTransform = (
+            partial(self._merge_local_replies, connection, plan) if is_exclusive else unchanged
+        )
         ticket = () if plan.ticket is None else (plan.ticket,)
         request = control_command(TRANSACTION, *arguments, *ticket)
         if plan.writes_keys or plan.config_commands:
@@ -370,16 +371,18 @@ class Transactions:
                 transform,
                 force_forward=not plan.writes_keys,  # any node accepts CONFIG SET
                 is_tracked=is_tracked,
+                is_exclusive=is_exclusive,
                 inner_requests=plan.requests,
             )
         else:
-            self._submitter.submit_read(connection, request, transform, is_tracked=is_tracked)
+            self._submitter.submit_read(
+                connection, request, transform, is_tracked=is_tracked, is_exclusive=is_exclusive
+            )
 
-    def _resume_and_merge(
+    def _merge_local_replies(
         self, connection: ClientConnection, plan: ExecPlan, reply: Reply
     ) -> Reply:
-        """Resume the client's requests, and complete the reply with those of the local commands."""
-        connection.resume_requests()
+        """Run the commands that this node serves itself, and merge their replies into `reply`."""
         return plan.merge(reply, partial(self._router.execute_immediate, connection))
 
 

@@ -10,7 +10,6 @@ every request, so the classes use `__slots__` and plain attributes.
 Invariants:
     1. A resolved `PendingReply` holds one reply per request, in order.
     2. `transform` is called only for the first result, even if an error replaces that result later.
-       Such callbacks resume the connection, which a later request may have suspended again by then.
 """
 
 from __future__ import annotations
@@ -490,10 +489,6 @@ class PendingBlocked(PendingReply):
 
     __slots__ = ()
 
-    def on_head_of_queue(self) -> None:
-        """Start the command's timeout, now that all earlier requests of the client are answered."""
-        raise NotImplementedError
-
     def unblock(self, reply: Reply) -> None:
         """End the wait with the given reply, unless the command may already have taken an element.
 
@@ -533,27 +528,3 @@ class PendingAdminReply(PendingReply):
         if self.encoded_reply is None:  # still unresolved
             self.encoded_reply = encoded
             self.connection.schedule_flush()
-
-
-class DeferredReply(PendingAdminReply):
-    """A pending reply whose `start` callback runs once all earlier requests have their replies."""
-
-    __slots__ = ("_start",)
-
-    def __init__(
-        self,
-        connection: Requester,
-        request: Request,
-        received_at: Micros,
-        timeout_error: ErrorReply,
-        start: Callable[[], None],
-    ) -> None:
-        """Create the pending reply; `start` begins the command once it is next in line."""
-        super().__init__(connection, request, received_at, timeout_error)
-        self._start: Callable[[], None] | None = start
-
-    def on_head_of_queue(self) -> None:
-        """Call the `start` callback, unless it has already been called."""
-        start, self._start = self._start, None
-        if start is not None:
-            start()

@@ -120,17 +120,14 @@ class PendingProxied(PendingBlocked):
         self.client = client
         self.is_read = is_read
         self._log = log
-        self._start: Callable[[PendingProxied], None] | None = start
+        self._start: Callable[[PendingProxied], None] = start
 
     def on_head_of_queue(self) -> None:
-        """Start proxying, unless that has happened or the node is stopping."""
-        start, self._start = self._start, None
-        if start is None:
-            return
+        """Start proxying, unless the node is stopping."""
         if self._log.admission.is_closed:
             self.reject(errors.STOPPING)
         else:
-            start(self)
+            self._start(self)
 
     def unblock(self, reply: Reply) -> None:
         """Do nothing, because these requests do not wait for an element."""
@@ -142,11 +139,10 @@ class PendingProxied(PendingBlocked):
         self.finish([reply] * len(self.requests))
 
     def finish(self, replies: list[bytes]) -> None:
-        """Store the encoded replies and resume the client, unless there already are replies."""
+        """Store the encoded replies, unless there already are replies."""
         if self.encoded_reply is None:
             self.resolve_encoded(replies)
             self.client.blocked = None
-            self.client.resume_requests()
 
 
 class _PendingProxiedBlock(PendingProxied):
@@ -353,14 +349,11 @@ class ShardProxy:
         )
 
     def _enqueue(self, pending: PendingProxied) -> None:
-        """Suspend a client until `pending` is resolved, and start it if nothing is ahead of it."""
+        """Queue `pending` as an exclusive reply, which starts once nothing is ahead of it."""
         client = pending.client
         pending.received_at = self._host.turn.now
         client.blocked = pending
-        client.suspend_requests()
-        client.add_pending(pending)
-        if client.pending[0] is pending:
-            pending.on_head_of_queue()
+        client.add_exclusive(pending, pending.on_head_of_queue)
 
     def _start_deadline(self, pending: PendingReply) -> None:
         """Start the reply deadline of `pending`. A shutdown waits for such replies, too."""

@@ -65,13 +65,14 @@ def test_pieces_come_one_at_a_time_and_are_not_kept_for_ever(world, connection):
     client.execute("RAFT BACKUP BEGIN")
     client.send("RAFT BACKUP NEXT", "RAFT BACKUP NEXT")
     world.run(100)
-    piece, refused = client.received()
+    piece, end = client.received()
+    client.execute("RAFT BACKUP BEGIN")
     world.run(2 * IDLE_TIMEOUT_US // 1000)
 
     gone = client.execute("RAFT BACKUP NEXT")
 
     assert isinstance(piece, bytes)
-    assert ErrorReply("ERR the last part of the backup has not been sent yet") == refused
+    assert None is end
     assert isinstance(gone, ErrorReply)
     assert gone.message.startswith("ERR no backup is in progress")
 

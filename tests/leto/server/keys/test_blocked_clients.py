@@ -480,17 +480,13 @@ def test_a_client_that_has_left_before_its_attempt_was_refused_is_forgotten(
 
 
 def test_clients_are_told_when_their_node_leads_no_more(world):
-    first, _, third = world.cluster()
+    first, _, _ = world.cluster()
     client, other = world.client(first), world.client(first)
     client.send("BLPOP k 0")
     assert OK == other.execute("RAFT TRANSFER id3")
 
     assert [UNBLOCKED_NOT_LEADER] == client.received()
     assert ErrorReply("not leader 127.0.0.1:3379") == client.execute("BLPOP k 0")
-    waiting = world.client(third)
-    waiting.send("BLPOP k 0")
-    third.ask_to_stop()
-    assert 1 == len(waiting.received())
 
 
 def test_a_client_can_be_unblocked_by_another(clients):

@@ -10,6 +10,7 @@ from leto.server.log.pending import (
     InternalRequester,
     PendingRead,
     PendingReply,
+    PendingTransaction,
 )
 from leto.steps import ELEMENTS_AT_ONCE, run_steps
 
@@ -91,6 +92,10 @@ def test_a_large_reply_is_taken_in_order_and_in_bounded_chunks():
     assert max(map(len, chunks)) <= 2 * REPLY_CHUNK_BYTES
 
 
+def is_being_encoded(pending):
+    return isinstance(pending, PendingTransaction) and pending.transform is None
+
+
 def test_a_timeout_during_a_long_reply_does_not_let_a_command_overtake_the_next_exec(world):
     machine = world.founded()
     client = world.client(machine)
@@ -99,8 +104,7 @@ def test_a_timeout_during_a_long_reply_does_not_let_a_command_overtake_the_next_
     first = [(b"MULTI",), *[push] * 10, (b"LRANGE", b"a", b"0", b"-1"), (b"EXEC",)]
     second = [(b"MULTI",), *[(b"EXISTS", *LONG_REPLY)] * 10, (b"EXEC",)]
     client.end.other.receive(encode_requests([*first, *second, (b"PING",)]))
-    calls = machine.node.status.clients.statistics.calls
-    world.step_until(lambda: calls.get("exec") == 2)
+    world.step_until(lambda: any(map(is_being_encoded, connection.pending)))
     assert not connection.is_serving
 
     world.now_us += machine.settings.limits.reply_within_us
