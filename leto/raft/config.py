@@ -4,6 +4,7 @@ All nodes of a cluster should use the same values, but safety does not depend on
 """
 
 from collections.abc import Iterator
+from typing import Any, cast
 
 import attrs
 
@@ -20,10 +21,36 @@ _MAY_BE_ZERO_PREFIXES = (
     "snapshot_amplification",
 )  # prefixes of the names of settings for which 0 is valid
 
+_REPLACEABLE_DEFAULTS = (
+    "commit_delay_us",
+    "log_memory_bytes",
+    "snapshot_after_bytes",
+    "snapshot_after_entries",
+    "snapshot_amplification_max",
+)  # the settings for which Leto's server has other defaults than the core
 
-@attrs.frozen(kw_only=True)
+
+class _Unset(int):
+    """A default that `with_defaults` may replace, unlike the same number when it was passed."""
+
+    __slots__ = ()
+
+
+def _mark_defaults(_: type, fields: "list[attrs.Attribute[Any]]") -> "list[attrs.Attribute[Any]]":
+    return [
+        field.evolve(default=_Unset(cast("int", field.default)))
+        if field.name in _REPLACEABLE_DEFAULTS
+        else field
+        for field in fields
+    ]
+
+
+@attrs.frozen(kw_only=True, field_transformer=_mark_defaults)
 class Config:
     """The timeouts and size limits of a node.
+
+    The defaults below are those of a bare `Node`. `replicate` has its own for some settings, and
+    uses them for each setting that you do not pass.
 
     Attributes:
         election_timeout_min_us: The lower bound of the randomized election timeout. It must be at
@@ -50,8 +77,9 @@ class Config:
         log_memory_bytes: How many bytes of applied entries stay in memory. Older entries are
             fetched with `ReadEntries` when a follower needs them. With 0 the whole log stays in
             memory, and the driver need not implement that action.
-        snapshot_chunk_bytes: The maximum size of the chunks in which a snapshot is sent. Chunks
-            start at 32 KiB, and grow as far as the speed of the link allows.
+        snapshot_chunk_bytes: The maximum size of the chunks in which a snapshot is sent. A snapshot
+            of at most this size is one chunk. Otherwise, chunks start at 32 KiB, and grow as far as
+            the speed of the link allows.
         snapshot_bytes_in_flight_max: The limit on snapshot chunks that are being read or are
             unacknowledged, for all followers together. It leaves network and disk bandwidth for
             heartbeats and entries.
@@ -128,7 +156,7 @@ class Config:
             if type(field.default) is bool:
                 if type(value) is not bool:
                     yield f"{field.name} must be True or False: {value!r}"
-            elif type(value) is not int:
+            elif not isinstance(value, int) or type(value) not in {int, _Unset}:
                 yield f"{field.name} must be an int: {value!r}"
             elif value < minimum:
                 yield f"{field.name} must be at least {minimum}: {value}"
@@ -146,3 +174,12 @@ class Config:
                 f" election_timeout_min_us ({self.election_timeout_min_us}): equal timeouts can"
                 " split the vote forever (§3.4)"
             )
+
+
+def with_defaults(config: Config, defaults: Config) -> Config:
+    """Return `config`, with the values of `defaults` for the settings that were not passed to it.
+
+    This works for the settings in `_REPLACEABLE_DEFAULTS`.
+    """
+    unset = [name for name, value in attrs.asdict(config).items() if type(value) is _Unset]
+    return attrs.evolve(config, **{name: getattr(defaults, name) for name in unset})

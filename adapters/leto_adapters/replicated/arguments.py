@@ -11,7 +11,7 @@ from typing import Final
 import attrs
 
 from leto.raft import Config
-from leto.raft.config import MIB
+from leto.raft.config import MIB, with_defaults
 from leto.raft.configuration import MemberRole
 from leto.replicated import Machine
 from leto.server.addresses import Address, parse_address
@@ -129,8 +129,9 @@ def _build_raft_config(machine: object, config: object, *, is_on_disk: bool) -> 
     """Validate the `config` argument, and adapt it or the default to the kind of `machine`."""
     if config is not None and not isinstance(config, Config):
         raise _invalid_argument("config", config, "a leto.raft.Config")
+    defaults = DISK_RAFT_CONFIG if is_on_disk else DEFAULT_RAFT_CONFIG
     raft_config = attrs.evolve(
-        config or (DISK_RAFT_CONFIG if is_on_disk else DEFAULT_RAFT_CONFIG),
+        with_defaults(config or Config(), defaults),
         snapshots_on_demand=is_on_disk,
         has_initial_state=not isinstance(machine, Machine),  # a `Machine` logs its initial state
     )

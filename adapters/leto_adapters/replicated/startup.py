@@ -140,9 +140,9 @@ def replicate(
         address: The `host:port` on which the node listens, and to which its peers connect.
         join: The address of any member of an existing cluster. Alternatively, the addresses of all
             nodes, identical on each, as a list or separated by commas.
-        config: Raft settings, such as timeouts and the snapshot threshold. The node handles no
-            messages while it applies a command, so a command that takes longer than the election
-            timeout costs it the leadership.
+        config: Raft settings, such as timeouts and the snapshot threshold. Those that you do not
+            set keep their usual values. The node handles no messages while it applies a command, so
+            a command that takes longer than the election timeout costs it the leadership.
         patience_s: How long to wait for admission to the cluster, or None for no limit.
         tls: The certificates for connections between nodes. Call `Tls.reload` to renew them.
         advertise: The address to which peers connect, if it differs from `address`, as it does
