@@ -21,6 +21,7 @@ from typing import Final
 
 from leto.raft.actions import ReadSnapshotChunk
 from leto.raft.config import KIB
+from leto.raft.entries import SnapshotMark
 from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import SnapshotChunkRead
 from leto.raft.messages import InstallSnapshot, InstallSnapshotResponse
@@ -49,7 +50,7 @@ def start_transfer(state: State, leader: Leader, progress: Progress) -> None:
             state.new_id(),
             state.snapshot,
             offset=0,
-            chunk_bytes=_smallest_chunk_bytes(state),
+            chunk_bytes=_smallest_chunk_bytes(state, state.snapshot),
             requested_at=state.now,
         )
     )
@@ -124,8 +125,13 @@ def _current_chunk_size(transfer: SnapshotTransfer) -> int:
     return min(transfer.snapshot.size_bytes - transfer.offset, transfer.chunk_bytes)
 
 
-def _smallest_chunk_bytes(state: State) -> int:
-    return min(FIRST_CHUNK_BYTES, state.config.snapshot_chunk_bytes)
+def _smallest_chunk_bytes(state: State, snapshot: SnapshotMark) -> int:
+    """Return the size of the first chunk. A snapshot that fits in one chunk is never divided.
+
+    So the driver of a small state machine need not assemble chunks.
+    """
+    bytes_max = state.config.snapshot_chunk_bytes
+    return bytes_max if snapshot.size_bytes <= bytes_max else min(FIRST_CHUNK_BYTES, bytes_max)
 
 
 def _adapt_chunk_size(state: State, transfer: SnapshotTransfer) -> None:
@@ -141,7 +147,9 @@ def _adapt_chunk_size(state: State, transfer: SnapshotTransfer) -> None:
     if 4 * transmission_us < config.election_timeout_min_us:
         transfer.chunk_bytes = min(2 * transfer.chunk_bytes, config.snapshot_chunk_bytes)
     elif 2 * transmission_us > config.election_timeout_min_us:
-        transfer.chunk_bytes = max(transfer.chunk_bytes // 2, _smallest_chunk_bytes(state))
+        transfer.chunk_bytes = max(
+            transfer.chunk_bytes // 2, _smallest_chunk_bytes(state, transfer.snapshot)
+        )
 
 
 def _read_chunk(state: State, transfer: SnapshotTransfer) -> None:
@@ -229,7 +237,8 @@ def resend_lost_chunks(state: State, leader: Leader) -> None:
             state.trace(SnapshotSendAbandoned, progress.node_id, transfer.snapshot.last_included)
             progress.become_probe(progress.match_index + 1)  # start over with the newer snapshot
         elif is_lost:
-            transfer.was_lost, transfer.chunk_bytes = True, _smallest_chunk_bytes(state)
+            transfer.was_lost = True
+            transfer.chunk_bytes = _smallest_chunk_bytes(state, transfer.snapshot)
             _require_check(state, leader, progress)  # the follower may have restarted
             _queue_chunk_read(state, transfer)
     _read_queued_chunks(state)

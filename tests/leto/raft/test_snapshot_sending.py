@@ -126,3 +126,18 @@ def test_a_duplicate_response_causes_no_second_chunk(cluster):
         leader.work_all()
 
     assert [0, 4] == [chunk.offset for chunk in leader.sent(InstallSnapshot)]
+
+
+def test_a_snapshot_that_fits_in_a_chunk_is_sent_whole(make):
+    cluster = make.cluster(config=attrs.evolve(KEEP_NOTHING, snapshot_chunk_bytes=100_000))
+    leader = cluster.elect(1)
+    cluster.cut_off = {3}
+    leader.propose(bytes(100_000))
+    cluster.settle()
+    leader.request_snapshot()
+    cluster.settle()
+    cluster.cut_off = set()
+
+    until_transfer(cluster)
+
+    assert [100_000] == [read.size_bytes for read in leader.chunk_reads]
