@@ -27,7 +27,13 @@ from leto.raft.types import Index, Micros, NodeId
 
 
 class Mode(Enum):
-    """The way in which a leader currently replicates to a follower."""
+    """The way in which a leader currently replicates to a follower.
+
+    Attributes:
+        PROBE: One message at a time, to find where the logs match.
+        REPLICATE: Pipelined messages.
+        SNAPSHOT: Snapshot chunks, because the entries that the follower needs are compacted.
+    """
 
     PROBE = "probe"
     REPLICATE = "replicate"

@@ -20,6 +20,8 @@ from leto.raft.roles import Follower, Leader, TransferReason
 from leto.raft.state import State
 from leto.raft.types import EntryId, Index, Micros, NodeId, Term
 
+__all__ = ["FollowerStatus", "FollowerView", "Mode", "SnapshotProgress", "Status"]
+
 
 class FollowerView(Protocol):
     """A live, read-only view of the leader's replication state for one follower."""
