@@ -163,12 +163,15 @@ class KeyspaceEvents:
 
     Args:
         machine: The state machine. Its `publish` hook delivers the notifications.
-        execute: Executes a nested request on the machine, given a database index.
+        execute: Starts a nested request on the machine, given a database index.
         classes: The enabled event classes, as returned by `parse_event_classes`.
     """
 
     def __init__(
-        self, machine: KeyValueMachine, execute: Callable[[int, Request], Reply], classes: str
+        self,
+        machine: KeyValueMachine,
+        execute: Callable[[int, Request], Reply | Incremental[Reply]],
+        classes: str,
     ) -> None:
         self._machine = machine
         self._execute = execute
@@ -205,11 +208,21 @@ class KeyspaceEvents:
         self._publish_events()
         return reply
 
-    def execute(self, db_index: int, request: Request) -> Reply:
-        """Execute a nested request, such as a script's command, and queue its events."""
+    def begin_nested(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
+        """Start a nested request, such as a script's command, and queue its events."""
         write = self._observe(db_index, request)
         with nullcontext() if write is None else write.watching():
             reply = self._execute(db_index, request)
+        if write is None:
+            return reply
+        if isinstance(reply, Incremental):
+            return Incremental(self._finish_nested(write, reply.steps))
+        self._queue_write_events(write, reply)
+        return reply
+
+    def _finish_nested(self, write: _ObservedWrite, steps: Steps[Reply]) -> Steps[Reply]:
+        """Run the remaining steps of a nested write, and then queue its events."""
+        reply = yield from write.run_steps_collecting_keys(steps)
         self._queue_write_events(write, reply)
         return reply
 

@@ -95,7 +95,7 @@ from leto.levels import (
     SESSION_OWNERS_LEVEL,
 )
 from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request
-from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, run_steps, run_to_end
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, run_to_end
 
 _LIBRARY_COMMANDS: Final = frozenset({"fcall", "fcall_ro", "function"})
 _NOT_A_READ_MESSAGE: Final = "a write must go through the log"
@@ -317,7 +317,12 @@ class KeyValueMachine(KeyValueState):
         return partial(_execute_if_local, self.shard_map, execute)
 
     def _execute_inner_command(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
-        """Execute a request on behalf of a script or a session.
+        """Execute a request on behalf of a script or a session. It may pause only on a fork."""
+        reply = self._begin_inner_command(db_index, request)
+        return run_to_end(reply) if self._fork_recorder is None else reply
+
+    def _begin_inner_command(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
+        """Start a request on behalf of a script or a session.
 
         A fork records the request as a script effect. Otherwise it produces keyspace notifications,
         if they are enabled.
@@ -326,11 +331,15 @@ class KeyValueMachine(KeyValueState):
         if self._fork_recorder is not None:
             return self._fork_recorder.execute(self._execute_to_end, db_index, request)
         if self._events is not None:
-            return self._events.execute(db_index, request)
-        return self._execute_to_end(db_index, request)
+            return self._events.begin_nested(db_index, request)
+        return self._begin_nested(db_index, request)
 
     def _execute_to_end(self, db_index: int, request: Request) -> Reply:
         """Execute a request without pausing between steps, and return its reply or error."""
+        return run_to_end(self._begin_nested(db_index, request))
+
+    def _begin_nested(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
+        """Start a command that is part of another request; return its reply, error or steps."""
         command = find_command(request[0])
         try:
             if (
@@ -338,13 +347,11 @@ class KeyValueMachine(KeyValueState):
                 and command.function is not None
                 and command.accepts_arg_count(len(request))
             ):
-                # Large requests are not split into chunks, because a script cannot pause in them.
-                reply = command.function(self._databases[db_index], request, self.unix_ms)
-            else:
-                reply = self._execute(db_index, request)
+                # Unlike a client's request, it is not split into chunks or limited in length.
+                return command.function(self._databases[db_index], request, self.unix_ms)
+            return self._execute(db_index, request)
         except CommandError as error:
             return error.reply
-        return run_steps(reply.steps) if isinstance(reply, Incremental) else reply
 
     def _run_script(
         self,
@@ -388,13 +395,12 @@ class KeyValueMachine(KeyValueState):
         assert self._databases.script_record is not None, "only a fork records scripts"
         return self._databases.script_record
 
-    def _replay_write(self, request: Request) -> None:
-        """Execute one recorded write of a script, in the database that its prefix names."""
+    def _replay_write(self, request: Request) -> Reply | Incremental[Reply]:
+        """Start one recorded write of a script, in the database that its prefix names."""
         db_index, request = split_database(request)
         if db_index >= DATABASE_COUNT:
-            self._execute_to_end(db_index, request)  # internal databases produce no events
-        else:
-            self._execute_inner_command(db_index, request)
+            return self._begin_nested(db_index, request)  # internal databases produce no events
+        return self._begin_inner_command(db_index, request)
 
     def _needs_acl_check(self, username: bytes, request: Request) -> bool:
         """Return whether the commands inside a request must be checked against this user's ACL.
@@ -419,7 +425,7 @@ class KeyValueMachine(KeyValueState):
     def _execute_forwarded(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
         """Execute a write that a node of an earlier release forwarded to the leader."""
         if self._events is not None and request[0].upper() not in _PUBLISH_COMMANDS:
-            return self._events.execute(db_index, request)
+            return run_to_end(self._events.begin_nested(db_index, request))
         return self.begin(in_database(db_index, request), self.stamp_ms)
 
     def are_watched_keys_unchanged(self, watched: bytes) -> bool:
@@ -566,7 +572,7 @@ class KeyValueMachine(KeyValueState):
 
         Return the object through which the log must be applied from now on.
         """
-        self._events = KeyspaceEvents(self, self._execute_to_end, classes) if classes else None
+        self._events = KeyspaceEvents(self, self._begin_nested, classes) if classes else None
         self._on_evicted = None if self._events is None else self._events.record_eviction
         return self._events or self
 

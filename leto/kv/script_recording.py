@@ -6,7 +6,7 @@ log. Long replays run in *steps*, yielding so that other clients are served.
 the recorded writes.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias
 
 from leto.kv import errors
@@ -29,6 +29,9 @@ _WRITES_AT_ONCE_BYTES: Final = 16 * 1024  # larger script effects are replayed i
 
 ExecuteToEnd: TypeAlias = Callable[[int, Request], Reply]
 """A function that executes a request in a database without pausing."""
+
+Replay: TypeAlias = Callable[[Request], Reply | Incremental[Reply]]
+"""A function that starts one recorded write."""
 
 
 class ScriptRecorder:
@@ -78,10 +81,24 @@ class ScriptRecorder:
         size_bytes = request_size_bytes(request)
         if not record.check_space_for(size_bytes):
             return errors.script_limit_exceeded(record.exceeded_reason)
-        reply = run_to_end(self._dispatch(execute, command, db_index, request))
+        reply = self._dispatch(execute, command, db_index, request)
+        if isinstance(reply, Incremental):
+            return Incremental(self._finish_write(reply.steps, db_index, request, size_bytes))
+        return self._record_write(reply, db_index, request, size_bytes)
+
+    def _finish_write(
+        self, steps: Steps[Reply], db_index: int, request: Request, size_bytes: int
+    ) -> Steps[Reply]:
+        """Run the steps of a long write, during which the script may pause, and record it."""
+        return self._record_write((yield from steps), db_index, request, size_bytes)
+
+    def _record_write(
+        self, reply: Reply, db_index: int, request: Request, size_bytes: int
+    ) -> Reply:
+        """Record a write unless it has failed, and return its reply."""
         if not isinstance(reply, ErrorReply):
-            record.add(db_index, request, size_bytes)
-            meter.update_data_size(self._databases.memory_bytes)
+            self._record.add(db_index, request, size_bytes)
+            self._databases.meter.update_data_size(self._databases.memory_bytes)
         return reply
 
     def _read(
@@ -125,7 +142,7 @@ class ScriptRecorder:
 
 
 def apply_script_effects(
-    state: KeyValueState, replay: Callable[[Request], None], request: Request
+    state: KeyValueState, replay: Replay, request: Request
 ) -> Reply | Incremental[Reply]:
     """Apply an OUTCOME request: pass a script's writes to `replay`, and return its recorded reply.
 
@@ -136,32 +153,46 @@ def apply_script_effects(
         return apply_effects_in_session(
             state.session_table(),
             session_args,
-            lambda: run_steps(_replay_in_steps(state.meter, replay, writes)),
+            lambda: run_steps(_replay_in_steps(state.meter, replay, decode_requests(writes))),
             reply,
         )
     if has_read == b"1":
         state.set_script_read_flag()
+    meter, remaining = state.meter, decode_requests(writes)
     if len(writes) > _WRITES_AT_ONCE_BYTES:
-        return Incremental(_reply_after(_replay_in_steps(state.meter, replay, writes), reply))
-    for write in decode_requests(writes):
-        replay(write)
+        return Incremental(_finish_replay(meter, replay, None, remaining, reply))
+    for write in remaining:
+        result = replay(write)
+        if isinstance(result, Incremental) or meter.is_pause_due:
+            return Incremental(_finish_replay(meter, replay, result, remaining, reply))
     return decode_reply(reply)
 
 
-def _reply_after(steps: Steps[None], encoded_reply: bytes) -> Steps[Reply]:
-    """Pause once, run `steps` to their end, and then return the decoded reply."""
+def _finish_replay(
+    meter: ResourceMeter,
+    replay: Replay,
+    last_result: Reply | Incremental[Reply],
+    remaining: Iterator[Request],
+    encoded_reply: bytes,
+) -> Steps[Reply]:
+    """Pause, finish the write that was started last, replay the others, and decode the reply."""
+    meter.reset_work_since_pause()
     yield
-    yield from steps
+    if isinstance(last_result, Incremental):
+        yield from last_result.steps
+    yield from _replay_in_steps(meter, replay, remaining)
     return decode_reply(encoded_reply)
 
 
 def _replay_in_steps(
-    meter: ResourceMeter, replay: Callable[[Request], None], writes: bytes
+    meter: ResourceMeter, replay: Replay, writes: Iterator[Request]
 ) -> Steps[None]:
-    """Replay a script's encoded writes, and yield after each batch of arguments or of work."""
+    """Replay a script's writes, and yield after each batch of arguments or of work."""
     arg_count = 0  # since the last yield
-    for request in decode_requests(writes):
-        replay(request)
+    for request in writes:
+        result = replay(request)
+        if isinstance(result, Incremental):
+            yield from result.steps
         arg_count += len(request)
         if arg_count >= _ARGS_PER_STEP or meter.is_pause_due:
             arg_count = 0

@@ -26,6 +26,7 @@ from leto.resp import (
     Verbatim,
 )
 from leto.resp.doubles import format_double
+from leto.steps import ELEMENTS_AT_ONCE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -125,6 +126,19 @@ def to_lua(lua: LuaContext, reply: Reply, *, is_resp3: bool) -> Value:
     if is_resp3:
         return _aggregate_to_resp3_table(lua, reply)
     return to_lua(lua, _aggregate_to_array(reply), is_resp3=False)
+
+
+def as_long_array(reply: Reply, *, is_resp3: bool) -> tuple[Reply, ...] | None:
+    """Return the members of a reply that a script gets as a long array; None for other replies."""
+    if isinstance(reply, tuple):
+        members = reply
+    elif isinstance(reply, MapReply | PairsReply | SetReply) and not is_resp3:
+        members = _aggregate_to_array(reply)
+    elif isinstance(reply, PairsReply):
+        members = tuple(reply.pairs)
+    else:
+        return None
+    return members if len(members) > ELEMENTS_AT_ONCE else None
 
 
 def _aggregate_to_array(reply: MapReply | PairsReply | SetReply) -> tuple[Reply, ...]:

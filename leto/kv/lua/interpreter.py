@@ -37,6 +37,7 @@ from leto.kv.lua.conversion import (
     DEPTH_MAX,
     SAMPLED_BYTES,
     HashCollisionCounter,
+    as_long_array,
     flat_array_bytes,
     measure_reply,
     to_array,
@@ -65,7 +66,7 @@ from leto.kv.lua.lupa_loader import DIRECT_VALUES_MAX, new_lua_runtime
 from leto.kv.lua.registration import Registration
 from leto.kv.storage.databases import request_size_bytes
 from leto.resp import OK, RESP3, ErrorReply, Reply, Request
-from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps, run_steps
+from leto.steps import ELEMENTS_PER_STEP, Incremental, Steps, run_steps
 
 _REPLY_BYTES_MAX: Final = 64 * 1024 * 1024  # for the reply to a command that a script calls
 _RESERVE_BYTES: Final = 1024 * 1024
@@ -560,12 +561,13 @@ class Interpreter:
         self._non_lua_steps += self._host.call_steps
         if self._non_lua_steps >= STEPS_MAX and not self._host.may_pause:
             return self._abort_script(TOO_MANY_STEPS)
-        if type(reply) is tuple and len(reply) > ELEMENTS_AT_ONCE and self._is_guarded:
-            if not self._has_memory_for_reply(reply):
+        members = as_long_array(reply, is_resp3=self._is_resp3) if self._is_guarded else None
+        if members is not None:
+            if not self._has_memory_for_reply(members):
                 return self._abort_script(TOO_MUCH_MEMORY)
-            starts = range(0, len(reply), ELEMENTS_PER_STEP)
+            starts = range(0, len(members), ELEMENTS_PER_STEP)
             self._reply_chunks = iter(
-                [reply[start : start + ELEMENTS_PER_STEP] for start in starts]
+                [members[start : start + ELEMENTS_PER_STEP] for start in starts]
             )
             # Return an empty table, to which the prelude appends the chunks.
             return self._call_without_memory_limit(self.make_table, ()), _MORE

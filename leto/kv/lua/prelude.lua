@@ -618,4 +618,25 @@ if add_guards then
   end
 end
 
+-- A more exact `may_pause`. Lua cannot yield across the iterator of a `for` loop either. The frame
+-- of a tail call has no name, which hides how the first function of the chain was called. That is
+-- harmless only if this function is the script itself, as in `return redis.call(...)`.
+if add_guards then
+  function may_pause()
+    if running() ~= worker then return false end
+    local has_unnamed_frame = false
+    for level = 3, 21 do
+      local frame = getinfo(level, 'Snf')
+      if frame.func == worker_loop then return true end
+      if frame.what ~= 'tail' then
+        if has_unnamed_frame or frame.what == 'C' or frame.name == '(for generator)' then
+          return false
+        end
+        has_unnamed_frame = frame.namewhat == ''
+      end
+    end
+    return false
+  end
+end
+
 return prepare, run_script, run_library, run_function, resume_script

@@ -415,6 +415,15 @@ class ScriptContext(ScriptHost):
         reply = self._execute(self._db_index, request)
         self.call_steps += (keyspace.work_done - work_before) * _STEPS_PER_WORK_UNIT
         self.count_steps(self.call_steps)
+        if isinstance(reply, Incremental) and command.kind is Kind.WRITE:
+            return Incremental(self._finish_write(reply.steps, keyspace.work_done))
+        return reply
+
+    def _finish_write(self, steps: Steps[Reply], work_before: int) -> Steps[Reply]:
+        """Run the steps of a long write, and count the work that they add."""
+        reply = yield from steps
+        work = self._databases[self._db_index].work_done - work_before
+        self.count_steps(work * _STEPS_PER_WORK_UNIT)
         return reply
 
     def _check_command(self, command: Command, request: Request) -> ErrorReply | None:

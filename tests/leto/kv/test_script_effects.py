@@ -1,6 +1,7 @@
 """What scripts do is decided once: whoever applies the outcome has the same state."""
 
 import gc
+import itertools
 from itertools import chain
 
 import pytest
@@ -189,6 +190,67 @@ def test_a_script_deletes_tens_of_thousands_of_keys_in_steps(cluster):
     assert cluster.apply(run_steps(steps)) == [None]
 
     assert cluster.leader.read((b"KEYS", b"*"), 0) == (b"a",)
+
+
+def count_pauses(steps):
+    """Run the steps, and return how often they paused, and their result."""
+    for count in itertools.count():
+        try:
+            next(steps)
+        except StopIteration as end:
+            return count, end.value
+    raise AssertionError
+
+
+@pytest.fixture
+def scores(cluster):
+    """A cluster with a sorted set `z` of 5,000 members."""
+    pairs = chain.from_iterable((b"%d" % number, b"m%d" % number) for number in range(5_000))
+    cluster.apply([(b"ZADD", b"z", *pairs)])
+    return cluster
+
+
+UNION = "redis.call('ZUNIONSTORE', 'half', 1, 'z', 'WEIGHTS', 0.5)"
+
+
+@pytest.mark.parametrize("events", ["", "KEA"])
+@pytest.mark.parametrize("text", [f"return {UNION}", f"local count = {UNION} return count"])
+def test_a_long_write_of_a_script_pauses_on_the_fork_and_on_every_node(scores, text, events):
+    published = []
+    scores.follower.publish = lambda channel, _message, _is_shard: published.append(channel) or 0
+    target = scores.follower.configure_keyspace_events(events)
+    effects = ScriptEffects(scores.leader, scores.stamp_ms, ROOM_BYTES)
+
+    fork_pauses, (outcome,) = count_pauses(effects.rewrite_requests([script(text)]))
+    scores.follower.begin_entry(scores.index + 1)
+    replay_pauses, reply = count_pauses(target.begin(outcome, scores.stamp_ms).steps)
+
+    assert (5_000, effects.digest()) == (reply, scores.follower.digest())
+    assert min(fork_pauses, replay_pauses) >= 10
+    assert bool(events) == (b"__keyevent@0__:zunionstore" in published)
+
+
+def test_a_script_gets_a_long_list_of_pairs_in_steps(scores):
+    text = "local all = redis.call('ZRANGE', 'z', 0, -1, 'WITHSCORES') return {#all, all[10000]}"
+    effects = ScriptEffects(scores.leader, scores.stamp_ms, ROOM_BYTES)
+
+    pauses, outcomes = count_pauses(effects.rewrite_requests([script(text)]))
+
+    assert [(10_000, b"4999")] == scores.apply(outcomes)
+    assert pauses >= 20
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"for count in function() local count = {UNION} return count end do return count end",
+        f"for count in function() return {UNION} end do return count end",
+        f"local n = setmetatable({{}}, {{__index = function() return {UNION} end}}).n return n",
+        f"return select(2, pcall(function() return {UNION} end))",
+    ],
+)
+def test_a_long_command_also_works_where_lua_cannot_pause(scores, text):
+    assert [5_000] == scores.do(script(text))
 
 
 def test_a_script_reads_long_replies_in_steps(cluster):
