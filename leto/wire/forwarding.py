@@ -13,6 +13,7 @@ import attrs
 
 from leto.raft.types import Term
 from leto.wire.values import (
+    U16,
     U32,
     U64,
     Parts,
@@ -28,6 +29,7 @@ BATCH_DATA_OFFSET: Final = _BATCH.size + U32.size
 _MAY_GROW: Final = 1
 _HAS_SCRIPTS: Final = 2
 _IS_WITHDRAWN: Final = 4
+_ADMIN_PRECONDITIONS: Final = Struct(">QQ")  # deadline, ACL fingerprint
 _REJECTED: Final = Struct(">QH")  # batch id, rejection code
 
 
@@ -36,7 +38,8 @@ class ForwardedBatch:
     """A batch of client writes, which the leader must append in `term` or not at all.
 
     If `is_withdrawn` is set, the message has no writes. It cancels the batch `batch_id`, unless the
-    leader has already appended it. Protocol version 1.1 had neither this flag nor `until_ms`.
+    leader has already appended it. Protocol version 1.1 had neither this flag nor `until_ms`, and
+    `level` came with version 1.4.
     """
 
     term: Term
@@ -49,6 +52,7 @@ class ForwardedBatch:
     data: bytes
     # The latest timestamp that the batch's log entry may have, or 0 for no limit.
     until_ms: int = 0
+    level: int = 0  # the command level that the writes need, or 0 if the log is known to have it
     is_withdrawn: bool = False
     # The CRC-32 of `data`, if it is large and the checksum is already known.
     checksum: int | None = attrs.field(default=None, eq=False)
@@ -73,10 +77,15 @@ class BatchRejected:
 
 @attrs.frozen
 class ForwardedAdminCommand:
-    """An admin command that only the leader can execute, encoded in RESP."""
+    """An admin command that only the leader can execute, encoded in RESP.
+
+    Before protocol version 1.4, it had neither `until_ms` nor `acl_fingerprint`.
+    """
 
     request_id: int
     request: bytes
+    until_ms: int = 0  # the log time by which it must be executed, or 0 if it has no preconditions
+    acl_fingerprint: int = 0  # identifies the ACL with which the sender authorized it
 
 
 @attrs.frozen
@@ -98,14 +107,15 @@ def put_batch(batch: ForwardedBatch) -> Parts:
     fixed_fields = _BATCH.pack(
         batch.term, batch.incarnation, batch.batch_id, batch.acl_fingerprint, flags
     )
-    return [fixed_fields, *blob_parts(batch.data, batch.checksum), U64.pack(batch.until_ms)]
+    newer_fields = U64.pack(batch.until_ms) + U16.pack(batch.level)
+    return [fixed_fields, *blob_parts(batch.data, batch.checksum), newer_fields]
 
 
 def read_batch(reader: Reader) -> ForwardedBatch:
     """Decode a `ForwardedBatch` from a frame body.
 
     `may_grow` means that some write may add data, and `is_withdrawn` that the message cancels an
-    earlier batch. Older nodes omit `until_ms`, the batch's deadline; 0 means that it has none.
+    earlier batch. Older nodes omit `until_ms` and `level`.
     """
     term, incarnation, batch_id, acl_fingerprint, flags = reader.unpack(_BATCH)
     return ForwardedBatch(
@@ -118,6 +128,7 @@ def read_batch(reader: Reader) -> ForwardedBatch:
         is_withdrawn=bool(flags & _IS_WITHDRAWN),
         data=read_blob(reader),
         until_ms=reader.number(U64) if reader.remaining else 0,
+        level=reader.number(U16) if reader.remaining else 0,
     )
 
 
@@ -135,12 +146,15 @@ def read_batch_rejected(reader: Reader) -> BatchRejected:
 
 def put_admin_command(command: ForwardedAdminCommand) -> Parts:
     """Encode a `ForwardedAdminCommand` as a frame body."""
-    return [U64.pack(command.request_id), *blob_parts(command.request)]
+    preconditions = _ADMIN_PRECONDITIONS.pack(command.until_ms, command.acl_fingerprint)
+    return [U64.pack(command.request_id), *blob_parts(command.request), preconditions]
 
 
 def read_admin_command(reader: Reader) -> ForwardedAdminCommand:
     """Decode a `ForwardedAdminCommand` from a frame body."""
-    return ForwardedAdminCommand(reader.number(U64), read_blob(reader))
+    request_id, request = reader.number(U64), read_blob(reader)
+    until_ms, acl_fingerprint = reader.unpack(_ADMIN_PRECONDITIONS) if reader.remaining else (0, 0)
+    return ForwardedAdminCommand(request_id, request, until_ms, acl_fingerprint)
 
 
 def put_admin_response(response: AdminCommandResponse) -> Parts:

@@ -30,7 +30,7 @@ from leto.wire.values import (
 )
 
 WIRE_MAJOR: Final = 1
-WIRE_MINOR: Final = 3
+WIRE_MINOR: Final = 4
 
 NO_NODE: Final = NodeId(0)
 

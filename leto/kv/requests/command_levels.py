@@ -3,7 +3,7 @@
 from leto.kv.commands.table import command_for
 from leto.kv.generic.dumps import level_of_dump
 from leto.kv.requests.classify import session_inner_request
-from leto.kv.requests.envelope import AS_USER
+from leto.kv.requests.envelope import AS_USER, unwrap_envelope
 from leto.levels import CONTROL_COMMANDS_LEVEL
 from leto.resp import ErrorReply, Request
 
@@ -27,3 +27,10 @@ def required_command_level(request: Request) -> int:
     if subcommand.option_levels is not None:
         return max(subcommand.level, subcommand.option_levels.required_level(request))
     return max(command.level, subcommand.level)
+
+
+def required_level_with_envelope(request: Request) -> int:
+    """Return the command level that a command needs together with its prefixes, if it has any."""
+    command = unwrap_envelope(request)
+    level = required_command_level(command)
+    return level if command is request else max(level, CONTROL_COMMANDS_LEVEL)

@@ -76,7 +76,7 @@ class AdminFrontend:
             disk_queue=host.disk_queue,
             process_usage=process_usage,
         )
-        self.leader_commands = LeaderCommands(status, log.admission, host.timers)
+        self.leader_commands = LeaderCommands(status, log, host.timers)
         self.topology = Topology(status, host.timers)
         self._turn = host.turn
         self._health_monitor = HealthMonitor(status, host.timers)

@@ -6,7 +6,7 @@ forward writes. JOIN is never forwarded, because the joining node needs the lead
 """
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeAlias
 
 import attrs
 
@@ -32,8 +32,10 @@ from leto.server.admin.status import ServerStatus
 from leto.server.clients.pubsub import PUBSUB_COMMAND
 from leto.server.host.timers import Timers
 from leto.server.log import errors
-from leto.server.log.admission import AdmissionControl
+from leto.server.log.batches import APPEND_TIMEOUT_MS
+from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
+from leto.server.log.preconditions import ANY_LEVEL, Preconditions
 from leto.wire import FRAME_BYTES_MAX, AdminCommandResponse, ForwardedAdminCommand
 
 _RESPONSE_TIMEOUT_US: Final = 5_000_000
@@ -42,19 +44,20 @@ _RESPONSE_TOO_LARGE: Final = ErrorReply(
     "ERR the leader has executed the command, but its reply is too large to pass to this node"
 )
 
+ForwardedHandler: TypeAlias = Callable[[Request, Preconditions, ReplyCallback], None]
+"""A function that serves a forwarded request on the leader, and sees to its preconditions."""
+
 
 @attrs.define(eq=False)
 class LeaderCommands:
     """The executor of leader-only commands, and a request-response channel between nodes."""
 
     _status: ServerStatus
-    _admission: AdmissionControl
+    _log: ReplicatedLog
     _timers: Timers
     # Handlers of other requests that nodes forward to the leader, by command name. The key-value
     # frontend registers them.
-    extra_handlers: dict[bytes, Callable[[Request, ReplyCallback], None]] = attrs.field(
-        factory=dict
-    )
+    extra_handlers: dict[bytes, ForwardedHandler] = attrs.field(factory=dict)
     # Callbacks of the requests that await a response, by request id.
     _pending_callbacks: dict[int, ReplyCallback] = attrs.field(factory=dict)
     _last_request_id: int = 0
@@ -64,7 +67,7 @@ class LeaderCommands:
 
         `on_reply` may never be called, so the caller needs its own deadline.
         """
-        member, rejection = self._status.member, self._admission.check_leader_command()
+        member, rejection = self._status.member, self._log.admission.check_leader_command()
         leader = member.raft_driver.status.leader if member is not None else None
         if rejection is None:
             assert member is not None, "a leader must have booted"
@@ -72,7 +75,7 @@ class LeaderCommands:
         elif (
             member is not None
             and leader not in {None, member.identity.node_id}
-            and self._admission.forwards_writes
+            and self._log.admission.forwards_writes
             and member.links.peer_versions.supports_forwarding(leader)
         ):
             # Send renamed subcommands by their old names, which a leader of an older release knows.
@@ -100,7 +103,13 @@ class LeaderCommands:
         self._pending_callbacks[request_id] = on_reply
         # This timer only cleans up: the client's own deadline expires earlier.
         self._timers.call_in(_RESPONSE_TIMEOUT_US, lambda: self._on_response_timeout(request_id))
-        member.links.send(peer_id, ForwardedAdminCommand(request_id, encode_request(request)))
+        message = ForwardedAdminCommand(
+            request_id,
+            encode_request(request),
+            until_ms=self._log.log_clock.log_time_ms() + APPEND_TIMEOUT_MS,
+            acl_fingerprint=self._log.admission.users_fingerprint(),
+        )
+        member.links.send(peer_id, message)
 
     def on_peer_message(
         self, sender: NodeId, message: ForwardedAdminCommand | AdminCommandResponse
@@ -125,15 +134,28 @@ class LeaderCommands:
                 encoded = encode_reply(_RESPONSE_TOO_LARGE, RESP3)
             member.links.send(sender, AdminCommandResponse(message.request_id, encoded))
 
-        rejection = self._admission.check_leader_command()
+        preconditions = self._preconditions_of(message)
         if request[0] == PUBSUB_COMMAND:  # every node reports its own subscribers
             respond(self._status.clients.pubsub.pubsub_reply(request))
-        elif rejection is None and request[0] in self.extra_handlers:
-            self.extra_handlers[request[0]](request, respond)
-        elif rejection is None:
-            execute_admin_command(member, request, respond)
-        else:
+        elif rejection := self._log.admission.check_leader_command():
             respond(rejection)
+        elif request[0] in self.extra_handlers:
+            self.extra_handlers[request[0]](request, preconditions, respond)
+        elif rejection := self._log.preconditions.check(preconditions):
+            respond(rejection)
+        else:
+            execute_admin_command(member, request, respond)
+
+    def _preconditions_of(self, message: ForwardedAdminCommand) -> Preconditions:
+        """Return the preconditions of a forwarded request. Older releases state none."""
+        until_ms = message.until_ms
+        return Preconditions(
+            deadline=self._log.log_clock.monotonic_time_of(until_ms) if until_ms else None,
+            users_fingerprint=message.acl_fingerprint if until_ms else None,
+            slots_end=None,
+            may_grow=False,
+            level=ANY_LEVEL,  # the leader checks what each admin command needs
+        )
 
     def _on_response_timeout(self, request_id: int) -> None:
         """Fail a forwarded request as "result unknown" if its response has not arrived."""

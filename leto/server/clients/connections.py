@@ -125,7 +125,6 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         # `reply_rounds` numbers the last group of replies that included this client.
         # `is_closed_loop` is True if the client sends its next request right after a reply.
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
-        self.append_deadline: Micros | None = None  # set by the proxy of another node
         self._backpressure = Backpressure(self.id, self.replies, owner.connection_table, limits)
         self._connected_at = self._last_seen_at = turn.now
         self._owner = owner

@@ -3,6 +3,7 @@
 Nothing here is used once all members run a current release.
 
 - `forwarded_commands` admits the writes that an old follower forwards as a client.
+- `level_switch` raises the command level under an old leader, which does not do so for followers.
 - `takeover` takes leadership from an old leader, which cannot accept forwarded batches.
 - `unticketed_batches` writes and recognises log entries in the format that old nodes read.
 

@@ -56,7 +56,7 @@ def attach_ticket(
         and connection.transaction is None
         and not (command.is_blocking and may_block(request))
     ):
-        rejection = check_ticket(log.admission, ticket) or log.upgrade.require(
+        rejection = check_ticket(log.admission, ticket) or log.upgrade.check(
             CONTROL_COMMANDS_LEVEL, "forwarded"
         )
         return rejection or command, (FORWARDED, ticket, *request)

@@ -21,6 +21,7 @@ from leto.wire import Hello
 _FORWARDING_MINOR_VERSION: Final = 1  # the first wire minor version that forwards writes
 _WITHDRAWAL_MINOR_VERSION: Final = 2  # the first that can withdraw a forwarded write
 _SLOT_CHECK_MINOR_VERSION: Final = 3  # the first that checks the slots of a proxied request
+_BATCH_LEVEL_MINOR_VERSION: Final = 4  # the first in which a batch states the level that it needs
 
 
 class PeerVersions:
@@ -50,6 +51,11 @@ class PeerVersions:
         """Return whether the peer, as a leader, checks which slots a proxied request expects."""
         hello = self._hellos.get(node_id)
         return hello is not None and hello.minor >= _SLOT_CHECK_MINOR_VERSION
+
+    def raises_level_for_followers(self, node_id: NodeId) -> bool:
+        """Return whether the peer, as a leader, raises the command level for a forwarded batch."""
+        hello = self._hellos.get(node_id)
+        return hello is not None and hello.minor >= _BATCH_LEVEL_MINOR_VERSION
 
     def members_below_level(
         self, level: int, configuration: Configuration, own_id: NodeId, unknown_level: int = 1

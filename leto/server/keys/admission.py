@@ -23,13 +23,13 @@ from leto.kv import (
     Command,
     KeyValueMachine,
     command_for,
-    required_command_level,
     unwrap_envelope,
 )
 from leto.kv.acl import DEFAULT_USER
 from leto.kv.errors import too_many_arguments, unknown_subcommand
+from leto.kv.requests.command_levels import required_level_with_envelope
 from leto.kv.requests.sessions import with_user
-from leto.levels import COMMAND_LEVEL, CONTROL_COMMANDS_LEVEL, SESSION_OWNERS_LEVEL
+from leto.levels import COMMAND_LEVEL, SESSION_OWNERS_LEVEL
 from leto.raft.types import Micros
 from leto.resp import (
     ErrorReply,
@@ -243,7 +243,7 @@ class RequestAdmission:
         upgrade = self._log.upgrade
         rejection: ErrorReply | None = None
         if _may_need_higher_level(command, request):
-            rejection = upgrade.require(_required_level(request), command.name)
+            rejection = upgrade.check(required_level_with_envelope(request), command.name)
         # The leader's log may already have a higher level. CONFIG SET checks the level itself.
         depends_on_level = rejection is not None or is_config_set(command, request)
         if depends_on_level and upgrade.is_level_known and self.needs_barrier(connection):
@@ -339,12 +339,6 @@ def _may_need_higher_level(command: Command, request: Request) -> bool:
     option.
     """
     return command.level > 1 or len(request) > _BASIC_SET_ARGS
-
-
-def _required_level(request: Request) -> int:
-    """Return the command level that a request needs, including an `AS` prefix from the guard."""
-    level = required_command_level(unwrap_envelope(request))
-    return max(level, CONTROL_COMMANDS_LEVEL) if request[0] == AS_USER else level
 
 
 def is_config_set(command: Command, request: Request) -> bool:

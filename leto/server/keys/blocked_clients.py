@@ -4,7 +4,8 @@ Each key has FIFO queues of blocked clients: one for each type of value and each
 When a key has elements, it is *offered* to them. The first clients of a queue, as many as there are
 elements for, each make an *attempt*: the non-blocking form of the command is proposed to the log
 like any write. These attempts share a log entry. If another client has taken the element first, the
-client keeps its place and waits on.
+client keeps its place and waits on. An attempt names all of the client's keys in the client's
+order, because this node's data may be too stale to tell which of them is the first with an element.
 
 Each node queues only its own clients, so there is no global order, and the leader's attempts would
 always win. For fairness, a node that has popped from a key counts the other nodes' attempts that
@@ -31,8 +32,10 @@ from leto.control_commands import DATABASE
 from leto.kv import BlockingCommand, KeyValueMachine, in_database, undo_with_expiry
 from leto.kv.errors import BUSY_KEY
 from leto.kv.memory_guard import needs_trial
+from leto.kv.requests.command_levels import required_level_with_envelope
 from leto.kv.sharding.shard_map import is_moved
 from leto.kv.sharding.slots import slot_of_request
+from leto.levels import COMMAND_LEVEL
 from leto.raft.types import Micros
 from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request, Simple, encode_requests
 from leto.server.clients.connections import ClientConnection
@@ -47,6 +50,7 @@ from leto.server.log.errors import (
     is_retriable,
 )
 from leto.server.log.pending import InternalRequester, PendingBlocked, PendingWrite
+from leto.server.log.preconditions import only_level
 from leto.server.sharding.manager import ShardManager
 
 UNBLOCKED: Final = ErrorReply("UNBLOCKED client unblocked via CLIENT UNBLOCK")
@@ -68,11 +72,16 @@ It also runs the callback if no leader is known.
 """
 
 
+def _popped_key(command: BlockingCommand, reply: Reply) -> bytes:
+    """Return the key from which an attempt has popped. A move has only one to choose from."""
+    key = reply[0] if isinstance(reply, tuple) else None
+    return key if isinstance(key, bytes) else command.keys[0]
+
+
 class BlockedClient(PendingBlocked):
     """The pending reply of a client that is blocked on keys, with the state of its attempts."""
 
     __slots__ = (
-        "attempted_keys",
         "blocked_clients",
         "client",
         "command",
@@ -110,9 +119,8 @@ class BlockedClient(PendingBlocked):
             blocked_clients.timers, lambda: self.blocked_clients.retry_attempt(self)
         )
         self.is_attempt_pending = False  # an attempt is in flight
-        self.attempted_keys: Request = ()  # the keys of the latest attempt
-        self.expires_at_ms: dict[bytes, int] = {}  # their expiry when the attempt started
-        self.reserved_key = b""  # the one whose elements the attempt is expected to take
+        self.expires_at_ms: dict[bytes, int] = {}  # the keys' expiry when the attempt started
+        self.reserved_key = b""  # the key whose elements the attempt is expected to take
         # Each stream's last id after the last attempt.
         self.last_ids: dict[bytes, bytes | None] = {}
         # The reply if the attempt finds nothing. None means that the client keeps waiting.
@@ -188,8 +196,6 @@ class BlockedClients:
     _queues: dict[tuple[int, bytes], dict[_QueueId, dict[BlockedClient, None]]] = attrs.field(
         factory=dict, init=False
     )
-    # The keys that `serve_ready_keys` is currently offering, in the order of their changes.
-    _ready_keys: list[tuple[int, bytes]] = attrs.field(factory=list, init=False)
     # The attempts of disconnected clients with their replies, until the entry has been applied.
     _pops_to_undo: list[tuple[BlockedClient, Reply]] = attrs.field(factory=list, init=False)
     # For each key that this node's clients have popped from: how many attempts of other nodes have
@@ -216,7 +222,7 @@ class BlockedClients:
             queues.setdefault(blocked.queue_id, {})[blocked] = None
             self._machine.add_blocking_key(blocked.db_index, key)
         if command.is_stream_read:
-            self._start_attempt(blocked, command.keys, command.keys[0])
+            self._start_attempt(blocked, command.keys[0])
             return
         for key in command.keys:
             type_name = self._machine.type_of(blocked.db_index, key)
@@ -226,7 +232,7 @@ class BlockedClients:
                     return
             elif type_name != _TYPE_NONE:
                 # The attempt produces the WRONGTYPE error.
-                self._start_attempt(blocked, command.keys, key)
+                self._start_attempt(blocked, key)
                 return
 
     def info_fields(self) -> dict[str, int]:
@@ -252,10 +258,8 @@ class BlockedClients:
             blocked, pop_reply = self._pops_to_undo.pop()
             self._undo_pop(blocked, pop_reply)
         if self._queues:
-            self._ready_keys = self._machine.pop_ready_keys()
-            for db_index, key in self._ready_keys:
+            for db_index, key in self._machine.pop_ready_keys():
                 self._schedule_offer(db_index, key)
-            self._ready_keys = []
 
     def on_remote_empty_pop(self, request: Request) -> None:
         """Count another node's failed pop on each of its keys, so that this node lets it win later.
@@ -291,7 +295,7 @@ class BlockedClients:
             return
         ready_keys = [key for key in blocked.command.keys if self._may_have_element(blocked, key)]
         if ready_keys:
-            self._start_attempt(blocked, tuple(ready_keys), ready_keys[0])
+            self._start_attempt(blocked, ready_keys[0])
         else:
             self.reply_and_unblock(blocked, NULL_ARRAY)
 
@@ -358,7 +362,7 @@ class BlockedClients:
                 if element_count <= 0:
                     break
                 if not blocked.is_attempt_pending and self._may_have_element(blocked, key):
-                    self._start_attempt(blocked, self._candidate_keys(blocked, key), key)
+                    self._start_attempt(blocked, key)
                 if blocked.is_attempt_pending and blocked.reserved_key == key:
                     element_count -= blocked.command.takes_at_most
 
@@ -366,24 +370,6 @@ class BlockedClients:
         """Return how many elements of `key` the clients in the queue of `blocked` can take."""
         keyspace = self._machine.keyspace(blocked.db_index)
         return blocked.command.count_available(keyspace, key, self._machine.read_bytes_max)
-
-    def _candidate_keys(self, blocked: BlockedClient, ready_key: bytes) -> Request:
-        """Return the client's keys that may have an element, with the earliest changed key first.
-
-        `ready_key` is the key that has triggered the attempt. A stream read always reads all keys.
-        """
-        blocked_keys = blocked.command.keys
-        if len(blocked_keys) == 1 or blocked.command.is_stream_read:
-            return blocked_keys
-        changed_keys = [key for db_index, key in self._ready_keys if db_index == blocked.db_index]
-        candidates = dict.fromkeys([*changed_keys, ready_key, *blocked_keys])
-        return tuple(
-            [
-                key
-                for key in candidates
-                if key in blocked_keys and self._may_have_element(blocked, key)
-            ]
-        )
 
     def _may_have_element(self, blocked: BlockedClient, key: bytes) -> bool:
         """Return whether an attempt of this client on the key may succeed.
@@ -398,15 +384,15 @@ class BlockedClients:
             return True
         return self._count_available(blocked, key) > 0
 
-    def _start_attempt(self, blocked: BlockedClient, keys: Request, reserved_key: bytes) -> None:
-        """Propose the non-blocking form of the client's command on the given keys.
+    def _start_attempt(self, blocked: BlockedClient, reserved_key: bytes) -> None:
+        """Propose the non-blocking form of the client's command.
 
         The elements that it should take from `reserved_key` are not offered to other clients.
         The keys' expiry times are saved, in case the pop has to be undone. The attempt's
         `transform` callback receives its reply.
         """
-        blocked.is_attempt_pending, blocked.attempted_keys = True, keys
-        blocked.reserved_key = reserved_key
+        blocked.is_attempt_pending, blocked.reserved_key = True, reserved_key
+        keys = blocked.command.keys
         expiries = [(key, self._machine.key_expires_at_ms(blocked.db_index, key)) for key in keys]
         blocked.expires_at_ms = {
             key: expiry_ms for key, expiry_ms in expiries if expiry_ms is not None
@@ -448,7 +434,7 @@ class BlockedClients:
             blocked.retry_timer.set_if_earlier(self.timers.now + _FAIRNESS_DELAY_US)
             return reply
         if reply is None or reply is NULL_ARRAY:
-            for key in blocked.attempted_keys:
+            for key in blocked.command.keys:
                 self._fairness_debts.pop((blocked.db_index, key), None)  # another node won
         if blocked.command.is_stream_read:
             blocked.last_ids = {
@@ -480,7 +466,7 @@ class BlockedClients:
         Except for stream reads, the pop is recorded so that other nodes' clients get their turn.
         """
         if not blocked.command.is_stream_read:
-            self._record_pop(blocked.db_index, blocked.attempted_keys[0])
+            self._record_pop(blocked.db_index, _popped_key(blocked.command, reply))
         self.reply_and_unblock(blocked, blocked.command.to_client_reply(reply))
 
     def retry_attempt(self, blocked: BlockedClient) -> None:
@@ -496,7 +482,7 @@ class BlockedClients:
         is_waiting = blocked.encoded_reply is None and not blocked.is_attempt_pending
         if is_waiting and blocked.command.group is not None and not blocked.last_ids:
             # A consumer's first attempt does not depend on new entries.
-            self._start_attempt(blocked, blocked.command.keys, blocked.reserved_key)
+            self._start_attempt(blocked, blocked.reserved_key)
         for key in blocked.command.keys:
             self._offer_key(blocked.db_index, key)
         if blocked.encoded_reply is None:
@@ -555,4 +541,6 @@ class BlockedClients:
         the log. `may_grow=False` admits the attempt even when the disk is full.
         """
         attempt.needs_trial = needs_trial(self._machine.meter, attempt.requests[0])
+        if self._machine.command_level < COMMAND_LEVEL:
+            attempt.preconditions = only_level(required_level_with_envelope(attempt.requests[0]))
         self._batches.add(attempt, encode_requests(attempt.requests), may_grow=False)

@@ -161,11 +161,15 @@ class ClusterConfig:
         if len(passwords) == 1:
             changes.apply(self._status)
             if should_replicate:
-                self._submitter.submit_internal_write(control_request)
+                self._submitter.submit_internal_write(control_request, _required_level(changes))
             self._acl.set_password(connection, passwords[0])
         elif should_replicate:
             self._submitter.submit_write(
-                connection, control_request, apply_on_success, force_forward=True
+                connection,
+                control_request,
+                apply_on_success,
+                level=_required_level(changes),
+                force_forward=True,
             )
         else:
             connection.reply(apply_on_success(OK))
@@ -176,12 +180,16 @@ class ClusterConfig:
         A follower always forwards such a change to the leader (`force_forward`). The log's command
         level, the version of its features, must be high enough for these settings.
         """
-        changes_eviction = any(name in EVICTION_DEFAULTS for name in changes.cluster_wide)
-        required_level = EVICTION_LEVEL if changes_eviction else SETTINGS_LEVEL
         rejection = self._admission.check_write(force_forward=True)
-        if rejection is None and self._upgrade.effective_level < required_level:
+        if rejection is None and self._upgrade.effective_level < _required_level(changes):
             return self._upgrade.upgrade_needed_error("config set")
         return rejection
+
+
+def _required_level(changes: ConfigChanges) -> int:
+    """Return the command level at which the cluster-wide part of the changes can be logged."""
+    changes_eviction = any(name in EVICTION_DEFAULTS for name in changes.cluster_wide)
+    return EVICTION_LEVEL if changes_eviction else SETTINGS_LEVEL
 
 
 def _to_control_command(changes: ConfigChanges) -> Request:

@@ -94,7 +94,9 @@ class KeyValueFrontend(AdminFrontend):
         statistics = Statistics(turn, KeyspaceStats(machine, host.background, clock))
         statistics.script_calls = machine.script_calls
         leader_proxy = LeaderProxy(host, log, shard_manager.proxy)
-        submitter = Submitter(host, log, machine, self._blocked_clients, leader_proxy)
+        submitter = Submitter(
+            host, log, machine, self._blocked_clients, leader_proxy, shard_manager.proxy.inbound
+        )
         router = Router(host, log, machine, submitter, pubsub, statistics, shard_manager)
         self._slowlog = slowlog = SlowLog(turn, runtime_config, clock)
         self._interceptors = Interceptors(host, router, slowlog, machine, log.deadlines)

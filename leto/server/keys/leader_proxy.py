@@ -1,5 +1,4 @@
 """Proxying of client requests to the leader while this follower's disk is full.
-`Turn` (the current iteration of the event loop) provides the clock.
 
 Such a follower cannot append entries, so its data becomes stale. It proxies reads, and writes that
 add no data, to the leader, and rejects all other writes. This module implements both sides.
@@ -12,14 +11,17 @@ Invariants:
        that the leader has.
     3. The leader serves a command such as KEYS only if the follower knows the shard's slots. A
        follower that has missed a split would take the reply of one shard for that of both.
+    4. A write enters the log by the deadline in its message, or never.
 """
 
 from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeAlias
 
+import attrs
+
+from leto.kv.requests.command_levels import required_level_with_envelope
 from leto.kv.script_effects import has_script
-from leto.kv.sharding.slots import SLOT_COUNT
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
@@ -32,10 +34,10 @@ from leto.server.log.pending import (
     PendingWrite,
     report_reply,
 )
+from leto.server.log.preconditions import Preconditions
 from leto.server.log.reads import ReadBatcher
-from leto.server.sharding.inbound import SLOTS_CHANGED
+from leto.server.sharding.log_requests import has_whole_cluster_command
 from leto.server.sharding.proxy import ShardProxy
-from leto.server.sharding.request_router import has_whole_cluster_command
 
 PROXIED_REQUEST: Final = b"ASKED FOR"
 """The name of a proxied request between nodes. It is not a command, so clients cannot send it."""
@@ -58,14 +60,9 @@ class LeaderProxy:
         self._reads = log.reads
         self._admission = log.admission
         self._deadlines = log.deadlines
+        self._preconditions = log.preconditions
         # Set by `KeyValueFrontend`; it always calls the callback.
         self.send_to_leader: Callable[[Request, ReplyCallback], None]
-
-    @property
-    def _slots_end(self) -> int:
-        """The end of this shard's range of slots, which each split lowers."""
-        shard_map = self._proxy.routes.gossip.shard_map
-        return SLOT_COUNT if shard_map is None else shard_map.own_slots.stop
 
     # --- on the follower with the full disk ---
 
@@ -100,7 +97,7 @@ class LeaderProxy:
         assumptions = b"%d" % self._admission.users_fingerprint()
         if has_whole_cluster_command(request) and self._does_leader_check_slots():
             # If leadership moves to an older release, it rejects this as a wrong fingerprint.
-            assumptions += b"_%d" % self._slots_end
+            assumptions += b"_%d" % self._preconditions.slots_end()
         proxied_request = (PROXIED_REQUEST, kind, assumptions, *request)
 
         def send() -> None:
@@ -137,28 +134,34 @@ class LeaderProxy:
 
     # --- on the leader ---
 
-    def serve(self, request: Request, on_reply: ReplyCallback) -> None:
+    def serve(self, request: Request, stated: Preconditions, on_reply: ReplyCallback) -> None:
         """Execute a read or write that a follower has proxied, and pass the reply to `on_reply`.
 
         `request` is a marker, READ or WRITE, the fingerprint of the follower's ACL users, and then
         the client's request. The follower has checked the permissions, so its users must equal the
         leader's. For a command such as KEYS, an underscore and the end of the shard's slots follow
-        the fingerprint.
+        the fingerprint. `stated` are the preconditions of the message that has carried `request`.
         """
         kind, assumptions, *args = request[1:]
         users_fingerprint, _, slots_end = assumptions.partition(b"_")
         admission, client_request = self._admission, tuple(args)
         is_write = kind == _WRITE
-        rejection = admission.check_write() if is_write else admission.check_read()
-        if rejection is None and int(users_fingerprint) != admission.users_fingerprint():
-            rejection = errors.USERS_CHANGED
-        if rejection is None and slots_end and int(slots_end) != self._slots_end:
-            rejection = SLOTS_CHANGED
+        preconditions = attrs.evolve(
+            stated,
+            users_fingerprint=int(users_fingerprint),
+            slots_end=int(slots_end) if slots_end else None,
+            level=required_level_with_envelope(client_request) if is_write else stated.level,
+        )
+        rejection = (
+            admission.check_write()
+            if is_write
+            else admission.check_read() or self._preconditions.check(preconditions)
+        )
         if rejection is not None:
             on_reply(rejection)
             return
         if slots_end:
-            split_error = errors.UNKNOWN if is_write else SLOTS_CHANGED
+            split_error = errors.UNKNOWN if is_write else errors.SLOTS_CHANGED
             on_reply = partial(self._reply_unless_split, int(slots_end), split_error, on_reply)
         pending: PendingWrite | PendingRead
         if is_write:
@@ -167,6 +170,7 @@ class LeaderProxy:
                 on_reply,
                 has_scripts=has_script(client_request),
                 needs_trial=True,  # the leader first checks that it fits in memory
+                preconditions=preconditions,
             )
         else:
             reader = _ProxiedReader(self._reads)
@@ -183,7 +187,8 @@ class LeaderProxy:
         self, slots_end: int, split_error: ErrorReply, on_reply: ReplyCallback, reply: Reply
     ) -> None:
         """Pass `reply` on, or `split_error` if the shard was split while the request was served."""
-        on_reply(reply if self._slots_end == slots_end else split_error)
+        is_complete = self._preconditions.slots_end() == slots_end
+        on_reply(reply if is_complete or reply == errors.SLOTS_CHANGED else split_error)
 
 
 class _ProxiedReader(InternalRequester):

@@ -30,8 +30,9 @@ from leto.kv import (
     unwrap_envelope,
 )
 from leto.kv.memory_guard import needs_trial, returns_string
+from leto.kv.requests.command_levels import required_level_with_envelope
 from leto.kv.script_effects import has_script
-from leto.levels import CONTROL_COMMANDS_LEVEL
+from leto.levels import COMMAND_LEVEL, CONTROL_COMMANDS_LEVEL
 from leto.resp import (
     ErrorReply,
     Reply,
@@ -53,12 +54,15 @@ from leto.server.log.pending import (
     PendingWrite,
     ReplyTransform,
 )
+from leto.server.log.preconditions import ANY_LEVEL, Preconditions, only_level
 from leto.server.settings import ReadMode
+from leto.server.sharding.inbound import InboundProxyConnections
 from leto.steps import ELEMENTS_AT_ONCE
 
 SCRIPT_COMMANDS: Final = frozenset({"eval", "evalsha", "fcall"})
 """The commands that run a script which may write."""
 
+_FROM_SHARD: Final = ClientMode.SHARD
 _PUBLISH_COMMANDS: Final = frozenset({"publish", "spublish"})
 _SCRIPT_WRITE_ERRORS: Final = ("not allowed from read-only scripts", "with write flag using *_ro")
 
@@ -73,6 +77,7 @@ class Submitter:
         machine: KeyValueMachine,
         blocked_clients: BlockedClients,
         leader_proxy: LeaderProxy,
+        inbound: InboundProxyConnections,
     ) -> None:
         self._turn = host.turn
         self._write_bytes_max = host.settings.limits.write_bytes_max
@@ -87,6 +92,7 @@ class Submitter:
         self._blocked_clients = blocked_clients
         self._large_writes = LargeWrites(host, log, machine)
         self._leader_proxy = leader_proxy
+        self._inbound = inbound
 
     def submit_read(
         self,
@@ -151,7 +157,7 @@ class Submitter:
             admission.check_write(force_forward=True)
             if force_forward
             else self._check_write(connection)
-        ) or self._upgrade.require(level, command_name, force_forward=force_forward)
+        ) or self._upgrade.check(level, command_name, force_forward=force_forward)
         body = encode_long_requests([request])
         if rejection is None and len(body) > self._write_bytes_max:
             rejection = errors.too_large(len(body), self._write_bytes_max)
@@ -164,6 +170,11 @@ class Submitter:
             else PendingWrite(connection, [request], self._turn.now)
         )
         write.transform, write.is_tracked = transform, is_tracked
+        if self._machine.command_level < COMMAND_LEVEL:
+            # This node may have taken the log for empty when it built or queued the commands.
+            queued_levels = map(required_level_with_envelope, inner_requests)
+            level = max([level, self._upgrade.effective_level, *queued_levels])
+        write.preconditions = self._preconditions_of(connection, [request], level)
         write.has_scripts = any(map(has_script, inner_requests or [request]))
         write.needs_trial = self._large_writes.may_outgrow_memory(inner_requests) or any(
             needs_trial(self._meter, queued, is_queued=True) for queued in inner_requests
@@ -202,17 +213,13 @@ class Submitter:
             self._meter.has_paged_strings and returns_string(command)
         )
 
-    def submit_internal_write(self, request: Request) -> None:
+    def submit_internal_write(self, request: Request, level: int = CONTROL_COMMANDS_LEVEL) -> None:
         """Propose a write on the node's own behalf, or drop it if writes are not accepted now.
 
-        It is also dropped if some node's release is too old for internal log commands
-        (`CONTROL_COMMANDS_LEVEL`); "acl" only names the command in the unused error.
+        It is also dropped if the log cannot reach the command level `level`.
         """
-        if (
-            self._admission.check_write() is None
-            and self._upgrade.require(CONTROL_COMMANDS_LEVEL, "acl") is None
-        ):
-            self._batches.submit([request], may_grow=True)
+        if self._admission.check_write() is None and self._upgrade.can_reach(level):
+            self._batches.submit([request], may_grow=True, preconditions=only_level(level))
 
     def submit_run(self, connection: ClientConnection, kind: Kind, run: list[Request]) -> None:
         """Submit a run of reads or writes in the client's database.
@@ -228,7 +235,7 @@ class Submitter:
             return
         if connection.db_index:
             rejection = (
-                self._upgrade.require(CONTROL_COMMANDS_LEVEL, "select")
+                self._upgrade.check(CONTROL_COMMANDS_LEVEL, "select")
                 if kind is Kind.WRITE
                 else None
             )
@@ -304,7 +311,7 @@ class Submitter:
         """
         rejection = self._check_write(connection) or self._admission.check_space()
         if rejection is None and connection.db_index:
-            rejection = self._upgrade.require(CONTROL_COMMANDS_LEVEL, "select")
+            rejection = self._upgrade.check(CONTROL_COMMANDS_LEVEL, "select")
             request = in_database(connection.db_index, request)
         if rejection is None:
             write = self._new_pending_write(connection, [request])
@@ -325,7 +332,7 @@ class Submitter:
             command.name in _PUBLISH_COMMANDS
             and self._admission.check_write(force_forward=True) is None
         ):
-            rejection = self._upgrade.require(
+            rejection = self._upgrade.check(
                 required_command_level(inner_request), command.name, force_forward=True
             )
             if rejection is None:
@@ -360,7 +367,23 @@ class Submitter:
         if connection.tracking is not None:
             # A script may read keys.
             write.is_tracked = connection.tracking.consume_tracking_decision()
+        if self._machine.command_level < COMMAND_LEVEL or connection.client_mode is _FROM_SHARD:
+            write.preconditions = self._preconditions_of(connection, run, self._level_of_run(run))
         return write
+
+    def _level_of_run(self, run: list[Request]) -> int:
+        """Return the command level that admitted writes need, if the log may not have it yet."""
+        if not self._upgrade.may_rise_for_writes:
+            return ANY_LEVEL  # so they have been admitted only if the log has their level
+        return max(map(required_level_with_envelope, run))
+
+    def _preconditions_of(
+        self, connection: ClientConnection, requests: list[Request], level: int
+    ) -> Preconditions | None:
+        """Return what must still hold when a client's writes, which need `level`, are proposed."""
+        if self._inbound.is_from_proxy(connection):
+            return self._inbound.preconditions_of(connection, requests, level)
+        return None if self._upgrade.has_reached(level) else only_level(level)
 
     def _encode_and_submit_writes(
         self, connection: ClientConnection, run: list[Request], *, may_grow: bool

@@ -8,8 +8,9 @@ Suggested reading order:
   applies entries to the `machine`. A machine on disk also has `machine_files`.
 - Reads and time: `reads` (read barriers), and `log_clock`, which puts time into the log using
   `peer_clocks` and `leader_clock`.
-- Failures and metrics: `admission` (rejects requests that cannot be served now), `errors` (the
-  error replies), `deadlines` (timeouts) and `latency_histogram`.
+- Failures and metrics: `admission` (rejects requests that cannot be served now), `preconditions`
+  (what must still hold when they are proposed), `errors` (the error replies), `deadlines`
+  (timeouts) and `latency_histogram`.
 - Upgrades: `upgrade` decides when the command level is raised.
 - Damage: `repair` replaces or rewrites damaged files.
 - Assembly: `log` bundles the parts above. `member` connects them to the parts that exist after

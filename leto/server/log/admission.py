@@ -164,9 +164,9 @@ class AdmissionControl:
         - FINAL, fail them: the sender is not a member, some member's release is too old for
           forwarding (it lacks *tickets*, the headers that identify batches in the log), or this
           node seems to belong to another cluster (`other_cluster_id` is set).
-        - LATER, resend them: this node cannot accept writes just now, or the follower has
-          authorised them under other ACL rules than the leader's (the fingerprints differ).
-        - GROWTH, resend only those that add no data: the disk or the memory is full.
+        - LATER, resend them: this node cannot accept writes just now.
+
+        The batch's `preconditions` are checked later, when it is proposed.
         """
         cluster_view, batch_id = self.cluster_view, batch.batch_id
         assert cluster_view is not None, "peers connect only after the node has booted"
@@ -175,16 +175,11 @@ class AdmissionControl:
         if not all_support_tickets(self._machine, cluster_view):
             return BatchRejected(batch_id, RejectionCode.FINAL, self.not_leader_error().message)
         rejection = self.check_write()
-        if rejection is not None:
-            is_final = cluster_view.identity.other_cluster_id != NO_CLUSTER
-            code = RejectionCode.FINAL if is_final else RejectionCode.LATER
-            return BatchRejected(batch_id, code, rejection.message)
-        if batch.acl_fingerprint != self.users_fingerprint():
-            return BatchRejected(batch_id, RejectionCode.LATER, errors.USERS_CHANGED.message)
-        rejection = self.check_space() if batch.may_grow else None
         if rejection is None:
             return None
-        return BatchRejected(batch_id, RejectionCode.GROWTH, rejection.message)
+        is_final = cluster_view.identity.other_cluster_id != NO_CLUSTER
+        code = RejectionCode.FINAL if is_final else RejectionCode.LATER
+        return BatchRejected(batch_id, code, rejection.message)
 
     def on_leader_out_of_space(self, error: ErrorReply) -> None:
         """Reject writes that add data for a while, because the leader is out of space."""

@@ -27,7 +27,7 @@ Invariants:
        one batch. Every node can therefore accept every entry.
     4. A snapshot does not show which batches it contains, so restoring one leaves the outcome of
        the in-flight batches unknown.
-    5. A write whose connection has an *append deadline* enters the log by that time, or never.
+    5. A write whose preconditions have a deadline enters the log by that time, or never.
 """
 
 from collections.abc import Callable
@@ -49,6 +49,7 @@ from leto.server.log.pending import (
     Requester,
     report_reply,
 )
+from leto.server.log.preconditions import ANY_LEVEL, Preconditions
 from leto.server.settings import Limits
 
 FAR_FUTURE_US: Final = 1 << 62
@@ -97,6 +98,7 @@ class Batch:
         "may_grow",
         "needs_preparation",
         "pending_replies",
+        "preconditions",
         "sent_at",
         "size_bytes",
         "term",
@@ -107,6 +109,7 @@ class Batch:
         """Create an empty batch. A *run* is a group of consecutive requests of one client."""
         self.pending_replies: list[PendingReply] = []
         self.bodies: list[Body] = []  # the encoded requests of each run; empty for a read
+        self.preconditions: list[Preconditions] = []  # of those writes that have any
         self.size_bytes = 0
         self.command_count = 0
         self.may_grow = False  # some command may increase the size of the data
@@ -137,6 +140,13 @@ class Batch:
             self.may_grow = self.may_grow or pending.may_grow
             if pending.has_scripts or pending.needs_trial:
                 self.needs_preparation = True
+            if pending.preconditions is not None:
+                self.preconditions.append(pending.preconditions)
+
+    @property
+    def needed_level(self) -> int:
+        """The highest command level that one of the writes has stated that it needs."""
+        return max([stated.level for stated in self.preconditions], default=ANY_LEVEL)
 
     def write_requests(self) -> list[Request]:
         """Return the requests that `bodies` encode, which saves parsing them again."""
@@ -160,7 +170,7 @@ class Batch:
         all_pending, bodies = self.pending_replies, self.bodies
         self.pending_replies, self.bodies, self.size_bytes, self.command_count = [], [], 0, 0
         self.may_grow = self.needs_preparation = False
-        self.closed_loop_count = 0
+        self.closed_loop_count, self.preconditions = 0, []
         for pending, body in zip(all_pending, bodies, strict=True):
             batch = self if self.size_bytes < bytes_max and not excess.pending_replies else excess
             batch.append(pending, body)
@@ -205,7 +215,6 @@ class WriteBatcher:
         self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
         self._last_batch_id = 0  # the id of the last sealed batch
         self._last_id_before_acl_change = 0  # batches up to this id predate the last ACL change
-        self.has_append_deadlines = False  # some connection has had one
         self.applied_term: Term = 0  # the term of the last applied entry
         self._expected_clients = BatchLinger(WRITES)
         self._lingering_since: Micros | None = None  # when the open batch began to wait for more
@@ -257,6 +266,7 @@ class WriteBatcher:
         has_scripts: bool = False,
         needs_trial: bool = False,
         can_time_out: bool = True,
+        preconditions: Preconditions | None = None,
     ) -> PendingWrite:
         """Add writes on the node's own behalf to the open batch, and return their pending reply.
 
@@ -268,10 +278,12 @@ class WriteBatcher:
             has_scripts: Whether the leader must run scripts in them before it proposes them.
             needs_trial: Whether the leader must check that they fit in memory.
             can_time_out: Whether they are rejected if they are not sent within the reply timeout.
+            preconditions: What must still hold when they are proposed.
         """
         received_at = self._turn.now if can_time_out else FAR_FUTURE_US
         write = PendingWrite(InternalRequester(), requests, received_at)
         write.may_grow, write.has_scripts, write.needs_trial = may_grow, has_scripts, needs_trial
+        write.preconditions = preconditions
         if on_reply is not None:
             write.transform = partial(report_reply, on_reply)
         body = encode_requests(requests)
@@ -283,31 +295,23 @@ class WriteBatcher:
             self.add(write, body, may_grow=may_grow)
         return write
 
-    def set_append_deadline(self, connection: Requester, deadline: Micros) -> None:
-        """Let the writes of a connection enter the log only until this monotonic time."""
-        connection.append_deadline = deadline
-        self.has_append_deadlines = True
+    def reject_unmet(self, check: WriteCheck) -> None:
+        """Reject the writes in the open batch whose preconditions `check` finds to be violated.
 
-    def reject_overdue(self) -> None:
-        """Reject the writes in the open batch whose append deadline has passed.
-
-        If `has_append_deadlines` is set, this must precede `seal` in the same turn.
+        If the open batch has `preconditions`, this must precede `seal` in the same turn.
         """
-        if self._append_time_left_us(self.open_batch.pending_replies) < 0:
-            self._rebuild_open_batch(
-                lambda write: (
-                    errors.NOT_PROPOSED if self._append_time_left_us([write]) < 0 else None
-                ),
-                self.open_batch,
-            )
+        if any(
+            isinstance(pending, PendingWrite) and check(pending) is not None
+            for pending in self.open_batch.pending_replies
+        ):
+            self._rebuild_open_batch(check, self.open_batch)
 
-    def _append_time_left_us(self, pending_replies: list[PendingReply]) -> Micros:
-        """Return the time within which these writes must enter the log if they are sent now."""
+    def _append_time_left_us(self, batch: Batch) -> Micros:
+        """Return the time within which a batch must enter the log if it is sent now."""
         time_left_us = APPEND_TIMEOUT_MS * 1000
-        for pending in pending_replies:
-            deadline = pending.connection.append_deadline
-            if deadline is not None and isinstance(pending, PendingWrite):
-                time_left_us = min(time_left_us, deadline - self._turn.now)
+        for preconditions in batch.preconditions:
+            if preconditions.deadline is not None:
+                time_left_us = min(time_left_us, preconditions.deadline - self._turn.now)
         return time_left_us
 
     def stop_expecting(self, client: Requester) -> None:
@@ -352,9 +356,7 @@ class WriteBatcher:
         self._last_batch_id += 1
         batch.batch_id, batch.term, batch.sent_at = self._last_batch_id, term, self._turn.now
         batch.append_timeout_ms = (
-            self._append_time_left_us(batch.pending_replies) // 1000
-            if self.has_append_deadlines
-            else APPEND_TIMEOUT_MS
+            self._append_time_left_us(batch) // 1000 if batch.preconditions else APPEND_TIMEOUT_MS
         )
         self._in_flight[batch.batch_id] = batch
         return batch

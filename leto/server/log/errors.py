@@ -34,6 +34,7 @@ TERM_CHANGED: Final = ErrorReply(
 USERS_CHANGED: Final = ErrorReply(
     "CLUSTERDOWN ACL users changed while the request was pending, not applied"
 )
+SLOTS_CHANGED: Final = ErrorReply("CLUSTERDOWN the slots of the shard have changed, not applied")
 STOPPING: Final = ErrorReply("CLUSTERDOWN this node is stopping, not applied")
 STALLED: Final = ErrorReply("CLUSTERDOWN this node was stalled for too long, not applied")
 MAX_CLIENTS_REACHED: Final = ErrorReply("ERR max number of clients reached")

@@ -23,10 +23,12 @@ from typing import TYPE_CHECKING, Final
 
 from leto.checksums import Checksummed
 from leto.resp import ErrorReply
+from leto.server.compat.level_switch import add_level_switch
 from leto.server.compat.takeover import LeadershipRequester
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.batches import check_current_permissions
+from leto.server.log.preconditions import ANY_LEVEL
 from leto.wire import BatchRejected, ForwardedBatch, RejectionCode
 
 if TYPE_CHECKING:
@@ -60,6 +62,7 @@ class Forwarder:
         self._links = links
         self._admission = log.admission
         self._upgrade = log.upgrade
+        self._preconditions = log.preconditions
         self._leadership_requester = LeadershipRequester(host)
         self._retry_timer = Timer(host.timers, self.run)
         # Triggers a turn when the open batch has lingered long enough.
@@ -89,8 +92,8 @@ class Forwarder:
         if batches.applied_term != status.current_term:
             return
         if not batches.has_in_flight:
-            if batches.has_append_deadlines:
-                batches.reject_overdue()
+            if batches.open_batch.preconditions and not self._check_preconditions(leader):
+                return
             if not (self._may_send() and self._ensure_leader_supports_forwarding(leader)):
                 return
             if (linger_until := batches.linger_deadline(self._turn.now)) is not None:
@@ -115,6 +118,16 @@ class Forwarder:
                 )
             else:
                 self._links.send(leader, self._build_message(batch, encoded_batch.joined()))
+
+    def _check_preconditions(self, leader: NodeId) -> bool:
+        """Reject the queued writes whose preconditions fail; return whether to send the others.
+
+        The leader checks those of the whole batch again, when it proposes the batch.
+        """
+        self._batches.reject_unmet(self._preconditions.check_write)
+        return self._links.peer_versions.raises_level_for_followers(leader) or add_level_switch(
+            self._batches, self._upgrade, self._status
+        )
 
     def _send_large_batch(
         self, leader: NodeId, connection: ConnectionId, batch: Batch, rope: Rope
@@ -180,16 +193,11 @@ class Forwarder:
                 self._batches.requeue(batch, lambda pending: error if pending.may_grow else None)
 
     def _may_send(self) -> bool:
-        """Return whether writes are queued, no retry delay is running, and the disk works.
-
-        A queued change of the command level must also be confirmed.
-        """
-        if self._upgrade.assumed_start is not None and not self._upgrade.confirm_assumed_start():
-            return False
+        """Return whether writes are queued, no retry delay is running, and the disk works."""
         return (
             self._batches.open_batch.command_count > 0
-            and self._retry_timer.deadline
-            is None  # the timer runs after the leader has rejected a batch
+            # The timer runs after the leader has rejected a batch.
+            and self._retry_timer.deadline is None
             and self._disk_space.has_space
             and not self._status.disk_has_hung
         )
@@ -211,6 +219,7 @@ class Forwarder:
             may_grow=batch.may_grow,
             has_scripts=batch.needs_preparation,
             until_ms=self._append_deadline_ms,
+            level=batch.needed_level if batch.preconditions else ANY_LEVEL,
             is_withdrawn=is_withdrawn,
             data=data.data if isinstance(data, Checksummed) else data,
             checksum=data.checksum if isinstance(data, Checksummed) else None,

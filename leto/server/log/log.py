@@ -13,6 +13,7 @@ from leto.server.log.batches import WriteBatcher
 from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.log.log_clock import LogClock
+from leto.server.log.preconditions import PreconditionChecker
 from leto.server.log.reads import ReadBatcher
 from leto.server.log.repair.state import RepairState
 from leto.server.log.upgrade import Upgrade
@@ -39,6 +40,7 @@ class ReplicatedLog:
     deadlines: ReplyDeadlines
     admission: AdmissionControl
     upgrade: Upgrade
+    preconditions: PreconditionChecker
     repair_state: RepairState
 
     @classmethod
@@ -64,6 +66,7 @@ class ReplicatedLog:
         log_clock = LogClock(turn, timers, machine, limits)
         policy = ReadPolicy.LEASE if settings.reads is ReadMode.LEASE else ReadPolicy.INDEX
         admission = AdmissionControl(turn, machine, batches, forwards_writes=forwards_writes)
+        upgrade = Upgrade(machine, batches, admission)
         return cls(
             machine=machine,
             batches=batches,
@@ -73,6 +76,7 @@ class ReplicatedLog:
             reads=ReadBatcher(turn, timers, machine, log_clock, host.background, policy),
             deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches),
             admission=admission,
-            upgrade=Upgrade(machine, batches, admission),
+            upgrade=upgrade,
+            preconditions=PreconditionChecker(turn, admission, upgrade),
             repair_state=RepairState(),
         )

@@ -178,6 +178,10 @@ class LogClock:
             else self._estimate_leader_time_us() // 1000
         )
 
+    def monotonic_time_of(self, log_time_ms: int) -> Micros:
+        """Convert a log time, such as another node's deadline, to this node's monotonic clock."""
+        return self._turn.now + (log_time_ms - self.log_time_ms()) * 1000
+
     def term_and_stamp(self) -> tuple[Term, int]:
         """Return this leader's term and time in microseconds, or `(0, 0)` if not leading."""
         return (

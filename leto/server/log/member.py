@@ -18,6 +18,7 @@ from typing import Protocol, TypeAlias
 import attrs
 
 from leto.control_commands import clock_command
+from leto.levels import CONTROL_COMMANDS_LEVEL
 from leto.raft.actions import AnnounceRole, Committed, Outcome, Refused, RoleName, Transferred
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Entry
@@ -41,6 +42,7 @@ from leto.server.log.members.discovery import PeerDiscovery
 from leto.server.log.members.joiner import Joiner
 from leto.server.log.members.membership import Membership
 from leto.server.log.members.own_membership import OwnMembership
+from leto.server.log.preconditions import only_level
 from leto.server.log.proposer import Proposer
 from leto.server.log.raft_driver import RaftDriver
 from leto.server.log.repair.repairer import Repairer
@@ -368,17 +370,18 @@ class LocalMember(LinkListener):
     def _correct_time(self, correction_ms: int) -> None:
         """Propose a new offset between log time and Unix time, if all members support that.
 
-        The offset is set by an internal log command, which needs a minimum command level.
-        `level_request` raises the log to that level first, and is None if a member is too old.
+        The offset is set by a control command.
         """
-        machine, level_request = self._log.machine, self._log.upgrade.build_control_level_request()
-        if level_request is None:
+        machine, level = self._log.machine, CONTROL_COMMANDS_LEVEL
+        if machine.command_level < level and self.cluster_view.members_below_level(level):
             return
         self._turn.log_warning(
             "cluster time differed from the nodes' clocks and was corrected",
             corrected_by=f"{(correction_ms - machine.correction_ms) / 1000:+.1f} s",
         )
-        self._log.batches.submit([level_request, clock_command(correction_ms)], first=True)
+        self._log.batches.submit(
+            [clock_command(correction_ms)], first=True, preconditions=only_level(level)
+        )
 
     def _adopt_configuration(self) -> None:
         """Propagate the Raft core's new configuration to the links and the other components.

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from leto.raft.types import Micros
+    from leto.server.log.preconditions import Preconditions
     from leto.steps import Steps
 
 REPLY_CHUNK_BYTES: Final = 512 * 1024
@@ -68,7 +69,6 @@ class Requester(typing.Protocol):
     # The state of `leto.server.log.batch_linger` for this client's writes and reads.
     reply_rounds: list[int]
     is_closed_loop: list[bool]
-    append_deadline: Micros | None  # when its writes must be in the log, if it has set a time
 
     def schedule_flush(self) -> None:
         """Schedule the sending of replies, because a pending reply may have become ready."""
@@ -135,7 +135,6 @@ class InternalRequester(Requester):
         """
         self.unbatched_reads = deque[PendingRead]() if unbatched_reads is None else unbatched_reads
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
-        self.append_deadline: Micros | None = None
 
     def schedule_flush(self) -> None:
         """Do nothing, because there is no connection to flush."""
@@ -372,14 +371,16 @@ class PendingWrite(PendingReply):
         may_grow: True if some request may increase the size of the data.
         has_scripts: True if some request is or contains a script.
         needs_trial: True if the leader must check that the requests fit in memory.
+        preconditions: What must still hold when they are proposed; None if nothing was assumed.
     """
 
-    __slots__ = ("has_scripts", "may_grow", "needs_trial")
+    __slots__ = ("has_scripts", "may_grow", "needs_trial", "preconditions")
 
     def __init__(self, connection: Requester, requests: list[Request], received_at: Micros) -> None:
         super().__init__(connection, requests, received_at)
         self.may_grow = True
         self.has_scripts = self.needs_trial = False
+        self.preconditions: Preconditions | None = None
 
     def take_first(self, count: int) -> PendingWrite:
         """Move the first `count` requests to a new pending reply, and return that.

@@ -13,8 +13,7 @@ Invariants:
     3. The clients of one node cannot starve those of another node.
     4. Nothing is proposed while scripts are waiting or running, so scripts see all entries before
        their own.
-    5. A batch that arrives or waits past its deadline is not proposed, because its clients have
-       timed out.
+    5. A batch is proposed only if its `preconditions`, such as its deadline, still hold.
     6. No batch is proposed for a member that is leaving in a split. That node sees this log only up
        to the split entry, and resends to its new shard the batches that it has not seen.
     7. Nothing is proposed after a partial batch of this node until that batch is applied. Only then
@@ -38,6 +37,7 @@ from leto.server.log import errors
 from leto.server.log.batches import Batch
 from leto.server.log.entries import decode_requests, encode_entry, replace_requests
 from leto.server.log.log import ReplicatedLog
+from leto.server.log.preconditions import ANY_LEVEL, Preconditions, rejection_code_of
 from leto.server.log.raft_driver import RaftDriver
 from leto.server.log.storage import Storage
 from leto.steps import Steps
@@ -54,6 +54,8 @@ class EntryDraft(NamedTuple):
     term: Term
     own_batch: Batch | None
     forwarded_batches: list[tuple[NodeId, ForwardedBatch]]
+    # The place of `own_batch` in the entry: the last, or the first if it raises the command level.
+    own_index: int
 
     @property
     def needs_preparation(self) -> bool:
@@ -72,10 +74,12 @@ class EntryDraft(NamedTuple):
 
         That *preparation* runs scripts and checks that writes fit in memory, and may rewrite the
         requests. A forwarded batch asks for it with `has_scripts`, and this node's own batch with
-        `needs_preparation`. The order is that of the entry: forwarded batches, then the own one.
+        `needs_preparation`. The order is that of the entry.
         """
         flags = [batch.has_scripts for _, batch in self.forwarded_batches]
-        return flags if self.own_batch is None else [*flags, self.own_batch.needs_preparation]
+        if self.own_batch is not None:
+            flags.insert(self.own_index, self.own_batch.needs_preparation)
+        return flags
 
     @property
     def may_grow(self) -> bool:
@@ -107,6 +111,7 @@ class Proposer:
         self._links = links
         self._admission = log.admission
         self._upgrade = log.upgrade
+        self._preconditions = log.preconditions
         self._unticketed_batches = log.applier.unticketed_batches
         self._forwarded_queue: deque[tuple[NodeId, ForwardedBatch]] = deque()
         self._forwarded_first = False  # true if the last entry could not fit all forwarded batches
@@ -164,8 +169,7 @@ class Proposer:
 
         A large entry is built by the generator `_build_steps`, one slice per iteration of the event
         loop. A time entry may have no writes, and only advances the log's clock so that keys
-        expire. To linger is to wait briefly for more clients' writes. `raise_level_if_automatic`
-        may put a switch to the newest command level (feature version) ahead of the writes.
+        expire. To linger is to wait briefly for more clients' writes.
         """
         if self._build_steps is not None:
             if self._step_timer.deadline is None:  # the pause after the last step is over
@@ -179,12 +183,6 @@ class Proposer:
             return  # the common case
         if not self._log_clock.is_leader_clock_running:
             return  # the log time is unknown until the entries of earlier terms are applied
-        if self._forwarded_queue:
-            self._reject_overdue()
-        if self._batches.has_append_deadlines:
-            self._batches.reject_overdue()
-        if self._upgrade.assumed_start is not None:
-            self._upgrade.confirm_assumed_start()
         if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
             return  # leadership is being transferred; the next leader will propose the batches
         if (
@@ -197,28 +195,47 @@ class Proposer:
         if (has_batches and self._should_propose_now() and not self._linger_if_useful()) or (
             self._log_clock.needs_time_entry
         ):
-            self._propose(
-                raises_level=bool(has_batches) and self._upgrade.raise_level_if_automatic()
-            )
+            self._check_and_propose()
 
-    def _reject_overdue(self) -> None:
-        """Reject the queued batches that are past their deadline or come from splitting members.
+    def _check_and_propose(self) -> None:
+        """Reject the queued writes whose preconditions fail, and propose the others."""
+        batches = self._batches
+        needed_level = self._check_forwarded_batches() if self._forwarded_queue else ANY_LEVEL
+        if batches.open_batch.preconditions:
+            batches.reject_unmet(self._preconditions.check_write)
+            needed_level = max(needed_level, batches.open_batch.needed_level)
+        if batches.open_batch.command_count or self._forwarded_queue:
+            self._propose(raises_level=self._upgrade.raise_level_if_automatic(needed_level))
+        elif self._log_clock.needs_time_entry:
+            self._propose(raises_level=False)
+
+    def _check_forwarded_batches(self) -> int:
+        """Reject the queued batches that must not be proposed; return the level that the rest need.
 
         A splitting member is leaving for a new shard, and will resend its writes there. Its
         batches are accepted only while it is certain that they precede the split entry.
         """
-        now_ms = self._log_clock.stamp_ms()
         splitting = self._raft_driver.status.configuration.splitting
-        is_draining = self._admission.is_draining_for_split
-        if splitting or any(
-            _append_deadline_ms(batch) < now_ms for _, batch in self._forwarded_queue
-        ):
-            queued, self._forwarded_queue = self._forwarded_queue, deque()
-            for sender, batch in queued:
-                if _append_deadline_ms(batch) < now_ms or (sender in splitting and not is_draining):
-                    self._reject_forwarded(sender, batch, _too_late_rejection(batch))
-                else:
-                    self._forwarded_queue.append((sender, batch))
+        queued, self._forwarded_queue, needed_level = self._forwarded_queue, deque(), ANY_LEVEL
+        for sender, batch in queued:
+            if sender in splitting and not self._admission.is_draining_for_split:
+                self._reject_forwarded(sender, batch, _too_late_rejection(batch))
+            elif error := self._preconditions.check(self._preconditions_of(batch)):
+                rejection = BatchRejected(batch.batch_id, rejection_code_of(error), error.message)
+                self._reject_forwarded(sender, batch, rejection)
+            else:
+                self._forwarded_queue.append((sender, batch))
+                needed_level = max(needed_level, batch.level)
+        return needed_level
+
+    def _preconditions_of(self, batch: ForwardedBatch) -> Preconditions:
+        return Preconditions(
+            deadline=self._log_clock.monotonic_time_of(batch.until_ms) if batch.until_ms else None,
+            users_fingerprint=batch.acl_fingerprint,
+            slots_end=None,  # the sender applies the entry, and so sees any split before it
+            may_grow=batch.may_grow,
+            level=batch.level,
+        )
 
     @property
     def _has_batch_to_prepare(self) -> bool:
@@ -259,17 +276,17 @@ class Proposer:
         batch gets an identifying header (ticket), unless a member's release is too old for that.
 
         Args:
-            raises_level: Whether the entry raises the log's command level (feature version). Its
-                scripts are then prepared as the new level requires.
+            raises_level: Whether the entry raises the log's command level. Its scripts are then
+                prepared as the new level requires.
         """
-        draft = self._collect_batches()
+        draft = self._collect_batches(raises_level=raises_level)
         self._is_own_batch_partial = False
         batches: list[Body] = [batch.data for _, batch in draft.forwarded_batches]
         if draft.own_batch is not None:
             if all_support_tickets(self._machine, self._admission.cluster_view):
-                batches.append(self._batches.encode(draft.own_batch))
+                batches.insert(draft.own_index, self._batches.encode(draft.own_batch))
             else:
-                batches.append(self._unticketed_batches.encode(draft.own_batch))
+                batches.insert(draft.own_index, self._unticketed_batches.encode(draft.own_batch))
         stamp_ms = self._log_clock.begin_entry()
         if draft.needs_preparation and (raises_level or self._machine.needs_preparation):
             self._build_steps = self._prepare_and_propose(draft, batches, stamp_ms)
@@ -280,7 +297,7 @@ class Proposer:
             return
         self._run_build_step()
 
-    def _collect_batches(self) -> EntryDraft:
+    def _collect_batches(self, *, raises_level: bool) -> EntryDraft:
         """Dequeue as many batches as fit into one entry.
 
         This node's own batch is normally taken first. If forwarded batches were left over last
@@ -289,7 +306,7 @@ class Proposer:
         term, bytes_max = self._raft_driver.status.current_term, self._limits.batch_bytes_max
         own_batch: Batch | None = None
         forwarded: list[tuple[NodeId, ForwardedBatch]] = []
-        if self._forwarded_first:
+        if self._forwarded_first and not raises_level:
             bytes_max -= self._take_forwarded(forwarded, bytes_max)
         if bytes_max > 0 and self._batches.open_batch.command_count:
             own_batch = self._batches.seal(term)
@@ -297,7 +314,7 @@ class Proposer:
         if self._forwarded_queue:
             self._take_forwarded(forwarded, bytes_max)
         self._forwarded_first = bool(self._forwarded_queue)
-        return EntryDraft(term, own_batch, forwarded)
+        return EntryDraft(term, own_batch, forwarded, 0 if raises_level else len(forwarded))
 
     def _prepare_and_propose(
         self, draft: EntryDraft, batches: list[Body], stamp_ms: int
@@ -320,8 +337,8 @@ class Proposer:
         """Execute each batch ahead of logging it, and append its rewritten form to `rewritten`.
 
         This *preparation* runs scripts and checks that writes fit in memory. The generator yields
-        to let the node do other work. Free space is checked for the forwarded batches, which come
-        first, because their senders may not know that this node is full.
+        to let the node do other work. Free space is checked for the forwarded batches, because
+        their senders may not know that this node is full.
 
         Only if a batch's sender has asked for preparation may its requests be rejected, or be
         postponed to a later entry, which leaves a *partial* batch in this one.
@@ -329,7 +346,7 @@ class Proposer:
         preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
         for index, sender_expects_rewrite in enumerate(draft.preparation_flags):
             batch = batches[index]
-            is_forwarded = index < len(draft.forwarded_batches)
+            is_forwarded = index != draft.own_index
             growth_error = self._admission.check_space() if is_forwarded else None
             encoded_batch = batch.joined() if isinstance(batch, Rope) else batch
             own_batch = None if is_forwarded else draft.own_batch
@@ -342,7 +359,8 @@ class Proposer:
             rewritten.append(
                 replace_requests(encoded_batch, requests, is_partial=preparation.is_partial)
             )
-            self._is_own_batch_partial = preparation.is_partial and not is_forwarded
+            if not is_forwarded:
+                self._is_own_batch_partial = preparation.is_partial
 
     def _assemble_and_propose(self, draft: EntryDraft, entry: Rope, stamp_ms: int) -> Steps[None]:
         """Concatenate the entry's chunks and propose it, or requeue it if that took too long.

@@ -1,34 +1,30 @@
 """The rules for raising the log's command level; see `leto.levels`.
-That is the version of the log entries' behaviour, and every member must support it. A machine whose
-`stamp_ms` (its last entry's timestamp) is 0 has applied no write yet.
 
 An old release cannot read a log above its own level, so raising the level rules out a downgrade.
 The level is raised only if no member is known to lack it, and only in these cases:
 
-- The log is still empty, so there is no data to downgrade. It starts at the newest level.
+- The log is still empty, so there is no data to downgrade. It starts at the newest level. A machine
+  whose `stamp_ms` is 0 has applied no write yet.
 - A write needs control commands, which came before RAFT UPGRADE existed.
-- The operator runs RAFT UPGRADE.
 - The state machine upgrades itself, as that of a program does.
+- The operator runs RAFT UPGRADE.
 
-A node that has not joined or caught up yet only assumes that the log is empty. It confirms this
-before it sends the change of the level.
+Any node may `check` whether a level can be reached, but a node that has not caught up can be wrong.
+So a write states the level that it needs (`leto.server.log.preconditions`), and the leader's
+proposer decides: it raises the level ahead of the write, or rejects the write.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from leto.control_commands import level_command
-from leto.levels import CONTROL_COMMANDS_LEVEL, TAGGED_VALUES_LEVEL
-from leto.raft.actions import RoleName
-from leto.resp import OK, ErrorReply, Reply, Request
+from leto.levels import CONTROL_COMMANDS_LEVEL, PROGRAM_LEVELS
+from leto.resp import OK, ErrorReply, Reply
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.batches import WriteBatcher
 from leto.server.log.cluster_view import ClusterView
 from leto.server.log.machine import LoggedMachine
-
-if TYPE_CHECKING:
-    from leto.server.log.pending import PendingWrite
+from leto.server.log.preconditions import only_level
 
 
 class Upgrade:
@@ -42,8 +38,6 @@ class Upgrade:
         self._batches = batches
         self._admission = admission
         self._upgrades_itself = machine.upgrades_itself
-        # The latest switch to the newest level that was queued because the log seemed empty.
-        self.assumed_start: PendingWrite | None = None
 
     @property
     def effective_level(self) -> int:
@@ -67,61 +61,35 @@ class Upgrade:
             and self._admission.is_state_usable
         )
 
-    def require(
+    @property
+    def may_rise_for_writes(self) -> bool:
+        """True if `check` may accept a level that the log does not have yet."""
+        return not self._machine.stamp_ms or self._machine.command_level < CONTROL_COMMANDS_LEVEL
+
+    def has_reached(self, level: int) -> bool:
+        """Return whether the entries that this node has applied have raised the log to `level`."""
+        return self._machine.command_level >= level
+
+    def can_reach(self, level: int) -> bool:
+        """Return whether the log has `level`, or may be raised to it without an operator."""
+        return self.has_reached(level) or self._automatic_level(level) >= level
+
+    def check(
         self, level: int, command_name: str, *, force_forward: bool = False
     ) -> ErrorReply | None:
-        """Ensure that the next write is applied at `level` or above, raising the level if allowed.
+        """Return the error for a command that needs a level which the log cannot reach, or None.
 
-        Return None if the write can go ahead. Return an error that names `command_name` if a member
-        does not support the level, or if the operator must run RAFT UPGRADE first. `force_forward`
-        must be the same as for the write; see `AdmissionControl.check_write`.
-
-        An empty log goes straight to the newest level. Otherwise, only the level of Leto's internal
-        control commands is entered without RAFT UPGRADE.
+        The error says whether a member does not support the level, or whether the operator must run
+        RAFT UPGRADE first. `force_forward` must be the same as for the write; see
+        `AdmissionControl.check_write`.
         """
         cluster_view = self._admission.cluster_view
-        if cluster_view is None or self._machine.command_level >= level:
+        if cluster_view is None or self.can_reach(level):
             return None
         if self._admission.check_write(force_forward=force_forward) is not None:
             return None  # the caller will reject the write for that other reason
-        can_start_at_newest = self._can_start_at_newest_level(cluster_view)
-        target_level = self._machine.newest_level if can_start_at_newest else level
-        if target_level == level and (
-            rejection := _check_members(cluster_view, level, command_name)
-        ):
-            return rejection
-        if level > CONTROL_COMMANDS_LEVEL and not can_start_at_newest:
-            return self.upgrade_needed_error(command_name)
-        self._submit_switch(target_level, is_assumed_start=can_start_at_newest)
-        return None
-
-    def _submit_switch(self, level: int, *, is_assumed_start: bool) -> None:
-        """Queue the switch to a level. `assumed_start` refers to it at most until its reply."""
-
-        def on_reply(_reply: Reply) -> None:
-            if self.assumed_start is write:
-                self.assumed_start = None
-
-        write = self._batches.submit([level_command(level)], on_reply)
-        if is_assumed_start:
-            self.assumed_start = write
-
-    def confirm_assumed_start(self) -> bool:
-        """Check `assumed_start` before the queued writes are sent; return whether to go on.
-
-        A follower must first catch up. If the log then has data at an older level, or a member is
-        too old, the queued writes are rejected, because they may rely on the newest level.
-        """
-        cluster_view, machine = self._admission.cluster_view, self._machine
-        assert cluster_view is not None, "only a booted node sends writes"
-        is_queued = self.assumed_start is not None and self.assumed_start.is_unresolved()
-        if not is_queued or machine.command_level >= machine.newest_level:
-            self.assumed_start = None
-        elif cluster_view.raft.role is not RoleName.LEADER and cluster_view.raft.lag:
-            return False
-        elif not self._can_start_at_newest_level(cluster_view):
-            self._batches.reject_unsent(errors.LOADING)
-        return True
+        rejection = _check_members(cluster_view, level, command_name)
+        return rejection or self.upgrade_needed_error(command_name)
 
     def upgrade_needed_error(self, command_name: str) -> ErrorReply:
         """Return the error for a command that needs a higher level than the log seems to have.
@@ -130,61 +98,47 @@ class Upgrade:
         """
         return errors.needs_raft_upgrade(command_name) if self.is_level_known else errors.LOADING
 
-    def build_control_level_request(self) -> Request | None:
-        """Return the request that raises the log to the command level for control commands.
+    def raise_level_if_automatic(self, needed_level: int) -> bool:
+        """Put a switch to a higher level ahead of the queued writes, if that needs no operator.
 
-        Those are Leto's internal log commands, such as clock corrections. The caller submits this
-        request before one of them. Return None if a member is too old.
-        """
-        cluster_view, level = self._admission.cluster_view, CONTROL_COMMANDS_LEVEL
-        assert cluster_view is not None, "only a booted leader can raise the command level"
-        if self._machine.command_level < level and cluster_view.members_below_level(level):
-            return None
-        can_start_at_newest = self._can_start_at_newest_level(cluster_view)
-        return level_command(self._machine.newest_level if can_start_at_newest else level)
-
-    def raise_level_if_automatic(self) -> bool:
-        """Put a switch to the newest level ahead of the queued writes, if it needs no operator.
-
-        The leader calls this before it proposes an entry, because the nodes may not have known that
-        the cluster was new when the writes arrived. Return whether the level is raised.
-
-        No operator is needed if the log is still empty, or if the state machine upgrades itself and
-        all members support the level.
+        The proposer calls this before each entry, with the highest level that its writes need.
+        Return whether the level is raised.
         """
         machine = self._machine
-        if machine.stamp_ms and not self._upgrades_itself:
+        if machine.stamp_ms and needed_level <= machine.command_level and not self._upgrades_itself:
             return False  # the common case
-        cluster_view = self._admission.cluster_view
-        if cluster_view is None or machine.command_level >= machine.newest_level:
-            return False
-        level = machine.command_level
-        if self._can_start_at_newest_level(cluster_view):
-            level = machine.newest_level
-        elif self._upgrades_itself:
-            level = self._highest_program_level(cluster_view)
+        level = self._automatic_level(needed_level)
         if level <= machine.command_level:
             return False
-        self._batches.submit([level_command(level)], first=True)
+        # If the switch is lost with its leader, the log may no longer be empty when it is retried.
+        self._batches.submit([level_command(level)], first=True, preconditions=only_level(level))
         return True
 
-    def _highest_program_level(self, cluster_view: ClusterView) -> int:
-        """Return the highest command level that all members support, for an embedding program's
-        log.
+    def _automatic_level(self, needed_level: int) -> int:
+        """Return the level to which the log may be raised for a write that needs `needed_level`."""
+        cluster_view, machine = self._admission.cluster_view, self._machine
+        if cluster_view is None or machine.command_level >= machine.newest_level:
+            return machine.command_level
+        if self._can_start_at_newest_level(cluster_view):
+            return machine.newest_level
+        if self._upgrades_itself:
+            return max(machine.command_level, self._highest_program_level(cluster_view))
+        needs_control_commands = machine.command_level < CONTROL_COMMANDS_LEVEL <= needed_level
+        if needs_control_commands and not cluster_view.members_below_level(CONTROL_COMMANDS_LEVEL):
+            return CONTROL_COMMANDS_LEVEL
+        return machine.command_level
 
-        The candidates are the newest level and the older `TAGGED_VALUES_LEVEL`; the result is 0 if
-        neither is supported. While the log is empty, members that have not connected yet do not
-        count.
+    def _highest_program_level(self, cluster_view: ClusterView) -> int:
+        """Return the highest command level that all members of an embedding program support.
+
+        While the log is empty, members that have not connected yet do not count.
         """
-        if not cluster_view.members_below_level(self._machine.newest_level):
-            return self._machine.newest_level
-        if self._machine.stamp_ms == 0:  # as for the newest level, unknown members do not count
-            is_supported = cluster_view.has_replayed_log and not cluster_view.members_below_level(
-                TAGGED_VALUES_LEVEL, unknown_level=TAGGED_VALUES_LEVEL
-            )
-        else:
-            is_supported = not cluster_view.members_below_level(TAGGED_VALUES_LEVEL)
-        return TAGGED_VALUES_LEVEL if is_supported else 0
+        is_new = self._machine.stamp_ms == 0 and cluster_view.has_replayed_log
+        for level in reversed(PROGRAM_LEVELS):
+            outdated = cluster_view.members_below_level(level, unknown_level=level if is_new else 1)
+            if level <= self._machine.newest_level and not outdated:
+                return level
+        return 0
 
     def raise_to_newest_level(self, on_reply: Callable[[Reply], None]) -> None:
         """Serve RAFT UPGRADE: raise the log to the newest level if all members support it.

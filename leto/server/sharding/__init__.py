@@ -14,7 +14,8 @@ Reading order:
   serving keys that another shard may own. `replaced_shards` notifies the nodes that this shard has
   replaced.
 - `redirect` decides which shard serves a request, and `proxy` relays requests to that shard.
-- `request_router` chooses between this shard, the proxy and several shards.
+- `request_router` chooses between this shard, the proxy and several shards. `log_requests` looks
+  into requests for it.
 - `proxy` runs on `calls` (and `blocking_call`), which retry along `routes`. `inbound` is its other
   end, and `remote_deadline` limits how late a write is applied there. `scatter` merges the replies
   of several shards.

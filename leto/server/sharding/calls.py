@@ -28,7 +28,7 @@ from leto.server.clients.auth import WRONG_PASSWORD
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.sharding.connection import ConnectionFailure, ShardConnection, parse_reply
-from leto.server.sharding.inbound import EXECUTED_MARK, SLOTS_CHANGED
+from leto.server.sharding.inbound import EXECUTED_MARK
 from leto.server.sharding.routes import ConnectionPool, Route
 
 RepliesCallback: TypeAlias = Callable[[list[bytes]], None]
@@ -40,7 +40,7 @@ _RETRY_MIN_US: Final = 10_000
 _RETRY_MAX_US: Final = 80_000
 _REDIRECT_PREFIXES: Final = (b"-MOVED ", b"-not leader ")
 _REJECTION_PREFIXES: Final = (*_REDIRECT_PREFIXES, b"-CLUSTERDOWN ", b"-LOADING ")
-_HALT_PREFIXES: Final = (b"-MOVED ", encode_reply(SLOTS_CHANGED, RESP2))
+_HALT_PREFIXES: Final = (b"-MOVED ", encode_reply(errors.SLOTS_CHANGED, RESP2))
 _MARKED_ERROR_PREFIX: Final = b"-" + EXECUTED_MARK.encode()
 # This script may have hung a leader, so only its client may decide to send it again.
 _SCRIPT_WAS_LOST: Final = encode_reply(errors.SCRIPT_LOST_WITH_LEADER, RESP2)

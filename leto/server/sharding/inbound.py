@@ -21,17 +21,17 @@ import attrs
 
 from leto.kv import KeyValueMachine, runs_script, unwrap_envelope
 from leto.kv.errors import NOT_AN_INTEGER
+from leto.raft.types import Micros
 from leto.resp import OK, ErrorReply, Reply, Request, encode_reply, parse_integer
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.turn import Turn
-from leto.server.log.batches import WriteBatcher
 from leto.server.log.pending import PendingReply
+from leto.server.log.preconditions import Preconditions
+from leto.server.sharding.log_requests import has_whole_cluster_command
 
 EXECUTED_MARK: Final = "LETO-EXECUTED "
 """The prefix of an error that a script has returned, on a connection from a proxy."""
-
-SLOTS_CHANGED: Final = ErrorReply("CLUSTERDOWN the slots of the shard have changed, not applied")
 
 
 @attrs.define
@@ -39,6 +39,7 @@ class _RemoteProxy:
     """This node's record of the proxy at the other end of a connection."""
 
     slots_end: int
+    deadline: Micros | None = None  # when its next writes must be in the log
     is_halted: bool = False
 
 
@@ -55,9 +56,8 @@ def is_script_result(machine: KeyValueMachine, request: Request) -> bool:
 class InboundProxyConnections:
     """The client connections that come from the proxies of other nodes."""
 
-    def __init__(self, turn: Turn, batches: WriteBatcher, machine: KeyValueMachine) -> None:
+    def __init__(self, turn: Turn, machine: KeyValueMachine) -> None:
         self._turn = turn
-        self._batches = batches
         self._machine = machine
         self._senders: dict[ClientConnection, _RemoteProxy] = {}
 
@@ -79,8 +79,28 @@ class InboundProxyConnections:
             deadline = parse_integer(args[0])
             if deadline is None:
                 return NOT_AN_INTEGER
-            self._batches.set_append_deadline(connection, deadline)
+            if connection in self._senders:
+                self._senders[connection].deadline = deadline
         return self._turn.now
+
+    def preconditions_of(
+        self, connection: ClientConnection, requests: Sequence[Request], level: int
+    ) -> Preconditions:
+        """Return the preconditions of writes that need `level`, and come from a proxy."""
+        sender = self._senders[connection]
+        concerns_all_keys = any(map(has_whole_cluster_command, requests))
+        return Preconditions(
+            deadline=sender.deadline,
+            slots_end=sender.slots_end if concerns_all_keys else None,
+            level=level,
+            # This node checks permissions and free space itself, as it does for its own clients.
+            users_fingerprint=None,
+            may_grow=False,
+        )
+
+    def is_from_proxy(self, connection: ClientConnection) -> bool:
+        """Return whether a connection has been registered as that of another node's proxy."""
+        return connection in self._senders
 
     def forget(self, connection: ClientConnection) -> None:
         """Forget a connection that has been closed or reset."""

@@ -23,7 +23,7 @@ from leto.kv import KeyValueMachine, help_or_error
 from leto.kv.requests.envelope import RELAYED
 from leto.kv.sharding import changes
 from leto.kv.sharding.shard_map import Shard, ShardMap, decode_shards
-from leto.kv.sharding.slots import parse_slots
+from leto.kv.sharding.slots import SLOT_COUNT, parse_slots
 from leto.levels import SHARDING_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
@@ -108,9 +108,15 @@ class ShardManager:
         self._own_slots: range | None = None
         # The index of the last split entry, and the id of the shard that it has created.
         self._last_split: tuple[int | None, int] = (None, 0)
+        log.preconditions.slots_end = self._slots_end
         self.fence.on_change = self.router.update_checked_commands
         self.gossip.on_change = self._on_shard_map_change
         machine.on_shard_map_changed = self._on_shard_change_applied
+
+    def _slots_end(self) -> int:
+        """Return the end of this shard's range of slots, which each split lowers."""
+        shard_map = self.gossip.shard_map
+        return SLOT_COUNT if shard_map is None else shard_map.own_slots.stop
 
     def create_info(self, status: ServerStatus) -> ShardInfo:
         """Create the object that describes the shards for INFO, warnings and CLUSTER."""

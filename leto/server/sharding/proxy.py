@@ -3,8 +3,7 @@
 So clients that know only one address keep working after a split. The proxy turns each request back
 into the commands that the client has sent, has them executed by a `ShardCall`, and returns the
 reply bytes unchanged. A *run* is a list of consecutive requests for one shard, which travel
-together. A request's *log form* is how the state machine receives it: behind a prefix with its
-database or user, and with a whole transaction as one request.
+together.
 
 A request that was already on its way to this shard's log at a split is rejected there with MOVED,
 and is then *rerouted* through the proxy.
@@ -34,9 +33,7 @@ from leto.kv import (
     unwrap_envelope,
 )
 from leto.kv.acl import DEFAULT_USER, User
-from leto.kv.requests.envelope import split_database
 from leto.kv.sharding.shard_map import is_moved
-from leto.kv.sharding.slots import slot_of_request, slot_of_transaction
 from leto.kv.storage.databases import SCRIPTS_DB
 from leto.levels import SESSION_OWNERS_LEVEL
 from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request, decode_reply, encode_reply
@@ -56,40 +53,14 @@ from leto.server.sharding.calls import ProxyRequest, ShardCall
 from leto.server.sharding.connection import parse_reply
 from leto.server.sharding.gossip import ShardGossip
 from leto.server.sharding.inbound import InboundProxyConnections, is_script_result
+from leto.server.sharding.log_requests import database_of, slot_of_log_request
 from leto.server.sharding.routes import ConnectionPool, Routes
-from leto.steps import run_steps
 
 OVERTAKEN: Final = ErrorReply(
     "CLUSTERDOWN the key moved to a new shard while later requests were in flight, not applied"
 )
 _PUSH_BACK_RETRY_US: Final = 100_000
 _EVALSHA_TO_EVAL: Final = {b"EVALSHA": b"EVAL", b"EVALSHA_RO": b"EVAL_RO"}
-
-
-def _slot_of_log_request(request: Request) -> int:
-    """Return the hash slot of a request as the log stores it.
-
-    It may have a prefix with its database or user. A transaction is stored as `TRANSACTION
-    watched_keys commands`.
-    """
-    inner_request = unwrap_envelope(request)
-    if inner_request[0] == TRANSACTION:
-        return run_steps(slot_of_transaction(inner_request[1], inner_request[2]))
-    return slot_of_request(request)
-
-
-def _database_of(request: Request) -> int:
-    """Return the database index of a request as the log stores it.
-
-    A transaction is stored as `TRANSACTION watched_keys commands`. Its database is that of its
-    first command or, if it has none, of its first watched key.
-    """
-    inner_request = unwrap_envelope(request)
-    if inner_request[0] != TRANSACTION:
-        return split_database(request)[0]
-    for queued_request in decode_requests(inner_request[2]):
-        return split_database(queued_request)[0]
-    return int(next(iter(decode_requests(inner_request[1])))[0])
 
 
 def _is_blocking(request: Request) -> bool:
@@ -230,8 +201,9 @@ class ShardProxy:
         self, host: Host, log: ReplicatedLog, machine: KeyValueMachine, gossip: ShardGossip
     ) -> None:
         self.routes = Routes(host, log.admission, gossip)
-        self.own_pool = ConnectionPool(self.routes, None)  # for the node's own requests
-        self.inbound = InboundProxyConnections(host.turn, log.batches, machine)
+        # For the node's own writes, which may be applied at any time.
+        self.own_pool = ConnectionPool(self.routes, None, has_deadlines=False)
+        self.inbound = InboundProxyConnections(host.turn, machine)
         self._host = host
         self._log = log
         self._machine = machine
@@ -289,7 +261,7 @@ class ShardProxy:
     def pool_for(self, client: ClientConnection) -> ConnectionPool:
         """Return the client's connections, creating the pool on first use."""
         if client not in self._pools:
-            self._pools[client] = ConnectionPool(self.routes, client)
+            self._pools[client] = ConnectionPool(self.routes, client, has_deadlines=True)
         return self._pools[client]
 
     def forget(self, client: ClientConnection) -> None:
@@ -308,7 +280,7 @@ class ShardProxy:
         next pipelined requests that must be proxied, which join the same batch (a `ProxyBatch`) as
         long as they fit. Return how many of them joined.
         """
-        first_request, db_index = self._to_proxy_request(client, request), _database_of(request)
+        first_request, db_index = self._to_proxy_request(client, request), database_of(request)
         if _is_blocking(first_request.commands[0]):
             self._submit_blocking(client, first_request, db_index)
             return 0
@@ -407,7 +379,7 @@ class ShardProxy:
         In log form, a transaction is `TRANSACTION watched_keys commands`, where each watched key is
         `(database, key, token)`. It becomes MULTI, its commands and EXEC.
         """
-        inner_request, slot = unwrap_envelope(request), _slot_of_log_request(request)
+        inner_request, slot = unwrap_envelope(request), slot_of_log_request(request)
         is_named = client is not None and client.identity.name != DEFAULT_USER
         if inner_request[0] == TRANSACTION:
             queued = list(map(unwrap_envelope, decode_requests(inner_request[2])))
@@ -456,7 +428,7 @@ class ShardProxy:
             self.own_pool,
             [self._to_proxy_request(None, request)],
             on_replies,
-            db_index=_database_of(request),
+            db_index=database_of(request),
         ).send()
 
     # --- blocking commands ---
@@ -577,7 +549,7 @@ class ShardProxy:
             pending.mark_result_final()
         self._rerouted.setdefault(client, []).append(pending)
         requests = [self._to_proxy_request(client, request) for request in moved_requests]
-        db_index = _database_of(moved_requests[0])
+        db_index = database_of(moved_requests[0])
         client.replies.call_at_head(
             pending, partial(self._send, client, pending, requests, db_index, on_replies)
         )
@@ -590,7 +562,7 @@ class ShardProxy:
             later_replies.append(pending.remainder)
         shard_map = self._machine.shard_map
         return shard_map is not None and any(
-            _slot_of_log_request(request) in shard_map.own_slots
+            slot_of_log_request(request) in shard_map.own_slots
             for queued in later_replies
             if isinstance(queued, PendingReply) and not isinstance(queued, PendingProxied)
             for request in queued.requests

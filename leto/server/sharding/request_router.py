@@ -18,10 +18,8 @@ from typing import Final
 from leto.kv import (
     CHANGE_SETTINGS,
     CHANGE_USERS,
-    TRANSACTION,
     Command,
     KeyValueMachine,
-    decode_requests,
     unwrap_envelope,
 )
 from leto.kv.acl import DEFAULT_USER
@@ -35,10 +33,15 @@ from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.log import errors
 from leto.server.log.pending import PendingRead, PendingWrite
-from leto.server.sharding.inbound import SLOTS_CHANGED
+from leto.server.sharding.log_requests import (
+    WHOLE_CLUSTER_COMMANDS,
+    command_name_of,
+    commands_in,
+    concerns_all_keys,
+)
 from leto.server.sharding.proxy import ShardProxy
 from leto.server.sharding.redirect import Redirector
-from leto.server.sharding.scatter import MULTI_KEY_COMMANDS, WHOLE_CLUSTER_COMMANDS, Scatter
+from leto.server.sharding.scatter import MULTI_KEY_COMMANDS, Scatter
 from leto.server.sharding.shared_changes import (
     NOT_IN_SESSION,
     SHARED_SUBCOMMANDS,
@@ -75,13 +78,9 @@ class Destination(enum.Enum):
     SEVERAL_SHARDS = enum.auto()
 
 
-def _command_name_of(request: Request) -> str:
-    return request[0].decode("latin-1").lower()
-
-
 def _is_shared_change(request: Request) -> bool:
     """Return whether a request without a prefix changes users, functions or the script cache."""
-    subcommands = SHARED_SUBCOMMANDS.get(_command_name_of(request), frozenset())
+    subcommands = SHARED_SUBCOMMANDS.get(command_name_of(request), frozenset())
     return len(request) > 1 and request[1].upper() in subcommands
 
 
@@ -89,36 +88,19 @@ def _has_keyspace_channel(channels: Iterable[bytes]) -> bool:
     return any(channel.startswith(_KEYSPACE_CHANNEL_PREFIX) for channel in channels)
 
 
-def _concerns_all_keys(command: Request) -> bool:
-    return _command_name_of(command) in WHOLE_CLUSTER_COMMANDS
-
-
 def _changes_shared_state(command: Request) -> bool:
     return command[0] in (CHANGE_USERS, CHANGE_SETTINGS) or _is_shared_change(command)
-
-
-def _commands_in(request: Request) -> Iterable[Request]:
-    """Return the commands in a request as the log stores it, without database or user prefixes.
-
-    There are several if the request is a transaction, and otherwise one.
-    """
-    command = unwrap_envelope(request)
-    is_transaction = command[0] == TRANSACTION
-    return map(unwrap_envelope, decode_requests(command[2])) if is_transaction else [command]
-
-
-def has_whole_cluster_command(request: Request) -> bool:
-    """Return whether a request or transaction has a command such as KEYS or FLUSHALL."""
-    return any(map(_concerns_all_keys, _commands_in(request)))
 
 
 def _fail_matching_requests(client: ClientConnection, matches: Callable[[Request], bool]) -> None:
     """Fail those pending reads and writes of a client that contain a matching command."""
     for pending in list(client.pending):
         if isinstance(pending, PendingRead | PendingWrite) and any(
-            matches(command) for request in pending.requests for command in _commands_in(request)
+            matches(command) for request in pending.requests for command in commands_in(request)
         ):
-            pending.reject(SLOTS_CHANGED if isinstance(pending, PendingRead) else errors.UNKNOWN)
+            pending.reject(
+                errors.SLOTS_CHANGED if isinstance(pending, PendingRead) else errors.UNKNOWN
+            )
 
 
 def _one_shard_error(command_name: str, request: Request) -> ErrorReply | None:
@@ -230,7 +212,7 @@ class ShardRouter:
         """
         if rejection is None:
             if self._inbound.is_halted(client):
-                return SLOTS_CHANGED
+                return errors.SLOTS_CHANGED
             must_wait = self._proxy.is_rerouting(client) and any(
                 slot_of_request(request) >= 0 for request in requests
             )
@@ -278,7 +260,7 @@ class ShardRouter:
         if command_name in WHOLE_CLUSTER_COMMANDS and self._inbound.has_outdated_slots(
             client, self._own_slots
         ):
-            return SLOTS_CHANGED
+            return errors.SLOTS_CHANGED
         if not self._expects_all_shards(client):
             return None
         if command_name in _ONE_SHARD_COMMANDS:
@@ -336,7 +318,7 @@ class ShardRouter:
         command = unwrap_envelope(request)
         if _is_shared_change(command):
             self._shared_changes.submit(client, command)
-        elif _command_name_of(command) in MULTI_KEY_COMMANDS:
+        elif command_name_of(command) in MULTI_KEY_COMMANDS:
             self._scatter.submit_by_slot(client, command)
         else:
             self._scatter.submit_to_all_shards(client, command)
@@ -351,7 +333,7 @@ class ShardRouter:
         for client in list(self.clients) if self._has_several_shards else ():
             expects_all_shards = self._expects_all_shards(client)
             if expects_all_shards or client.client_mode is ClientMode.SHARD:
-                _fail_matching_requests(client, _concerns_all_keys)
+                _fail_matching_requests(client, concerns_all_keys)
             if self._shared_changes.must_reach_all_shards(client):
                 _fail_matching_requests(client, _changes_shared_state)
             if expects_all_shards and (

@@ -103,7 +103,11 @@ class ConnectionPool:
             number adapts to the size of the latest ones.
     """
 
-    def __init__(self, routes: Routes, client: ClientConnection | None) -> None:
+    def __init__(
+        self, routes: Routes, client: ClientConnection | None, *, has_deadlines: bool
+    ) -> None:
+        """Start without connections. With `has_deadlines`, late writes are not applied."""
+        self._has_deadlines = has_deadlines
         self.routes = routes
         self.client = client
         self.reads_max = _FIRST_READS_MAX
@@ -125,7 +129,7 @@ class ConnectionPool:
         if needs_user:
             self._unknown_users.pop(shard_id, None)
         setup_requests: list[Request] = [CLIENT_ID, (*RAFT_PROXY, b"%d" % route.slots.stop)]
-        if self.client is not None:  # the node's own writes may be applied at any time
+        if self._has_deadlines:
             setup_requests.append(RAFT_DEADLINE)
         if protocol != RESP2:
             setup_requests.append((b"HELLO", b"3"))

@@ -22,9 +22,6 @@ from leto.server.clients.connections import ClientConnection
 from leto.server.sharding.calls import ProxyRequest, ShardCall, call_in_parallel
 from leto.server.sharding.proxy import PendingProxied, ShardProxy
 
-WHOLE_CLUSTER_COMMANDS: Final = frozenset(
-    {"dbsize", "flushall", "flushdb", "keys", "pubsub", "randomkey", "scan"}
-)
 MULTI_KEY_COMMANDS: Final = frozenset({"del", "exists", "mget", "touch", "unlink"})
 
 _WRITE_COMMANDS: Final = frozenset({b"DEL", b"FLUSHALL", b"FLUSHDB", b"UNLINK"})

@@ -167,7 +167,7 @@ class SharedStateSync:
         The replies to each broadcast are sent back into the generator. The plan has connections of
         its own, and must finish within the time that a client waits for a reply.
         """
-        pool = ConnectionPool(self._routes, None)
+        pool = ConnectionPool(self._routes, None, has_deadlines=True)
         plan_deadline = self._turn.now + self._routes.retry_timeout_us
 
         def advance(resume_plan: Callable[[], Broadcast]) -> None:

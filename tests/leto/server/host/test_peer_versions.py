@@ -94,7 +94,7 @@ def test_a_read_only_follower_passes_a_message_on_once_every_member_knows_publis
 
 
 @pytest.mark.plain
-def test_a_write_at_a_node_that_has_not_joined_yet_does_not_raise_the_level(world, old):
+def test_a_write_at_a_node_that_has_not_joined_yet_gets_only_the_level_that_it_needs(world, old):
     old.level = COMMAND_LEVEL - 1
     leader, _ = world.cluster(2)
     assert OK == world.client(leader).execute("SET a 1")
@@ -108,9 +108,8 @@ def test_a_write_at_a_node_that_has_not_joined_yet_does_not_raise_the_level(worl
     leader.unreachable = False
     world.run(2_500)
 
-    assert 1 == leader.node.status.machine.command_level
-    assert [LOADING] == client.received()
-    assert 1 == client.execute("HSET h f 1")
+    assert 2 == leader.node.status.machine.command_level
+    assert [1] == client.received()
 
 
 @pytest.mark.plain

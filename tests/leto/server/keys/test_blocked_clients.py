@@ -71,6 +71,7 @@ def waiting_clients(world, commands):
 
 @pytest.mark.parametrize("command", ["BRPOP k 0", "BRPOP none k 0", "BLMOVE k done RIGHT LEFT 0"])
 def test_a_burst_of_pushes_is_handed_out_in_one_entry_and_in_order(world, clients, command):
+    assert 0 == clients[0].execute("DEL k")  # the first entry also raises the command level
     waiting = waiting_clients(world, [command] * 60)
     jobs = [b"%d" % number for number in range(50)]
     entries_before, commands_before = count_applied(clients[0])
@@ -183,15 +184,30 @@ def test_large_elements_are_handed_out_only_as_fast_as_their_replies_fit():
     assert [10, 3, 1] == [command.count_available(machine.keyspace(0), b"k", n) for n in limits]
 
 
-def test_clients_of_several_keys_are_served_from_the_one_that_was_filled_first(clients):
+def test_clients_of_several_keys_are_served_from_the_first_that_has_elements(clients):
     *waiting, other = clients
     for client, count in zip(waiting, (1, 9, 9), strict=True):
         client.send(f"BLMPOP 0 2 b a LEFT COUNT {count}")
 
     other.send("MULTI", "RPUSH a 1 2 3", "RPUSH b 4 5", "EXEC")
 
-    taken = [(b"a", (b"1",)), (b"a", (b"2", b"3")), (b"b", (b"4", b"5"))]
+    taken = [(b"b", (b"4",)), (b"b", (b"5",)), (b"a", (b"1", b"2", b"3"))]
     assert taken == [client.received()[0] for client in waiting]
+
+
+def test_a_follower_that_is_behind_pops_from_the_first_key_that_has_an_element(world):
+    leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
+    producer, worker = world.client(leader), world.client(follower)
+    assert 1 == producer.execute("LPUSH low job")
+    assert 1 == worker.execute("LLEN low")
+    follower.holds_disk = True
+    assert 1 == producer.execute("LPUSH high job")
+
+    worker.send("BRPOP high low 1")
+    follower.release_disk()
+    world.run(100)
+
+    assert [(b"high", b"job")] == worker.received()
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "follower"])

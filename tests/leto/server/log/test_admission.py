@@ -1,6 +1,5 @@
 """The node-wide reasons for rejecting reads, writes and forwarded batches."""
 
-import attrs
 import pytest
 
 from leto.resp import OK
@@ -61,14 +60,11 @@ def test_the_rejection_of_a_forwarded_batch_tells_the_sender_what_to_do(world):
         is_withdrawn=False,
         data=b"",
     )
-    other_users = attrs.evolve(batch, acl_fingerprint=batch.acl_fingerprint + 1)
     assert admission.check_forwarded_batch(sender, batch) is None
 
     assert RejectionCode.FINAL == admission.check_forwarded_batch(sender + 1, batch).code
-    assert RejectionCode.LATER == admission.check_forwarded_batch(sender, other_users).code
-    admission.available_memory_bytes = lambda: -1
-    assert RejectionCode.GROWTH == admission.check_forwarded_batch(sender, batch).code
-    assert admission.check_forwarded_batch(sender, attrs.evolve(batch, may_grow=False)) is None
+    admission.on_stall()
+    assert RejectionCode.LATER == admission.check_forwarded_batch(sender, batch).code
 
 
 def test_a_full_disk_refuses_writes_until_there_is_room(world):

@@ -11,7 +11,7 @@ from leto.kv.storage.databases import SHARD_MAP_DB
 from leto.resp import OK, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
 from leto.server.log import errors
-from leto.server.sharding.inbound import SLOTS_CHANGED
+from leto.server.log.errors import SLOTS_CHANGED
 from leto.server.sharding.shared_changes import NEEDS_SECRET, NOT_WITH_DATA
 from leto.server.world import DiskSpaceMeasured
 

@@ -88,14 +88,10 @@ def test_a_rejected_transaction_is_not_repeated_without_its_watches(undivided, w
     client, owner = world.client(undivided.old[1]), undivided.new_leader
     assert OK == client.execute("WATCH a")
     assert OK == undivided.execute(owner, "SET a other")
-    connections = list(owner.node.status.clients.connected.values())
-    for connection in connections:
-        owner.log.batches.set_append_deadline(connection, 0)
+    owner.log.admission.on_stall()  # it rejects writes for a moment
 
     client.send("MULTI", "SET a 2", "EXEC")
-    for connection in connections:
-        connection.append_deadline = None
-    world.run(200)
+    world.run(500)
 
     assert [OK, QUEUED, None] == client.received()
     assert (OK,) == ask(world, client, "MULTI", "SET a 3", "EXEC")[-1]
