@@ -321,10 +321,8 @@ class ServerModel:
         ]
 
     def _retry_blocked(self, client: ModelledClient, key: bytes) -> None:
-        """Execute a client's blocking command again, on `key` only, unless that is a string."""
+        """Execute a client's blocking command again, unless the changed `key` is a string."""
         request = client.blocked_on or ()
-        if request[0] == b"BLPOP":
-            request = (request[0], key, request[-1])
         wanted_type = {b"l": "list", b"z": "zset"}.get(key[:1])
         key_type = self.database.execute(client.modes.db_index, (b"TYPE", key))
         if wanted_type is None or key_type == Simple(wanted_type):

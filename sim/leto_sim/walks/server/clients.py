@@ -3,6 +3,7 @@ Their replies are compared with a reference model, which executes the committed 
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -263,11 +264,23 @@ class Clients:
             self._session = _Session(replies[0])
 
     def queue_push_or_pop(self, rng: Random, client: Client) -> None:
-        """Queue a push to the job list or a blocking pop from it. The list is in database 0."""
-        if client.db_index == 0:
-            client.connection.queue(
-                self._queue.create_push() if rng.randrange(2) else self._queue.create_pop(rng)
-            )
+        """Queue a push to a job list or a blocking pop. The lists are in database 0."""
+        if client.db_index != 0:
+            return
+        if rng.randrange(4):
+            call = self._queue.create_push() if rng.randrange(2) else self._queue.create_pop(rng)
+            client.connection.queue(call)
+            return
+        # A producer pushes two jobs in turn, and then a worker elsewhere asks for the next one.
+        ordinary, urgent = self._queue.create_push(), partial(self._push_urgent_job, client)
+        client.connection.queue(ordinary.followed_by(urgent))
+
+    def _push_urgent_job(self, client: Client) -> None:
+        """Push an urgent job, and start a pop at any node as soon as that has its reply."""
+        pop = partial(self.pop_job, self._rng, self._rng.choice(self._cluster.machines))
+        if not client.connection.is_leaving:
+            client.connection.queue(self._queue.create_push(is_urgent=True).followed_by(pop))
+            client.connection.flush()
 
     def queue_failing_push(self, rng: Random, client: Client) -> None:
         """Queue a script that pushes a job, and then returns an error."""
@@ -364,7 +377,7 @@ class Clients:
                 self._queue.unresolved_pops
                 and leaders
                 and not has_push_in_flight
-                and not self._remaining_jobs()
+                and not self._remaining_jobs(queue.KEY)
             ):
                 pushers.append(self._connect(self._rng.choice(leaders)))
                 pushers[-1].connection.queue(self._queue.create_push())
@@ -380,9 +393,9 @@ class Clients:
             "requests are not answered",
         )
 
-    def _remaining_jobs(self) -> Sequence[bytes]:
-        """Return the elements that are in the job list according to the committed logs."""
-        return [job for log in self._logs for job in queue.remaining_in(log.state_machine)]
+    def _remaining_jobs(self, key: bytes) -> Sequence[bytes]:
+        """Return the elements that are in a job list according to the committed logs."""
+        return [job for log in self._logs for job in queue.remaining_in(log.state_machine, key)]
 
     def check_all_nodes_serve(self) -> None:
         """Check that every node serves reads, and writes too if nodes forward them."""
@@ -415,6 +428,7 @@ class Clients:
         if missing_pushes():
             raise PropertyViolated(PUSHES_ARRIVE, missing_pushes()[0])
         if not self._cluster.reply_checker.has_forced_recovery:
-            self._queue.check(self._remaining_jobs(), had_faults=had_faults)
+            remaining = [*self._remaining_jobs(queue.KEY), *self._remaining_jobs(queue.URGENT_KEY)]
+            self._queue.check(remaining, had_faults=had_faults)
         for client in self._all_clients:
             client.connection.close()

@@ -32,6 +32,17 @@ class Call:
     sent_count: int = 0
     replies: list[Reply] = attrs.field(factory=list[Reply])
 
+    def followed_by(self, action: Callable[[], None]) -> "Call":
+        """Return this call, changed so that it runs `action` after judging its replies."""
+        judge = self.on_replies
+
+        def judge_and_act(replies: Sequence[Reply]) -> None:
+            judge(replies)
+            action()
+
+        self.on_replies = judge_and_act
+        return self
+
 
 class RawConnection:
     """One connection, which sends any bytes and parses what the server sends."""
