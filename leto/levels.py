@@ -130,6 +130,13 @@ NAMED_DENIALS_LEVEL: Final = 7
 IN_PLACE_ASSIGNMENT_LEVEL: Final = 8
 """In a command, `self.items += ...` keeps the field's collection instead of storing a copy."""
 
+DISK_MACHINE_LEVEL: Final = 8
+"""Machines on disk follow the log's level, and the calls of `Sqlite` name their SQLite version.
+
+Such a call also finds the planner's statistics as they are in the file, may turn foreign keys off,
+and reports the rowid 0. The nodes of a `Sqlite` compare their data.
+"""
+
 PROGRAMS_LEVEL: Final = 8
 """The last level that affects application state machines. Their logs need no higher level."""
 
