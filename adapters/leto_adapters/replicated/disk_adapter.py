@@ -15,7 +15,7 @@ Invariants:
 import asyncio
 import itertools
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -24,15 +24,17 @@ from zlib import crc32
 
 import attrs
 
-from leto.levels import PROGRAMS_LEVEL
+from leto.control_commands import DATABASE, LEVEL
+from leto.levels import DISK_MACHINE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.raft.entries import SnapshotMark
+from leto.raft.errors import LetoError
 from leto.raft.types import EntryId
 from leto.resp import Reply, Request
 from leto.server.log.machine_files import CopyFailed, MachineFiles
 from leto.server.program.change_log import END_OF_ENTRY
 from leto.server.program.consistency_check import ResultChecksum
-from leto.server.program.notes import Notes, NotesHeader
+from leto.server.program.notes import FIRST_LEVEL, Notes, NotesHeader, checksum_row, stored_checksum
 from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
 from leto.sessions import registered, reply_of
 from leto.wire import ClusterId
@@ -44,6 +46,10 @@ from leto_adapters.replicated.machine_directory import RESTORED_FILE, MachineDir
 ResultT = TypeVar("ResultT")
 
 _READ_BYTES: Final = 1 << 20
+
+
+class DataDamaged(LetoError):
+    """An error that stops a server, so that the next one fetches a new copy of the machine."""
 
 
 class DiskAdapter(SessionMachine, MachineFiles):
@@ -60,6 +66,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
     """
 
     summary = "a state machine on disk"
+    newest_level = DISK_MACHINE_LEVEL
+    supports_levels = True
+    upgrades_itself = True
     run_in_next_turn: Callable[[Callable[[], None]], None]
 
     def __init__(
@@ -69,7 +78,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         data_path: Path,
         comparable_part: Callable[[bytes], bytes] = bytes,
     ) -> None:
-        super().__init__(command_level=PROGRAMS_LEVEL)
+        super().__init__(command_level=FIRST_LEVEL)
         self.commands = commands
         self._machine = machine
         self._data_path = data_path.absolute()
@@ -84,10 +93,10 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._backup_numbers = itertools.count(1)
 
     def _reset_bookkeeping(self) -> None:
-        """Forget the sessions, idempotency keys, log time and result checksum."""
+        """Forget the sessions, idempotency keys, command level, log time and result checksum."""
         self._notes = Notes()
         self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
-        self.stamp_ms = 0
+        self.command_level, self.stamp_ms = FIRST_LEVEL, 0
         self.result_checksum.reset()
         self.result_checksum.mark_complete()  # no command was applied, so no result is missing
 
@@ -100,6 +109,11 @@ class DiskAdapter(SessionMachine, MachineFiles):
     def cluster_id(self) -> ClusterId:
         """The cluster whose entries the machine has applied."""
         return self._notes.header.cluster_id
+
+    @property
+    def damage(self) -> str | None:
+        """The reason that `mark_damaged` has stored, if any."""
+        return self._directory.damage
 
     @property
     def is_imported(self) -> bool:
@@ -116,6 +130,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
             FileNotFoundError: The machine is new, and `initial` does not exist.
         """
         directory, restored_file = self._directory, self._data_path / RESTORED_FILE
+        rows: Mapping[bytes, bytes] = {}
         if directory.needs_setup:
             await self._set_up(restored_file if restored_file.exists() else initial)
         else:
@@ -130,15 +145,26 @@ class DiskAdapter(SessionMachine, MachineFiles):
                     may_pass=False,
                 ) from error
         restored_file.unlink(missing_ok=True)
-        self.stamp_ms = self._sessions.stamp_ms
-        self.change_log.restart_after((self.applied.index, END_OF_ENTRY))
+        self._continue_from_notes()
         if self.applied.index > 1:
             self.result_checksum.reset()  # the results of the earlier entries are unknown
+        self._load_checksum(rows)
+
+    def _load_checksum(self, rows: Mapping[bytes, bytes]) -> None:
+        """Continue the comparison of results, unless an older release has written these notes."""
+        if (checksum := stored_checksum(self._notes.header, rows)) is not None:
+            self.result_checksum.load(checksum)
+
+    def _continue_from_notes(self) -> None:
+        """Take the log's time, level and position from the notes that have just been loaded."""
+        self.stamp_ms = self._sessions.stamp_ms
+        self.command_level = self._notes.header.command_level
+        self.change_log.restart_after((self.applied.index, END_OF_ENTRY))
 
     async def _set_up(self, source: Path | None) -> None:
         """Create the machine's files from `source`, or empty, and commit the first notes.
 
-        If `source` is a copy from another cluster, its sessions and its log time are kept.
+        If `source` is a copy from another cluster, its sessions, log time and level are kept.
         """
         if source is not None and not source.is_file():  # noqa: ASYNC240 - once, at the start
             raise FileNotFoundError(f"initial={str(source)!r}: there is no such file")
@@ -147,7 +173,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
             rows := await asyncio.wrap_future(self._thread.submit(self._machine.install, source))
         ):
             self._notes.load(rows)
-        self._machine.commit(self._notes.take_changes(NotesHeader(is_imported=source is not None)))
+        level = self._notes.header.command_level
+        header = NotesHeader(is_imported=source is not None, command_level=level)
+        self._machine.commit(self._notes.take_changes(header))
         await asyncio.wrap_future(self._thread.submit(self._machine.sync))
         self._directory.finish_setup()
 
@@ -170,6 +198,19 @@ class DiskAdapter(SessionMachine, MachineFiles):
         return asyncio.ensure_future(close_when_idle())
 
     # --- repair --------------------------------------------------------------------------
+
+    def mark_damaged(self, reason: str) -> None:
+        """Record that the machine's data is wrong, so that the next start repairs the node."""
+        self._directory.mark_damaged(reason)
+
+    def report_damage(self, reason: str) -> None:
+        """Record that the machine's data is wrong, and restart the server for a repair."""
+
+        def stop_server() -> NoReturn:
+            raise DataDamaged(reason)
+
+        self.mark_damaged(reason)
+        self.run_in_next_turn(stop_server)
 
     def save_initial_state(self) -> None:
         """Do nothing: a repair needs no copy of the initial state, since `set_aside` empties it."""
@@ -220,6 +261,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """
         if self._after_commit is None:
             self._after_commit = []
+        if request[0] == DATABASE and request[2] == LEVEL and int(request[3]) <= self.newest_level:
+            self.command_level = max(self.command_level, int(request[3]))
+            return b""
         reply = super()._apply(request)
         if request[0] == CALL:
             self._notes.on_session_used(CALL_HEADER.unpack(request[1])[0])
@@ -237,8 +281,15 @@ class DiskAdapter(SessionMachine, MachineFiles):
 
     def commit(self, applied: EntryId, cluster_id: ClusterId) -> None:
         """Commit the machine's transaction with the changed notes, and run what waited for it."""
-        header = attrs.evolve(self._notes.header, applied=applied, cluster_id=cluster_id)
-        self._machine.commit(self._notes.take_changes(header))
+        header = attrs.evolve(
+            self._notes.header,
+            applied=applied,
+            cluster_id=cluster_id,
+            command_level=self.command_level,
+        )
+        notes = self._notes.take_changes(header)
+        notes.update(checksum_row(header, self.result_checksum.encode()))
+        self._machine.commit(notes)
         callbacks, self._after_commit = self._after_commit, None
         for callback in callbacks or ():
             callback()
@@ -304,9 +355,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
                     " taken at a different entry: the machine's `freeze` must capture the state"
                     " at the moment when it is called"
                 )
-            self.stamp_ms = self._sessions.stamp_ms
-            self.change_log.restart_after((self.applied.index, END_OF_ENTRY))
+            self._continue_from_notes()
             self._notify_restored()
+            self._load_checksum(rows)
             on_installed()
 
         self._run_in_thread(verify_and_install, adopt_notes)

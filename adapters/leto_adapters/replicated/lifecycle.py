@@ -1,7 +1,7 @@
 """The life of an embedded node: open its directory, join the cluster, run the block, and stop."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import (
     AsyncExitStack,
     asynccontextmanager,
@@ -16,7 +16,7 @@ import attrs
 
 from leto.replicated.machine import context_of
 from leto.server.log.repair.state import REPLACING_FILE
-from leto.server.program import NotDone, ObjectMachine
+from leto.server.program import NodeStopped, NotDone, ObjectMachine
 from leto.server.program.base_machine import ProgramMachine
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import SessionMachine
@@ -93,7 +93,7 @@ async def run_node(
             if caller is not None:
                 await _catch_up(node, caller)
             _warn_if_not_imported(server_machine, options.initial)
-            async with cancel_when_stopped(run_task):
+            async with _run_background_work(machine, server_machine), cancel_when_stopped(run_task):
                 yield machine if isinstance(machine, ReplicatedObject) else node
         finally:
             runner.request_stop("the program left the `with` block")
@@ -102,6 +102,27 @@ async def run_node(
             run_task.exception() is not None or run_task.result().exit_code
         ):
             raise stopped_error(run_task) from run_task.exception()
+
+
+@asynccontextmanager
+async def _run_background_work(
+    machine: object, server_machine: ProgramMachine
+) -> AsyncGenerator[None, None]:
+    """Run the background work of an object on disk for the duration of a block."""
+
+    async def run(work: Callable[[], Awaitable[None]]) -> None:
+        with suppress(NodeStopped):
+            await work()
+
+    tasks: list[asyncio.Task[None]] = []
+    if isinstance(machine, DiskObject) and isinstance(server_machine, DiskAdapter):
+        all_work = machine._background_work(server_machine.report_damage)  # noqa: SLF001 - not for programs
+        tasks = [asyncio.create_task(run(work)) for work in all_work]
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
 
 
 def _lock_directory(path: Path, *, is_shareable: bool) -> DataDirectory:

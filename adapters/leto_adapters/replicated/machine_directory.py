@@ -17,6 +17,7 @@ RESTORED_FILE: Final = "restored.backup"
 """The file in which `leto restore` leaves a backup, for the first start of the node to import."""
 
 _INCOMPLETE_MARKER: Final = "setup-incomplete"
+_DAMAGE_MARKER: Final = "data-is-wrong"
 
 
 class MachineDirectory:
@@ -43,6 +44,19 @@ class MachineDirectory:
                 leftover.unlink()
         sync_directory(self.path)
         sync_directory(self.path.parent)
+
+    @property
+    def damage(self) -> str | None:
+        """The reason that `mark_damaged` has stored, or None if it has not been called."""
+        try:
+            return (self.path / _DAMAGE_MARKER).read_text(errors="replace") or "its data is wrong"
+        except FileNotFoundError:
+            return None
+
+    def mark_damaged(self, reason: str) -> None:
+        """Record durably that the machine's data is wrong, so that no later start serves it."""
+        (self.path / _DAMAGE_MARKER).write_text(reason, errors="replace")
+        sync_directory(self.path)
 
     def set_aside(self) -> None:
         """Rename the directory for a repair, unless an interrupted attempt has already done so."""

@@ -4,7 +4,7 @@
 files (`DiskObject`). It works through a `Caller`, which `replicate` attaches.
 """
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from leto.raft.events import ReadPolicy
@@ -132,6 +132,15 @@ class DiskObject(ReplicatedObject):
         result.
         """
         return response
+
+    def _background_work(
+        self, _on_damage: Callable[[str], None], /
+    ) -> list[Callable[[], Awaitable[None]]]:
+        """Return the coroutine functions that run while the node serves.
+
+        They call `_on_damage` with a reason if this node's data is wrong, which starts a repair.
+        """
+        return []
 
     @property
     def _attached_caller(self) -> object:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from leto.server.host.host import EXIT_RESTART
 from leto.server.program import ObjectMachine
+from leto.server.program.consistency_check import OutcomesDiffer
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.server import Server
 from leto.server.settings import Settings
@@ -18,7 +19,7 @@ from leto.server.world import Port, Stop
 from leto_adapters.certificates import Tls
 from leto_adapters.directory import DataDirectory
 from leto_adapters.listening import listen
-from leto_adapters.replicated.disk_adapter import DiskAdapter
+from leto_adapters.replicated.disk_adapter import DataDamaged, DiskAdapter
 from leto_adapters.runtime import Runtime
 
 
@@ -84,10 +85,25 @@ class ServerRunner:
 
     async def _supervise(self, server_task: asyncio.Task[Stop]) -> Stop:
         """Wait until a server stops for another reason than a repair, and return its `Stop`."""
-        while (stop := await server_task).exit_code == EXIT_RESTART:
+        while (stop := await self._wait_for_stop(server_task)).exit_code == EXIT_RESTART:
             if self._is_stopping:
                 return Stop(0, "")  # the next start continues the repair
             self._machine.restore_initial_state()
             server_task = await self._start_server()
             self.on_restart()
         return stop
+
+    async def _wait_for_stop(self, server_task: asyncio.Task[Stop]) -> Stop:
+        """Return why a server has stopped. If a machine on disk has wrong data, record that.
+
+        Wrong results end the node, because the program may be at fault. Its next start then fetches
+        a new copy. Data that is found to be damaged is repaired at once.
+        """
+        try:
+            return await server_task
+        except OutcomesDiffer:
+            if isinstance(self._machine, DiskAdapter):
+                self._machine.mark_damaged("its commands had other results than on other nodes")
+            raise
+        except DataDamaged as error:
+            return Stop(EXIT_RESTART, str(error))

@@ -44,6 +44,11 @@ class MachineFiles(ABC):
     def cluster_id(self) -> ClusterId:
         """The cluster whose entries these are, or `NO_CLUSTER` before the first commit."""
 
+    @property
+    @abstractmethod
+    def damage(self) -> str | None:
+        """Why an earlier run has found the files to be wrong, or None if it has not."""
+
     @abstractmethod
     def commit(self, applied: EntryId, cluster_id: ClusterId, /) -> None:
         """Commit the changes of the entries up to `applied` atomically, without a sync."""
@@ -94,8 +99,8 @@ def as_machine_files(machine: object) -> MachineFiles | None:
 def resume_after_applied(files: MachineFiles, opened: Opened) -> Opened | Corrupt | str:
     """Return `opened`, adjusted to replay only the entries that the state machine on disk lacks.
 
-    Return `Corrupt` if the machine's last applied entry does not fit the log, or an error message
-    if its files belong to another cluster.
+    Return `Corrupt` if the machine's data is known to be wrong, or if its last applied entry does
+    not fit the log. Return an error message if its files belong to another cluster.
     """
     if files.cluster_id not in (NO_CLUSTER, opened.log.cluster_id):
         return (
@@ -103,6 +108,8 @@ def resume_after_applied(files: MachineFiles, opened: Opened) -> Opened | Corrup
             f" ({files.cluster_id:016x}), or this node's log was deleted: put back the files that"
             " belong together, or move the whole data directory away"
         )
+    if (damage := files.damage) is not None:
+        return Corrupt(MACHINE_DIRECTORY, 0, damage)
     restored = attrs.evolve(opened.restored, applied=files.applied)
     try:
         check_restored(restored)

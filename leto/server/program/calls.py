@@ -128,7 +128,10 @@ class CallSubmitter:
         """
 
         def submit() -> None:
-            request = self._machine.initial_request() or (VERSION, b"%d" % self._machine.version)
+            machine = self._machine
+            request = machine.initial_request() or (VERSION, b"%d" % machine.version)
+            if not machine.needs_initial_request:
+                request = (OPEN,)  # a machine on disk has no version, and any write will do
             self._log_access.submit_request(request, lambda _: on_result(b""))
 
         self._log_access.schedule(submit)

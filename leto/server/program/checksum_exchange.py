@@ -41,6 +41,15 @@ class ChecksumExchange:
         self._timers = timers
         checksum.on_check_needed = self._schedule_check
         checksum.on_mismatch = self._schedule_vote
+        checksum.on_loaded = self._resume
+        self._resume()
+
+    def _resume(self) -> None:
+        """Continue the comparisons whose state a machine on disk has loaded."""
+        if self._checksum.needs_check:
+            self._schedule_check()
+        if self._checksum.has_unresolved_mismatch:
+            self._vote_timer.set_in(_VOTE_TIMEOUT_US)
 
     def _schedule_check(self) -> None:
         """Start the timer for the next check, unless it is already running."""

@@ -27,9 +27,13 @@ Invariants:
        from a node while its mismatch is unresolved.
     3. After a command has raised, reads wait until its result has been compared, because the error
        may mean that this node runs an older program than the others.
+    4. A machine on disk commits the state of the comparison with its data, because it does not
+       apply the commands again after a restart.
 """
 
+import json
 from collections.abc import Callable
+from itertools import islice
 from typing import Final, TypeAlias, TypeVar
 from zlib import crc32
 
@@ -41,6 +45,7 @@ DIFFER: Final = b"DIFFER"
 
 _CHECKS_TO_COMPARE_RESULT: Final = 2
 _REMEMBERED_CHECKS_MAX: Final = 1_000  # about a minute of checks, which may still get votes
+_STORED_CHECKS_MAX: Final = 8  # of those, the ones that a machine on disk stores with each commit
 
 ValueT = TypeVar("ValueT")
 MismatchCallback: TypeAlias = Callable[[bytes, int, bytes], None]
@@ -75,6 +80,7 @@ class ResultChecksum:
         self._verified_callbacks: list[Callable[[], None]] = []
         # Called when there are new results to compare.
         self.on_check_needed: Callable[[], None] = _do_nothing
+        self.on_loaded: Callable[[], None] = _do_nothing
         self.uses_voting = False  # true once the log has a check with a quorum
         self.has_unresolved_mismatch = False  # true until a vote shows who is wrong
         self.on_mismatch: MismatchCallback = _raise_divergence
@@ -133,6 +139,47 @@ class ResultChecksum:
     def mark_complete(self) -> None:
         """Record that no result is missing, because the restored state precedes all commands."""
         self._is_complete = True
+
+    def encode(self) -> bytes:
+        """Return the state that `load` needs to continue the comparisons, on any node."""
+        recent = list(islice(reversed(self._checksums_by_check), _STORED_CHECKS_MAX))[::-1]
+        state = [
+            self._current_checksum if self._is_complete else None,
+            self.current_result_count,
+            self._previous_checksum,
+            self._previous_result_count,
+            self._last_check_name.decode(),
+            self._outvoted_incarnation.decode(),
+            self.has_unresolved_mismatch,
+            {name.decode(): self._checksums_by_check[name] for name in recent},
+            [
+                (name.decode(), voter.decode(), voter_sum.decode())
+                for name in recent
+                for voter, voter_sum in self._votes.get(name, {}).items()
+            ],
+        ]
+        return json.dumps(state, separators=(",", ":")).encode()
+
+    def load(self, encoded: bytes) -> None:
+        """Continue from the state that `encode` has returned."""
+        (
+            current,
+            self.current_result_count,
+            self._previous_checksum,
+            self._previous_result_count,
+            last_check_name,
+            outvoted_incarnation,
+            self.has_unresolved_mismatch,
+            checksums,
+            votes,
+        ) = json.loads(encoded)
+        self._current_checksum, self._is_complete = current or 0, current is not None
+        self._last_check_name = last_check_name.encode()
+        self._outvoted_incarnation = outvoted_incarnation.encode()
+        self._checksums_by_check = {name.encode(): own_sum for name, own_sum in checksums.items()}
+        for name, voter, voter_sum in votes:
+            self._votes.setdefault(name.encode(), {})[voter.encode()] = voter_sum.encode()
+        self.on_loaded()
 
     def build_check_command(self, name: bytes, quorum: int = 0) -> Request:
         """Build the COMPARE command that publishes the checksum ended by the previous check.

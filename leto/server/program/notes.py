@@ -6,6 +6,9 @@ these again without executing the calls twice. The notes are rows of a key and a
     header            the format, and the fields of `NotesHeader`
     session:<id>      ordinal, last activity, lowest unanswered sequence number, cached results
     key:<key>         ordinal, time, whether the call was executed, its result
+    checksum          an applied index, and the state of the comparison of results at that index
+
+The format implies the command level, so a release cannot open notes whose level it lacks.
 
 The *ordinal* counts changes, and restores the order in which sessions and keys are evicted.
 
@@ -19,6 +22,7 @@ from typing import Final
 
 import attrs
 
+from leto.levels import DISK_MACHINE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.raft.types import BEFORE_LOG, EntryId
 from leto.server.program.session_machine import TEXT_CODEC
@@ -26,7 +30,12 @@ from leto.sessions import NamedAnswers, SessionTable
 from leto.sessions.table import LiveSession
 from leto.wire import NO_CLUSTER, ClusterId
 
-_FORMAT: Final = 1
+FIRST_LEVEL: Final = 7
+"""The command level at which a state machine on disk starts."""
+
+_FORMAT_BY_LEVEL: Final = {FIRST_LEVEL: 1, DISK_MACHINE_LEVEL: 2}
+_LEVEL_BY_FORMAT: Final = {number: level for level, number in _FORMAT_BY_LEVEL.items()}
+_CHECKSUM_KEY: Final = b"checksum"
 _HEADER_KEY: Final = b"header"
 _SESSION_PREFIX: Final = b"session:"
 _KEY_PREFIX: Final = b"key:"
@@ -45,11 +54,13 @@ class NotesHeader:
         cluster_id: The cluster whose log they were built from, or `NO_CLUSTER` if they are new.
         applied: The last entry that they contain.
         is_imported: Whether the data began as a copy of an existing file.
+        command_level: The command level of the log at that entry.
     """
 
     cluster_id: ClusterId = NO_CLUSTER
     applied: EntryId = BEFORE_LOG
     is_imported: bool = False
+    command_level: int = FIRST_LEVEL
 
 
 class Notes:
@@ -100,7 +111,7 @@ class Notes:
         self._changed_sessions.clear()
         self._changed_keys.clear()
         rows[_HEADER_KEY] = _HEADER.pack(
-            _FORMAT,
+            _FORMAT_BY_LEVEL[header.command_level],
             header.is_imported,
             header.cluster_id,
             header.applied.term,
@@ -120,13 +131,16 @@ class Notes:
         header_row = rows.get(_HEADER_KEY, b"")
         if not header_row:
             raise SnapshotUnreadable("it contains no Leto metadata, so it was not created by Leto")
-        if header_row[0] != _FORMAT:
+        if header_row[0] not in _LEVEL_BY_FORMAT:
             raise SnapshotUnreadable("it was written by a newer Leto")
         _, is_imported, cluster_id, term, index, stamp_ms, session_count, self._last_ordinal = (
             _HEADER.unpack(header_row)
         )
         self.header = NotesHeader(
-            cluster_id=cluster_id, applied=EntryId(term, index), is_imported=is_imported
+            cluster_id=cluster_id,
+            applied=EntryId(term, index),
+            is_imported=is_imported,
+            command_level=_LEVEL_BY_FORMAT[header_row[0]],
         )
         self.sessions.restore(stamp_ms, session_count)
         self.idempotency_keys.clear()
@@ -156,6 +170,21 @@ class Notes:
             offset += _RESULT.size + size_bytes
             result = row[offset - size_bytes : offset]
             self.sessions.restore_result(session_id, sequence_number, result)
+
+
+def checksum_row(header: NotesHeader, encoded_checksum: bytes) -> dict[bytes, bytes]:
+    """Return the row that stores the state of the comparison of results."""
+    return {_CHECKSUM_KEY: _checksum_prefix(header) + encoded_checksum}
+
+
+def stored_checksum(header: NotesHeader, rows: Mapping[bytes, bytes]) -> bytes | None:
+    """Return what `checksum_row` has stored, unless an older release has applied more entries."""
+    row, prefix = rows.get(_CHECKSUM_KEY, b""), _checksum_prefix(header)
+    return row.removeprefix(prefix) if row.startswith(prefix) else None
+
+
+def _checksum_prefix(header: NotesHeader) -> bytes:
+    return b"%x %d " % (header.cluster_id, header.applied.index)
 
 
 def _encode_session(ordinal: int, session: LiveSession) -> bytes:
