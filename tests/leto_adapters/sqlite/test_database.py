@@ -15,7 +15,7 @@ from leto.server.settings import InvalidSettings
 from leto_adapters.commands import backup, restore, status
 from leto_adapters.directory import DirectoryUnusable
 from leto_adapters.replicated import Counter, NodeStopped, Refused, replicate, replicate_blocking
-from leto_adapters.replicated.sqlite import Sqlite
+from leto_adapters.replicated.sqlite import Sqlite, readers
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from tests.support.real_nodes import free_ports
 
@@ -34,7 +34,7 @@ def program_of(page, *names):
 @pytest.fixture
 def options(tmp_path):
     """Return the arguments of `replicate` for a node, by its name."""
-    addresses = dict(zip("ab", (f"127.0.0.1:{port}" for port in free_ports(2)), strict=True))
+    addresses = dict(zip("abc", (f"127.0.0.1:{port}" for port in free_ports(3)), strict=True))
     return {
         name: {"name": name, "directory": tmp_path / name, "address": address}
         for name, address in addresses.items()
@@ -250,3 +250,60 @@ async def test_cancelled_queries_release_their_threads(options):
                 await asyncio.wait_for(db.query(endless), 0.02)
 
         assert [(1,)] == await db.query("select 1")
+
+
+ENDLESS_QUERY = "with recursive n (i) as (select 1 union all select i from n) select max(i) from n"
+
+
+async def test_a_query_waits_for_a_thread_no_longer_than_the_timeout(options, monkeypatch):
+    monkeypatch.setattr(readers, "_THREADS_MAX", 2)
+    async with replicate(Sqlite(), **options["a"]) as db:
+        long_queries = [asyncio.create_task(db.query(ENDLESS_QUERY))]
+        assert [(1,)] == await db.query("select 1")
+        long_queries.append(asyncio.create_task(db.query(ENDLESS_QUERY)))
+        for _ in range(2):
+            await db.read(id)
+        db.node._timeout_s = 0.05
+
+        with pytest.raises(Refused):
+            await db.query("select 1")
+        for query in long_queries:
+            query.cancel()
+        await asyncio.gather(*long_queries, return_exceptions=True)
+
+
+async def test_a_node_with_another_sqlite_stops_and_the_majority_writes(options, monkeypatch):
+    first, second, address = Sqlite(), Sqlite(), options["a"]["address"]
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 99, 0))
+
+    async def write_beside_other_version():
+        async with replicate(Sqlite(), join=address, **options["c"]) as third:
+            with pytest.raises(Refused, match="has SQLite"):
+                await third.execute("create table u (v)")
+            await first.execute("create table t (v)")
+            await asyncio.Event().wait()
+
+    async with replicate(first, **options["a"]), replicate(second, join=address, **options["b"]):
+        with pytest.raises(NodeStopped, match="the log has a write for SQLite"):
+            await write_beside_other_version()
+
+        assert 1 == (await second.execute("insert into t values (1)")).rowcount
+
+
+async def test_a_script_may_turn_foreign_keys_off_for_itself(options):
+    async with replicate(Sqlite(foreign_keys=True), **options["a"]) as db:
+        await db.executescript("""
+            PRAGMA foreign_keys=OFF;
+            create table parents (id integer primary key);
+            create table children (parent references parents);
+            insert into children values (1);
+            pragma foreign_keys = on;""")
+
+        with pytest.raises(sqlite3.IntegrityError):
+            await db.execute("insert into children values (2)")
+        for script in (
+            "pragma foreign_keys = off",
+            "select 1; pragma foreign_keys = off; select 2",
+        ):
+            with pytest.raises(sqlite3.NotSupportedError, match="its first statement"):
+                await db.executescript(script)

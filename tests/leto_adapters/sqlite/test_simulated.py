@@ -8,6 +8,7 @@ import shutil
 import socket
 import sqlite3
 import time
+from pathlib import Path
 
 import pytest
 
@@ -15,6 +16,7 @@ from leto.raft import Config
 from leto_adapters.replicated import ChangesLost, NodeStopped, NotDone, ReadPolicy, replicate
 from leto_adapters.replicated.sqlite import Sqlite
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
+from leto_adapters.replicated.sqlite.writer import Writer
 from leto_sim.hosts import HostWorld
 from leto_sim.programs import world
 
@@ -108,16 +110,16 @@ async def order_in_a_storm(w, storm_s, **storm_options):
     await shop.check()
 
 
-def record_calls(monkeypatch, method, on_called):
+def record_calls(monkeypatch, method, on_called, owner=SqliteMachine):
     """Call `on_called` with the host's name whenever a method of the machine has returned."""
-    original = getattr(SqliteMachine, method)
+    original = getattr(owner, method)
 
     def recording(*arguments):
         result = original(*arguments)
         on_called(socket.gethostname())
         return result
 
-    monkeypatch.setattr(SqliteMachine, method, recording)
+    monkeypatch.setattr(owner, method, recording)
 
 
 @world.test(hosts=3, seeds=1)
@@ -183,7 +185,7 @@ def test_a_power_loss_after_each_step_loses_nothing(seed, monkeypatch):
 
 def test_a_start_replays_only_what_the_database_lacks_and_remembers_calls(monkeypatch):
     applied_on = []
-    record_calls(monkeypatch, "apply", applied_on.append)
+    record_calls(monkeypatch, "apply", applied_on.append, Writer)
 
     async def test(w):
         shop = Shop(w)
@@ -363,3 +365,79 @@ def test_a_feed_skips_no_change_silently_when_its_node_is_repaired(missed_orders
         assert list(shop.ids) == followed_tokens
 
     HostWorld(check_raft=False, time_limit_s=60).run(test)
+
+
+def edit_database(host, old, new):
+    for file in (host.directory / "data" / "machine").glob("database-*"):
+        file.write_bytes(file.read_bytes().replace(old, new))
+
+
+async def serve_for(seconds):
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(serve(), seconds)
+
+
+def test_a_node_whose_data_differs_is_repaired():
+    async def test(w):
+        shop, victim = Shop(w, repair=True), w.hosts[2]
+        await shop.check()
+        victim.kill()
+        victim.start(serve_for, 1)  # it closes the database, which empties SQLite's WAL
+        await asyncio.sleep(2)
+        edit_database(victim, b"existing", b"exisuing")
+
+        victim.start(serve, ADDRESSES, None, True)  # noqa: FBT003
+        await asyncio.sleep(4)
+
+        await shop.check()
+        assert [victim] == [host for host in w.hosts if list(host.directory.glob("*/last-repair"))]
+
+    HostWorld(time_limit_s=40).run(test)
+
+
+@pytest.mark.parametrize("is_killed_before_the_check", [False, True])
+def test_a_node_whose_results_differed_does_not_serve_after_a_restart(
+    monkeypatch, is_killed_before_the_check
+):
+    apply, stops = Writer.apply, []
+
+    def apply_differently(writer, command, call, now_ms):
+        if socket.gethostname() == "n3" and call.arguments[1] == ["order 1"]:
+            call.arguments[0] = "insert into orders (id, token) values (9, ?)"
+        return apply(writer, command, call, now_ms)
+
+    async def serve_until_stopped():
+        with pytest.raises(NodeStopped) as raised:
+            await serve()
+        stops.append(str(raised.value))
+
+    async def test(w):
+        shop, (*others, victim) = Shop(w), w.hosts
+        await shop.check()
+        victim.kill()
+        victim.start(serve_until_stopped)
+        await call([victim], "query", ALL_ROWS)
+        armed = [victim] * is_killed_before_the_check
+
+        def kill_after_difference(name):
+            if name == "n3" and armed:
+                with contextlib.closing(sqlite3.connect(next(Path("data").rglob("*.db")))) as db:
+                    if db.execute(ALL_ROWS).fetchall()[-1][0] == 9:
+                        armed.pop().kill()
+
+        record_calls(monkeypatch, "commit", kill_after_difference)
+        await shop.order(1, others)
+        while len(stops) < 2:
+            await asyncio.sleep(0.5)
+            if len(stops) < 2 and not victim.is_running:
+                victim.start()
+
+        assert "different results" in stops[0]
+        assert "damaged" in stops[1]
+        monkeypatch.undo()
+        victim.start(serve, ADDRESSES, None, True)  # noqa: FBT003
+        await shop.check()
+
+    monkeypatch.setattr(Writer, "apply", apply_differently)
+    monkeypatch.setattr(Sqlite, "_background_work", lambda *_: [])  # would repair the node too
+    HostWorld(time_limit_s=40).run(test)

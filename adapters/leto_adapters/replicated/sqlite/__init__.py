@@ -8,10 +8,16 @@ Modules, in reading order:
 - `calls`: the encoding of statements, results and errors in the log
 - `machine`: the state machine on disk, which owns the database file
 - `writer`: executes commands, and rejects those that would make replicas differ
+- `schema`: what the writer knows about the tables, for its checks
+- `early_commits`: lets the writer commit before Leto asks for it
 - `limits`: bounds the work and the memory of one command
 - `sql_text`: the checks that need only the text of a statement
 - `functions`: replaces SQL functions whose results would differ between nodes
 - `readers`: runs queries in threads
+- `versions`: keeps different versions of SQLite from executing the same statement
+- `import_checks`: checks the file from which a cluster starts
+- `integrity`: finds damage in a database
+- `comparison`: compares the data of the nodes
 """
 
 from leto_adapters.replicated.sqlite.calls import Result

@@ -5,10 +5,17 @@ Both use `leto.replicated.encoding`. A call has the same form as that of a `Mach
     call      ["execute", [sql, parameters]]
               ["executemany", [sql, [parameters, ...]]]
               ["transaction", [[[sql, parameters], ...]]]
+              ["compare", [name]] and ["vote", [name, node, digest]]; see `comparison`
     response  [[rowcount, lastrowid, columns, rows], ...], with one element for each statement
               {"raised": class name, "message": text, "code": number, "name": the code's name}
+              null, for the calls of a comparison
+
+From command level 8 on, a call with statements has a third element, which selects that level's
+behaviour: `{"sqlite": version}` (see `versions`), with `"foreign_keys": false` if the call turns
+their enforcement off.
 """
 
+import re
 import sqlite3
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
@@ -22,6 +29,10 @@ from leto.replicated.encoding import from_bytes, to_bytes
 
 Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]
 RowFactory: TypeAlias = Callable[[sqlite3.Cursor, Any], Any]
+
+COMPARE: Final = "compare"
+VOTE: Final = "vote"
+NO_RESULT: Final = b"null"
 
 _INTEGERS: Final = range(-(1 << 63), 1 << 63)
 
@@ -44,6 +55,38 @@ class Result:
     index: int = attrs.field(default=0, eq=False, repr=False)
 
 
+@attrs.frozen
+class DecodedCall:
+    """A call as it is stored in the log."""
+
+    method_name: str
+    arguments: list[Any]
+    options: dict[str, Any] = attrs.Factory(dict)
+
+    @classmethod
+    def of(cls, command: bytes) -> "DecodedCall":
+        """Decode a command."""
+        return cls(*from_bytes(command))
+
+    @property
+    def is_level_7(self) -> bool:
+        """True if the call has the behaviour of command level 7."""
+        return not self.options
+
+    @property
+    def suspends_foreign_keys(self) -> bool:
+        """True if foreign keys are not enforced during this call."""
+        return not self.options.get("foreign_keys", True)
+
+    @property
+    def statements(self) -> list[tuple[str, Any, bool]]:
+        """Each statement's SQL, its parameters, and whether those are a list for `executemany`."""
+        if self.method_name == "transaction":
+            return [(sql, parameters, False) for sql, parameters in self.arguments[0]]
+        sql, parameters = self.arguments
+        return [(sql, parameters, self.method_name == "executemany")]
+
+
 class SqlCodec:
     """The encoding of calls to the database. `row_factory` is applied to the rows of results."""
 
@@ -53,18 +96,20 @@ class SqlCodec:
         self._row_factory = row_factory
 
     def build_call(
-        self, method_name: str, arguments: tuple[Any, ...], _keywords: Mapping[str, object]
+        self, method_name: str, arguments: tuple[Any, ...], options: Mapping[str, object]
     ) -> Call:
         """Encode a call whose parameters have been through `to_sqlite_parameters`."""
-        return Call(method_name, self.version, encode_call(method_name, list(arguments), {}))
+        return Call(method_name, self.version, encode_call(method_name, list(arguments), options))
 
-    def decode_result(self, method_name: str, response: bytes) -> Result | list[Result]:
+    def decode_result(self, method_name: str, response: bytes) -> Result | list[Result] | None:
         """Return the result of each statement of a transaction, or that of a single statement.
 
         Raises:
             sqlite3.Error: The call has failed, and has changed nothing.
         """
         decoded = from_bytes(response)
+        if decoded is None:
+            return None
         if isinstance(decoded, dict):
             error = getattr(sqlite3, decoded["raised"])(decoded["message"])
             if decoded["code"] is not None:
@@ -78,14 +123,14 @@ class SqlCodec:
 
     def decode_call(self, body: bytes) -> tuple[str, dict[str, Any]]:
         """Return the name of the method of `Sqlite` that was called, and its arguments by name."""
-        method_name, arguments = from_bytes(body)
+        method_name, arguments, *_ = from_bytes(body)
         if method_name == "transaction":
             return method_name, {"statements": [tuple(statement) for statement in arguments[0]]}
         sql, parameters = arguments
         return method_name, {"sql": sql, "parameters": parameters}
 
     def is_failure(self, response: bytes) -> bool:
-        """Return whether a response holds an error. Results are a list, and an error is a dict."""
+        """Return whether a call has changed nothing, so that its response is no list of results."""
         return not response.startswith(b"[")
 
     def _build_rows(self, columns: list[str], rows: list[list[object]]) -> list[Any]:
@@ -118,7 +163,7 @@ def encode_error(error: Exception) -> bytes:
     )
 
 
-def to_sqlite_parameters(parameters: object) -> list[object] | dict[str, object]:
+def to_sqlite_parameters(sql: str, parameters: object) -> list[object] | dict[str, object]:
     """Convert the parameters of a statement to SQLite's own types, with `sqlite3`'s adapters.
 
     Raises:
@@ -126,14 +171,23 @@ def to_sqlite_parameters(parameters: object) -> list[object] | dict[str, object]
         OverflowError: An integer has more than 64 bits.
     """
     if isinstance(parameters, Mapping):
-        return {
-            name: _plain_value(repr(name), value)
-            for name, value in parameters.items()
-            if isinstance(name, str) and "\0" not in name  # no statement can refer to any other
-        }
+        return _plain_values_by_name(sql, parameters)
     if not isinstance(parameters, Sequence):
         raise sqlite3.ProgrammingError("parameters are of unsupported type")
     return [_plain_value(number, value) for number, value in enumerate(parameters, 1)]
+
+
+def _plain_values_by_name(sql: str, parameters: Mapping[object, object]) -> dict[str, object]:
+    """Convert named parameters. As in `sqlite3`, one that `sql` does not use may have any type."""
+    values = {}
+    for name, value in parameters.items():
+        if isinstance(name, str) and "\0" not in name:  # no statement can refer to any other
+            try:
+                values[name] = _plain_value(repr(name), value)
+            except (sqlite3.ProgrammingError, OverflowError, UnicodeEncodeError):
+                if re.search(rf"[:@$?]{re.escape(name)}(?![\w$])", sql):
+                    raise
+    return values
 
 
 def _plain_value(label: str | int, value: Any) -> object:  # noqa: ANN401 - any parameter

@@ -3,26 +3,38 @@
 import asyncio
 import sqlite3
 import threading
-from collections.abc import Iterable
-from typing import Any, Final, cast
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import Future
+from typing import Any, cast
 
 import attrs
 
+from leto.levels import DISK_MACHINE_LEVEL
 from leto.raft.events import ReadPolicy
 from leto.replicated import comparable_outcome
 from leto.server.program import Refused
 from leto_adapters.replicated.objects import DiskObject
 from leto_adapters.replicated.sqlite.calls import (
+    NO_RESULT,
     Parameters,
     Result,
     RowFactory,
     SqlCodec,
     to_sqlite_parameters,
 )
+from leto_adapters.replicated.sqlite.comparison import Comparer, voter_names
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
-from leto_adapters.replicated.sqlite.sql_text import check_statement, split_script
-
-_MINOR_VERSIONS: Final = 1000  # SQLite 3.40 is reported to the other nodes as 3040
+from leto_adapters.replicated.sqlite.sql_text import (
+    check_reserved_prefix,
+    check_statement,
+    foreign_keys_setting,
+    split_script,
+)
+from leto_adapters.replicated.sqlite.versions import (
+    ANY_VERSION,
+    own_version,
+    reject_other_versions,
+)
 
 
 class Sqlite(DiskObject):
@@ -38,8 +50,9 @@ class Sqlite(DiskObject):
             default.
         foreign_keys: Whether foreign keys are enforced. The first node's choice is stored in the
             database, and holds for the life of the cluster.
-        allow_mixed_versions: Whether this node accepts writes while another one has a different
-            minor version of SQLite, which may execute a statement differently.
+        allow_mixed_versions: Whether this node exchanges writes with nodes that have another minor
+            version of SQLite, which may execute a statement differently. Otherwise it rejects
+            writes unless a majority has its version, and stops at a write for another version.
     """
 
     def __init__(
@@ -49,11 +62,12 @@ class Sqlite(DiskObject):
         foreign_keys: bool = False,
         allow_mixed_versions: bool = False,
     ) -> None:
-        self._machine = SqliteMachine(foreign_keys=bool(foreign_keys))
+        self._sqlite_version = ANY_VERSION if allow_mixed_versions else own_version()
+        self._machine = SqliteMachine(
+            foreign_keys=bool(foreign_keys), sqlite_version=self._sqlite_version
+        )
         self._row_factory = row_factory
-        self._allows_mixed_versions = allow_mixed_versions
-        major, minor, _ = sqlite3.sqlite_version_info
-        super().__init__(self._machine, SqlCodec(row_factory), major * _MINOR_VERSIONS + minor)
+        super().__init__(self._machine, SqlCodec(row_factory), own_version())
 
     async def execute(
         self, sql: str, parameters: Parameters = (), *, once: str | None = None
@@ -75,7 +89,7 @@ class Sqlite(DiskObject):
             sqlite3.Error: The statement has failed, and has changed nothing.
             NotDone: See `ReplicatedNode.propose`.
         """
-        arguments = self._validate_statement(sql), to_sqlite_parameters(parameters)
+        arguments = self._validate_statement(sql), to_sqlite_parameters(sql, parameters)
         return cast("Result", await self._submit("execute", arguments, once))
 
     async def executemany(
@@ -84,7 +98,7 @@ class Sqlite(DiskObject):
         """Execute a statement for each element of `parameters`, all or nothing; see `execute`."""
         arguments = (
             self._validate_statement(sql),
-            [to_sqlite_parameters(values) for values in parameters],
+            [to_sqlite_parameters(sql, values) for values in parameters],
         )
         return cast("Result", await self._submit("executemany", arguments, once))
 
@@ -94,7 +108,8 @@ class Sqlite(DiskObject):
         """Execute several statements, all or nothing, with no other write between them.
 
         Args:
-            statements: Each is SQL alone, or a pair of SQL and its parameters.
+            statements: Each is SQL alone, or a pair of SQL and its parameters. If the first one is
+                `pragma foreign_keys = off`, foreign keys are not enforced during this call.
             once: An idempotency key; see `execute`.
 
         Returns:
@@ -108,13 +123,19 @@ class Sqlite(DiskObject):
             raise TypeError(
                 "transaction() takes a list of statements: for a single string, use executescript()"
             )
-        pairs = (
+        pairs = [
             (statement, ()) if isinstance(statement, str) else statement for statement in statements
-        )
-        checked = [
-            (self._validate_statement(sql), to_sqlite_parameters(values)) for sql, values in pairs
         ]
-        return cast("list[Result]", await self._submit("transaction", (checked,), once))
+        pragmas = self._foreign_key_pragmas([sql for sql, _ in pairs])
+        checked = [
+            (
+                sql if position in pragmas else self._validate_statement(sql),
+                to_sqlite_parameters(sql, values),
+            )
+            for position, (sql, values) in enumerate(pairs)
+        ]
+        results = await self._submit("transaction", (checked,), once, foreign_keys=not pragmas)
+        return cast("list[Result]", results)
 
     async def executescript(self, script: str, *, once: str | None = None) -> list[Result]:
         """Execute statements that are separated by semicolons as one `transaction`."""
@@ -143,7 +164,7 @@ class Sqlite(DiskObject):
 
         Raises:
             sqlite3.Error: The statement has failed, or would write.
-            NotDone: No leader confirmed the read within `timeout_s`.
+            NotDone: Within `timeout_s`, no leader confirmed the read, or no thread became free.
         """
         abandoned = threading.Event()
         try:
@@ -154,7 +175,7 @@ class Sqlite(DiskObject):
                 policy,
                 at_least,
             )
-            return await asyncio.wrap_future(started_query)
+            return await self._await_rows(started_query)
         except sqlite3.OperationalError as error:
             if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_INTERRUPT:
                 raise
@@ -162,9 +183,32 @@ class Sqlite(DiskObject):
         finally:
             abandoned.set()
 
+    async def _await_rows(self, query: Future[list[Any]]) -> list[Any]:
+        """Return the rows of a query, or raise `Refused` if it does not start in time."""
+        rows, timeout_s = asyncio.wrap_future(query), self.node._timeout_s  # noqa: SLF001 - not for programs
+        try:
+            if timeout_s is not None:
+                await asyncio.wait([rows], timeout=timeout_s)
+                if query.cancel():
+                    raise Refused(f"other queries have used all threads for {timeout_s:g} s")
+            return await rows
+        finally:
+            rows.cancel()
+
     def comparable_part(self, response: bytes) -> bytes:
         """Return results whole, but only the class of an error, whose message may vary."""
-        return comparable_outcome(response)
+        return response if response == NO_RESULT else comparable_outcome(response)
+
+    def _background_work(
+        self, on_damage: Callable[[str], None]
+    ) -> list[Callable[[], Awaitable[None]]]:
+        comparer = Comparer(self._caller, self.node, lambda: self._machine.comparison, on_damage)
+        return [comparer.start_comparisons, comparer.take_part]
+
+    @property
+    def _is_level_7(self) -> bool:
+        """True while some node may run release 0.3, which knows no later command level."""
+        return self._caller.machine.command_level < DISK_MACHINE_LEVEL
 
     def _validate_statement(self, sql: object) -> str:
         """Return `sql` unchanged, or raise if its text shows that it cannot be replicated."""
@@ -172,28 +216,59 @@ class Sqlite(DiskObject):
             raise TypeError(f"a statement must be str, not {type(sql).__name__}")
         self.node.check_process()
         check_statement(sql, enforces_foreign_keys=self._machine.enforces_foreign_keys)
+        if self._is_level_7:
+            check_reserved_prefix(sql)  # that level does not notice a string that is used as a name
         return sql
 
+    def _foreign_key_pragmas(self, statements: list[str]) -> list[int]:
+        """Return the positions of the pragmas that turn foreign keys off for a transaction.
+
+        The first statement turns them off, and the last one may turn them on again. A pragma
+        without other statements is rejected later, because it would not affect the next call.
+        """
+
+        def sets(position: int, *, to: bool) -> bool:
+            sql: object = statements[position]
+            return isinstance(sql, str) and foreign_keys_setting(sql) is to
+
+        last = len(statements) - 1
+        if last < 1 or self._is_level_7 or not sets(0, to=False):
+            return []
+        return [0, last] if sets(last, to=True) else [0]
+
     async def _submit(
-        self, method_name: str, arguments: tuple[object, ...], idempotency_key: str | None
+        self,
+        method_name: str,
+        arguments: tuple[object, ...],
+        idempotency_key: str | None,
+        *,
+        foreign_keys: bool = True,
     ) -> object:
         """Replicate a call and return its result, unless the nodes' versions of SQLite differ."""
-        if not self._allows_mixed_versions:
-            self._check_versions()
+        if self._sqlite_version != ANY_VERSION:
+            await self._check_versions()
+        options: dict[str, object] = {} if self._is_level_7 else {"sqlite": self._sqlite_version}
+        if not foreign_keys:
+            options["foreign_keys"] = False
         result, index = await self._caller.submit_with_index(
-            method_name, arguments, {}, idempotency_key
+            method_name, arguments, options, idempotency_key
         )
         if isinstance(result, Result):
             return attrs.evolve(result, index=index)
         return [attrs.evolve(statement_result, index=index) for statement_result in result]
 
-    def _check_versions(self) -> None:
-        """Raise `Refused` if another member is known to have another minor version of SQLite."""
-        for member_name, version in self.node.program.program_versions.items():
-            if version and version != self.reported_version:
-                major, minor = divmod(version, _MINOR_VERSIONS)
-                raise Refused(
-                    f"{member_name} has SQLite {major}.{minor}, and this node has"
-                    f" {sqlite3.sqlite_version}: install the same version on all hosts, or pass"
-                    " allow_mixed_versions=True during an upgrade"
-                )
+    async def _check_versions(self) -> None:
+        """Raise `Refused` if the other nodes' versions of SQLite rule out a write at this node."""
+        if not self._is_level_7:
+            if self._has_majority_version():
+                return
+            await self._caller.read(lambda: None, None, None)  # then the leader's version is known
+            if self._has_majority_version():
+                return
+        reject_other_versions(self._sqlite_version, self.node.program.program_versions)
+
+    def _has_majority_version(self) -> bool:
+        """Return whether most voters are known to have this node's version of SQLite."""
+        versions = {**self.node.program.program_versions, self.node.name: self._sqlite_version}
+        voters = voter_names(self.node)
+        return 2 * sum(versions.get(name) == self._sqlite_version for name in voters) > len(voters)

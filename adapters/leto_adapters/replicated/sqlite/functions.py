@@ -4,10 +4,14 @@ An authorizer cannot do this job, because it does not see the functions in a col
 date and time functions use the log's time for 'now'. The others reject the statement.
 """
 
+import re
 import sqlite3
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, NoReturn
+
+from leto_adapters.replicated.sqlite.sql_text import called_functions
 
 _RANDOM: Final = "differs between nodes: compute the value in Python, and pass it as a parameter"
 _PER_CONNECTION: Final = "differs after a restart: use the rowcount of the result"
@@ -40,6 +44,7 @@ _FUNCTION_BY_KEYWORD: Final = {
     "current_time": "time",
     "current_timestamp": "datetime",
 }
+_TIME_ZONE_MODIFIER: Final = re.compile(r",\s*'(localtime|utc)'\s*[,)]")
 _EPOCH: Final = datetime.fromtimestamp(0, UTC).replace(tzinfo=None)
 
 
@@ -94,7 +99,7 @@ class DeterministicFunctions:
         for position, argument in enumerate(arguments):
             keyword = _as_keyword(argument)
             if position > time_positions[-1] and keyword in {"localtime", "utc"}:
-                self._reject(f"the modifier '{keyword}' depends on each host's time zone")
+                self._reject(_time_zone_reason(keyword))
             if position in time_positions and keyword in {"now", "subsec", "subsecond"}:
                 self.called_with_now.add(function_name)
                 replaced_arguments += (
@@ -119,6 +124,21 @@ class DeterministicFunctions:
         return self._builtins.execute(
             f"select {function_name}({placeholders})", arguments
         ).fetchone()[0]
+
+
+def rejected_uses(sql: str) -> Iterator[str]:
+    """Yield the reasons why the functions in a definition will probably be rejected."""
+    functions = called_functions(sql)
+    for name, reason in _REASON_BY_FUNCTION.items():
+        if name in functions:
+            yield f"{name}() {reason}"
+    modifier = _TIME_ZONE_MODIFIER.search(sql.lower())
+    if modifier and not _TIME_ARGUMENTS.keys().isdisjoint(functions):
+        yield _time_zone_reason(modifier[1])
+
+
+def _time_zone_reason(modifier: str) -> str:
+    return f"the modifier '{modifier}' depends on each host's time zone"
 
 
 def _as_keyword(argument: object) -> str | None:

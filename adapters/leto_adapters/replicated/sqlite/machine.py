@@ -20,9 +20,15 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from leto.server.world import LogLevel
+from leto_adapters import logs
 from leto_adapters.directory import sync_directory
 from leto_adapters.disk import sync_descriptor
-from leto_adapters.replicated.sqlite.readers import Readers, connect_read_only
+from leto_adapters.replicated.sqlite.calls import COMPARE, NO_RESULT, VOTE, DecodedCall
+from leto_adapters.replicated.sqlite.comparison import Comparison, digest_database
+from leto_adapters.replicated.sqlite.import_checks import check_import
+from leto_adapters.replicated.sqlite.readers import Readers, begin_reading, connect_read_only
+from leto_adapters.replicated.sqlite.versions import ANY_VERSION, OtherSqliteVersion
 from leto_adapters.replicated.sqlite.writer import Writer
 
 _DATABASE_NAME: Final = re.compile(r"database-(\d+)\.db")
@@ -36,6 +42,7 @@ class SqliteMachine:
 
     Attributes:
         readers: Runs queries, once the machine is open.
+        comparison: The last comparison of the nodes' data that was applied to this database.
     """
 
     readers: Readers
@@ -43,9 +50,16 @@ class SqliteMachine:
     _file_number: int
     _writer: Writer
 
-    def __init__(self, *, foreign_keys: bool) -> None:
-        """Prepare a machine. `foreign_keys` applies only if it creates or imports the database."""
+    def __init__(self, *, foreign_keys: bool, sqlite_version: int = ANY_VERSION) -> None:
+        """Prepare a machine.
+
+        Args:
+            foreign_keys: Whether to enforce them, if this machine creates or imports the database.
+            sqlite_version: The only version whose calls it executes; see `versions`.
+        """
         self._foreign_keys = foreign_keys
+        self._sqlite_version = sqlite_version
+        self.comparison: Comparison | None = None
         self._frozen_states: list[sqlite3.Connection] = []  # whose copies are not finished
 
     @property
@@ -67,11 +81,44 @@ class SqliteMachine:
         self._delete_leftovers()
         self._writer = Writer(self._path, foreign_keys=self._foreign_keys)
         self.readers = Readers(self._path, foreign_keys=self.enforces_foreign_keys)
+        self._warn_if_foreign_keys_ignored()
         return self._writer.read_notes()
 
     def apply(self, command: bytes, now_ms: int) -> bytes:
         """Execute the statements of a call, and return their results or their error."""
-        return self._writer.apply(command, now_ms)
+        call = DecodedCall.of(command)
+        if call.method_name == COMPARE:
+            self._begin_comparison(*call.arguments)
+            return NO_RESULT
+        if call.method_name == VOTE:
+            name, node_name, digest = call.arguments
+            if self.comparison is not None and self.comparison.name == name:
+                self.comparison.votes[node_name] = digest
+            return NO_RESULT
+        version = call.options.get("sqlite", ANY_VERSION)
+        if self._sqlite_version != ANY_VERSION and version not in (
+            ANY_VERSION,
+            self._sqlite_version,
+        ):
+            raise OtherSqliteVersion(version)
+        return self._writer.apply(command, call, now_ms)
+
+    def _begin_comparison(self, name: str) -> None:
+        """Begin to digest the data as of now, unless the database is already past this call."""
+        self.comparison = None
+        if not self._writer.is_database_ahead:
+            self._writer.commit_early()
+            self.comparison = comparison = Comparison(name)
+            comparison.digest = self.readers.submit_scan(
+                digest_database, lambda: self.comparison is not comparison
+            )
+
+    def _warn_if_foreign_keys_ignored(self) -> None:
+        if self._foreign_keys and not self.enforces_foreign_keys:
+            logs.log(
+                LogLevel.WARNING,
+                "foreign_keys=True is ignored, because the cluster was created without it",
+            )
 
     def commit(self, notes: Mapping[bytes, bytes | None]) -> None:
         """Commit the commands and the notes. The WAL is not checkpointed during a copy."""
@@ -88,7 +135,7 @@ class SqliteMachine:
             self._path, isolation_level=None, check_same_thread=False
         )
         frozen_connection.execute("pragma fullfsync = on")  # for its checkpoint on macOS
-        _begin_reading(frozen_connection)
+        begin_reading(frozen_connection)
         self._frozen_states.append(frozen_connection)
         return partial(self._write_frozen, frozen_connection)
 
@@ -109,24 +156,30 @@ class SqliteMachine:
         """Replace the database by a copy of `file`, and return its notes.
 
         Raises:
-            sqlite3.DatabaseError: `file` is not a database, or cannot be replicated.
+            sqlite3.DatabaseError: `file` is not a database, or is an initial file that is
+                damaged or cannot be replicated.
         """
         incoming = self._directory / _INCOMING_NAME
         with closing(connect_read_only(file)) as source:
-            _begin_reading(source)
+            begin_reading(source)
             _copy_database(source, incoming)
+        if not self._writer.read_notes():  # this node has not started yet
+            check_import(incoming, foreign_keys=self._foreign_keys)
         _sync_file(incoming)
+        self.comparison = None
         self._file_number += 1
         incoming.rename(self._path)
         sync_directory(self._directory)
         old_writer, self._writer = self._writer, Writer(self._path, foreign_keys=self._foreign_keys)
         self.readers.switch_to(self._path, foreign_keys=self.enforces_foreign_keys)
         old_writer.close()
+        self._warn_if_foreign_keys_ignored()
         self._delete_leftovers()
         return self._writer.read_notes()
 
     def close(self) -> None:
         """Close all connections."""
+        self.comparison = None
         self.readers.close()
         self._writer.close()
 
@@ -137,12 +190,6 @@ class SqliteMachine:
             is_database = _DATABASE_NAME.match(file.name) or file.name.startswith(_INCOMING_NAME)
             if is_database and not file.name.startswith(self._path.name):
                 file.unlink(missing_ok=True)
-
-
-def _begin_reading(connection: sqlite3.Connection) -> None:
-    """Begin a read transaction, which sees no later commit."""
-    connection.execute("begin")
-    connection.execute("select count(*) from sqlite_master").fetchall()
 
 
 def _copy_database(source: sqlite3.Connection, file: Path) -> None:

@@ -14,8 +14,11 @@ from typing import Any, Final
 from leto_adapters.replicated.sqlite.calls import Parameters, RowFactory
 from leto_adapters.replicated.sqlite.writer import SCHEMA_PRAGMAS
 
-_THREAD_COUNT: Final = 4
+_THREADS_MAX: Final = 32  # each starts when a query finds no idle one
+_IDLE_CONNECTIONS_MAX: Final = 8
 _INSTRUCTIONS_PER_CHECK: Final = 1_000_000  # a running query is interrupted within about 20 ms
+_INSTRUCTIONS_PER_SCAN_CHECK: Final = 10_000  # a scan spends most of its time outside SQLite
+_READING_PRAGMAS: Final = SCHEMA_PRAGMAS | {"table_list"}
 # These would change a connection for the queries that use it later.
 _DENIED_ACTIONS: Final = frozenset(
     {sqlite3.SQLITE_TRANSACTION, sqlite3.SQLITE_SAVEPOINT, sqlite3.SQLITE_ATTACH}
@@ -28,6 +31,12 @@ def connect_read_only(path: Path) -> sqlite3.Connection:
     return sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
 
 
+def begin_reading(connection: sqlite3.Connection) -> None:
+    """Begin a read transaction, which sees no later commit."""
+    connection.execute("begin")
+    connection.execute("select count(*) from sqlite_master").fetchall()
+
+
 class Readers:
     """A pool of threads and read-only connections for the database file at `path`.
 
@@ -35,7 +44,7 @@ class Readers:
     """
 
     def __init__(self, path: Path, *, foreign_keys: bool) -> None:
-        self._threads = ThreadPoolExecutor(_THREAD_COUNT, thread_name_prefix="leto-query")
+        self._threads = ThreadPoolExecutor(_THREADS_MAX, thread_name_prefix="leto-query")
         self._is_closing = False
         self._lock = threading.Lock()  # protects the following attributes
         self._path = path
@@ -51,6 +60,19 @@ class Readers:
     ) -> Future[list[Any]]:
         """Start a query, and return a future for its rows. It is interrupted if `is_abandoned`."""
         return self._threads.submit(self._query, sql, parameters, row_factory, is_abandoned)
+
+    def submit_scan(
+        self, scan: Callable[[sqlite3.Connection], str], is_abandoned: Callable[[], bool]
+    ) -> Future[str]:
+        """Call `scan` in a thread, with a connection that sees the last commit as of now."""
+        connection = connect_read_only(self._path)
+        begin_reading(connection)
+        connection.set_progress_handler(
+            lambda: self._is_closing or is_abandoned(), _INSTRUCTIONS_PER_SCAN_CHECK
+        )
+        result = self._threads.submit(scan, connection)
+        result.add_done_callback(lambda _: connection.close())
+        return result
 
     def switch_to(self, path: Path, *, foreign_keys: bool) -> None:
         """Use another file from now on. Running queries finish on the old one, even if deleted."""
@@ -85,7 +107,7 @@ class Readers:
         finally:
             cursor.close()
             with self._lock:
-                if path == self._path:
+                if path == self._path and len(self._idle) < _IDLE_CONNECTIONS_MAX:
                     self._idle.append(connection)
                 else:
                     connection.close()
@@ -105,6 +127,6 @@ def _authorize(action: int, subject: str | None, argument: str | None, *_: str |
     sets_pragma = (
         action == sqlite3.SQLITE_PRAGMA
         and argument is not None
-        and (subject or "").lower() not in SCHEMA_PRAGMAS
+        and (subject or "").lower() not in _READING_PRAGMAS
     )
     return sqlite3.SQLITE_DENY if sets_pragma or action in _DENIED_ACTIONS else sqlite3.SQLITE_OK

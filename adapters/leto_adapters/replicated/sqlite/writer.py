@@ -1,34 +1,31 @@
-"""The connection that executes replicated SQL commands, and stores Leto's notes (its bookkeeping
-rows, such as the applied index). Statements that could make replicas differ are rejected.
+"""The connection that executes replicated SQL commands, and stores Leto's notes.
 
 Many commands share one transaction, and each has a savepoint within it. Nodes commit at different
 points, and restart at different times. So a command must not depend on the boundaries of
-transactions, on the state of the connection, or on the host.
+transactions, on the state of the connection, or on the host. One that would is rejected.
 
 Invariants:
     1. A command that fails changes nothing, and leaves the transaction open. After some errors,
        SQLite rolls back the whole transaction, so its earlier commands are executed again.
-    2. No table has the largest possible rowid, after which SQLite would choose rowids at random.
+    2. From command level 8 on, a command finds the schema and the planner's statistics as a new
+       connection would load them from the file.
     3. The time 'now' never reaches an index or a generated column, whose values must be repeatable.
 """
 
 import shutil
 import sqlite3
 from collections.abc import Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from leto.replicated.encoding import from_bytes, to_bytes
-from leto_adapters.replicated.sqlite.calls import encode_error, quote_name
+from leto.replicated.encoding import to_bytes
+from leto_adapters.replicated.sqlite.calls import DecodedCall, encode_error
+from leto_adapters.replicated.sqlite.early_commits import EarlyCommits
 from leto_adapters.replicated.sqlite.functions import DeterministicFunctions
 from leto_adapters.replicated.sqlite.limits import CommandLimits
-from leto_adapters.replicated.sqlite.sql_text import (
-    RESERVED_PREFIX,
-    check_statement,
-    functions_with_stored_results,
-    not_replicable_error,
-)
+from leto_adapters.replicated.sqlite.schema import Schema, StatementWrites
+from leto_adapters.replicated.sqlite.sql_text import RESERVED_PREFIX, not_replicable_error
 
 SCHEMA_PRAGMAS: Final = frozenset(
     {
@@ -38,11 +35,11 @@ SCHEMA_PRAGMAS: Final = frozenset(
 )
 """The pragmas that only read, even with an argument."""
 
-_ROWID_MAX: Final = (1 << 63) - 1
-_TABLES_PER_CHECK: Final = 200  # below SQLite's limit on the terms of a compound SELECT
+_REMEMBERED_STATEMENTS_MAX: Final = 128
 _WAL_BYTES_KEPT: Final = 16 << 20
 _FREE_BYTES_MIN: Final = 1 << 20  # a disk with less is full
 _FOREIGN_KEYS_NOTE: Final = b"sqlite:foreign_keys"
+_EARLY_COMMITS_NOTE: Final = b"sqlite:early_commits"
 # FTS and R-trees use the last two internally. `check_statement` rejects them as statements.
 _ALLOWED_PRAGMAS: Final = SCHEMA_PRAGMAS | {
     "user_version",
@@ -62,10 +59,16 @@ _REASON_BY_ACTION: Final = {
     sqlite3.SQLITE_ATTACH: "an attached database exists on one host only",
     sqlite3.SQLITE_DETACH: "an attached database exists on one host only",
 }
+_FOREIGN_KEYS_PRAGMA: Final = sqlite3.SQLITE_PRAGMA, "foreign_keys"
+_WRITES: Final = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
+# The authorizer gets the table of these actions as its second name.
+_ACTIONS_ON_TABLES: Final = frozenset(
+    {sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_CREATE_INDEX, sqlite3.SQLITE_CREATE_TRIGGER}
+)
 _ACTIONS_WITHOUT_SCHEMA_CHANGE: Final = frozenset(
     {
         *(sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_RECURSIVE),
-        *(sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE),
+        *_WRITES,
         *(sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_PRAGMA),
     }
 )
@@ -86,33 +89,30 @@ class Writer:
         path: The database file, which is created if it does not exist.
         foreign_keys: Whether to enforce foreign keys, unless the database already records that.
         spills_to_disk: Whether a large transaction may write to files before its commit.
-
-    Raises:
-        sqlite3.NotSupportedError: The database has a definition that cannot be replicated.
     """
 
     def __init__(self, path: Path, *, foreign_keys: bool, spills_to_disk: bool = True) -> None:
         self._path = path
-        self._uncommitted_commands: list[
-            tuple[bytes, int]
-        ] = []  # successful commands, with their times
-        """Open and configure the database, and check that its schema and rows can be replicated."""
+        self._uncommitted_calls: list[tuple[DecodedCall, int]] = []  # successful ones, with times
         self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         self._functions = DeterministicFunctions(self._connection)
-        self._is_in_command = False
-        self._may_have_changed_schema = False
+        self._schema = Schema(self._run)
+        # SQLite calls the authorizer only when it compiles a statement, so its reports are kept.
+        self._writes_by_sql: dict[str, StatementWrites] = {}
+        self._running: tuple[DecodedCall, StatementWrites] | None = None
+        self._schema_change_count = 0  # grows whenever a statement may have changed the schema
+        self._may_differ_from_file = False  # the schema or the statistics in SQLite's memory
         self._rejection: str | None = None  # why the authorizer has denied the current command
-        self._rowid_checks: list[str] = []
-        self._functions_with_stored_results: set[str] = set()
+        self._has_inserted_rowid_0 = False  # in the current command
         self._checkpoints_automatically = True
         try:
             if not spills_to_disk:
                 self._run("pragma cache_spill = off")
                 self._run("pragma temp_store = memory")
             self.enforces_foreign_keys = self._set_up(foreign_keys=foreign_keys)
-            self._check_definitions()
+            self._stored_early_commits = self._read_all_notes().get(_EARLY_COMMITS_NOTE)
+            self._early_commits = EarlyCommits(self._stored_early_commits)
             self._load_schema()
-            self._check_rowids()
         except BaseException:
             self.close()
             raise
@@ -153,22 +153,44 @@ class Writer:
     # --- transactions and notes ----------------------------------------------------------
 
     def read_notes(self) -> dict[bytes, bytes]:
-        """Return Leto's notes."""
-        return dict(self._run("select * from _leto_notes where key != ?", _FOREIGN_KEYS_NOTE))
+        """Return Leto's notes, without those of the writer itself."""
+        notes = self._read_all_notes()
+        return {key: value for key, value in notes.items() if not key.startswith(b"sqlite:")}
+
+    def _read_all_notes(self) -> dict[bytes, bytes]:
+        return dict(self._run("select * from _leto_notes"))
 
     def commit(self, notes: Mapping[bytes, bytes | None], *, may_checkpoint: bool) -> None:
         """Commit the open transaction with `notes`; perhaps also checkpoint SQLite's WAL."""
         self._begin()
         for key, value in notes.items():
-            if value is None:
-                self._run("delete from _leto_notes where key = ?", key)
-            else:
-                self._run("replace into _leto_notes values (?, ?)", key, value)
+            self._write_note(key, value)
+        self._early_commits.on_notes_written()
         if may_checkpoint != self._checkpoints_automatically:
             self._checkpoints_automatically = may_checkpoint
             self._run(f"pragma wal_autocheckpoint = {1000 if may_checkpoint else 0}")
+        self.commit_early()
+
+    def commit_early(self) -> None:
+        """Commit the commands so far, even if Leto's notes do not cover them yet."""
+        self._begin()
+        encoded = self._early_commits.encode()
+        if encoded != self._stored_early_commits:
+            self._write_note(_EARLY_COMMITS_NOTE, encoded)
+            self._stored_early_commits = encoded
         self._run("commit")
-        self._uncommitted_commands.clear()
+        self._uncommitted_calls.clear()
+
+    @property
+    def is_database_ahead(self) -> bool:
+        """True if the database contains commands that Leto has yet to apply again."""
+        return self._early_commits.is_database_ahead
+
+    def _write_note(self, key: bytes, value: bytes | None) -> None:
+        if value is None:
+            self._run("delete from _leto_notes where key = ?", key)
+        else:
+            self._run("replace into _leto_notes values (?, ?)", key, value)
 
     def _begin(self) -> None:
         """Begin a write transaction, unless one is open."""
@@ -177,59 +199,83 @@ class Writer:
 
     # --- commands ------------------------------------------------------------------------
 
-    def apply(self, command: bytes, now_ms: int) -> bytes:
-        """Execute an encoded call atomically, and return its encoded results or error.
+    def apply(self, command: bytes, call: DecodedCall, now_ms: int) -> bytes:
+        """Execute the call that `command` encodes atomically, and return its results or error.
 
         Raises:
             sqlite3.Error: This host has failed, for example because its disk is full.
         """
+        response = self._early_commits.take_stored_response(command, now_ms)
+        with self._foreign_keys_as_needed(call):
+            response = response or self._execute_or_undo(call, now_ms)
+            self._early_commits.on_applied(command, now_ms, response)
+        return response
+
+    @contextmanager
+    def _foreign_keys_as_needed(self, call: DecodedCall) -> Iterator[None]:
+        """Turn foreign keys off if the call asks for it, which works only between transactions."""
+        if not (self.enforces_foreign_keys and call.suspends_foreign_keys):
+            yield
+            return
+        self.commit_early()
+        self._run("pragma foreign_keys = off")
+        yield  # after an exception, the node stops
+        self.commit_early()
+        self._run("pragma foreign_keys = on")
+
+    def _execute_or_undo(self, call: DecodedCall, now_ms: int) -> bytes:
+        """Execute a call, and return its encoded results, or undo it and return its error."""
+        schema_change_count = self._schema_change_count
         try:
-            response = self._execute_command(command, now_ms)
+            response = self._execute_call(call, now_ms)
         except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
-            if _is_full(error) and self._is_full_on_every_host(command, now_ms):
+            if _is_full(error) and self._is_full_on_every_host(call, now_ms):
                 error.args = ("an AUTOINCREMENT column has used up its values",)
             elif _is_host_error(error):
                 raise
             response = encode_error(self._with_rejection_reason(error))
-            self._undo_command()
+            self._undo_call(has_changed_schema=self._schema_change_count != schema_change_count)
         else:
-            self._uncommitted_commands.append((command, now_ms))
+            self._uncommitted_calls.append((call, now_ms))
         return response
 
-    def _execute_command(self, command: bytes, now_ms: int, *, is_replay: bool = False) -> bytes:
-        """Execute a command in a savepoint, which an error leaves open, and return its results."""
+    def _execute_call(self, call: DecodedCall, now_ms: int, *, is_replay: bool = False) -> bytes:
+        """Execute a call in a savepoint, which an error leaves open, and return its results."""
         self._begin()
+        if self._may_differ_from_file and not call.is_level_7:
+            self._run("pragma writable_schema = reset")  # reads the schema and statistics again
+            self._may_differ_from_file = False
         self._run("savepoint command")
         self._run("replace into _leto_rowid (rowid) values (0)")  # resets last_insert_rowid()
+        self._has_inserted_rowid_0 = False
         self._functions.now_ms = now_ms
         self._functions.rejection = self._rejection = None
         with CommandLimits(self._connection, counts_instructions=not is_replay) as limits:
-            results = [self._execute(limits, *statement) for statement in _statements_of(command)]
+            results = [self._execute(call, limits, *statement) for statement in call.statements]
         response = to_bytes(results)
-        self._may_have_changed_schema = False
         self._run("release command")
         return response
 
-    def _undo_command(self) -> None:
-        """Return to the state before the command that has just failed."""
-        if not self._connection.in_transaction:
-            self._load_schema()
-            self._replay(self._uncommitted_commands)
+    def _undo_call(self, *, has_changed_schema: bool) -> None:
+        """Return to the state before the call that has just failed."""
+        if self._connection.in_transaction and not has_changed_schema:
+            self._run("rollback to command")
+            self._run("release command")
             return
-        self._run("rollback to command")
-        if self._may_have_changed_schema:
-            self._load_schema()
-        self._may_have_changed_schema = False
-        self._run("release command")
+        # A savepoint does not undo the pending writes of a virtual table that was created in it.
+        self._connection.rollback()
+        self._may_differ_from_file = True
+        self._load_schema()
+        self._replay(self._uncommitted_calls)
 
-    def _replay(self, commands: list[tuple[bytes, int]]) -> None:
-        """Begin a transaction with commands that have succeeded in one that was rolled back."""
+    def _replay(self, calls: list[tuple[DecodedCall, int]]) -> None:
+        """Begin a transaction with calls that have succeeded in one that was rolled back."""
         self._begin()
-        for command, now_ms in commands:
-            self._execute_command(command, now_ms, is_replay=True)
+        for call, now_ms in calls:
+            self._execute_call(call, now_ms, is_replay=True)
 
-    def _is_full_on_every_host(self, command: bytes, now_ms: int) -> bool:
-        """Roll back the transaction, and return whether SQLITE_FULL was the command's own fault.
+    def _is_full_on_every_host(self, call: DecodedCall, now_ms: int) -> bool:
+        """Roll back the transaction, and return whether SQLITE_FULL was the call's own fault.
 
         SQLite reports an exhausted AUTOINCREMENT exactly like a full disk. To tell them apart,
         repeat the transaction on a connection that keeps all changes in memory.
@@ -240,9 +286,11 @@ class Writer:
         with closing(
             Writer(self._path, foreign_keys=self.enforces_foreign_keys, spills_to_disk=False)
         ) as in_memory:
-            in_memory._replay(self._uncommitted_commands)  # noqa: SLF001 - the same class
+            if call.suspends_foreign_keys:
+                in_memory._run("pragma foreign_keys = off")  # noqa: SLF001 - the same class
+            in_memory._replay(self._uncommitted_calls)  # noqa: SLF001 - the same class
             try:
-                in_memory._execute_command(command, now_ms)  # noqa: SLF001 - the same class
+                in_memory._execute_call(call, now_ms)  # noqa: SLF001 - the same class
             except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
                 return _is_full(error)
         return False
@@ -254,6 +302,7 @@ class Writer:
 
     def _execute(
         self,
+        call: DecodedCall,
         limits: CommandLimits,
         sql: str,
         parameters: Any,  # noqa: ANN401 - as decoded
@@ -261,29 +310,55 @@ class Writer:
     ) -> list[object]:
         """Execute one statement, and return its row count, last rowid, column names and rows.
 
-        `is_repeated` selects `executemany`. Fail if the statement has used up a table's rowids, or
-        has passed the time 'now' to a function whose results an index or generated column stores.
+        `is_repeated` selects `executemany`.
         """
-        cursor = self._connection.cursor()
+        if len(self._writes_by_sql) >= _REMEMBERED_STATEMENTS_MAX:
+            self._forget_statements()
+        writes = self._writes_by_sql.setdefault(sql, StatementWrites())
+        schema_change_count, cursor = self._schema_change_count, self._connection.cursor()
         self._functions.called_with_now.clear()
-        self._is_in_command = True
+        self._running = call, writes
         try:
             (cursor.executemany if is_repeated else cursor.execute)(sql, parameters)
             rows = limits.fetch_rows(cursor)
             columns = [column[0] for column in cursor.description or ()]
-            result: list[object] = [cursor.rowcount, cursor.lastrowid or None, columns, rows]
+            result: list[object] = [
+                cursor.rowcount,
+                self._last_rowid(call, cursor, writes),
+                columns,
+                rows,
+            ]
         finally:
-            self._is_in_command = False
+            self._running = None
             cursor.close()
-        if self._may_have_changed_schema:
+            if any(table.startswith("sqlite_stat") for table in writes.tables):
+                self._may_differ_from_file = True
+        if self._schema_change_count != schema_change_count:
             self._load_schema()
-        self._check_rowids()
-        if misused := self._functions.called_with_now & self._functions_with_stored_results:
+            if not call.is_level_7:
+                self._schema.check_names()
+        self._schema.check_rowids(writes.tables)
+        self._check_uses_of_now(call)
+        return result
+
+    def _last_rowid(
+        self, call: DecodedCall, cursor: sqlite3.Cursor, writes: StatementWrites
+    ) -> int | None:
+        """Return the last rowid that the call has inserted. SQLite reports 0 if there is none."""
+        if cursor.lastrowid == 0 and cursor.rowcount > 0 and not call.is_level_7:
+            self._has_inserted_rowid_0 |= self._schema.has_rowid_0(writes.insert_target)
+        return cursor.lastrowid if cursor.lastrowid or self._has_inserted_rowid_0 else None
+
+    def _check_uses_of_now(self, call: DecodedCall) -> None:
+        """Reject a statement that has passed 'now' to a function whose results are stored."""
+        called = self._functions.called_with_now
+        if called and (
+            misused := called & self._schema.stored_functions(is_level_7=call.is_level_7)
+        ):
             raise not_replicable_error(
                 f"{min(misused)}() is used in an index or a generated column, so it does not accept"
                 " 'now': pass CURRENT_TIMESTAMP to it"
             )
-        return result
 
     def _authorize(
         self, action: int, subject: str | None, detail: str | None, *_context: str | None
@@ -292,81 +367,30 @@ class Writer:
 
         `subject` is usually a table or a pragma, and `detail` a column, table or module.
         """
-        if not self._is_in_command:
+        if self._running is None:
             return sqlite3.SQLITE_OK
-        if action == sqlite3.SQLITE_ANALYZE and (subject or "").startswith(RESERVED_PREFIX):
+        (call, writes), subject = self._running, subject or ""
+        if action == sqlite3.SQLITE_ANALYZE and subject.startswith(RESERVED_PREFIX):
             return sqlite3.SQLITE_IGNORE
-        if action not in _ACTIONS_WITHOUT_SCHEMA_CHANGE:
-            self._may_have_changed_schema = True
-        rejection = _check_action(action, (subject or "").lower(), (detail or "").lower())
+        if call.suspends_foreign_keys and (action, subject.lower()) == _FOREIGN_KEYS_PRAGMA:
+            return sqlite3.SQLITE_OK  # inside a transaction, it has no effect
+        if action in _WRITES:
+            writes.add(subject, is_insert=action == sqlite3.SQLITE_INSERT)
+        elif action not in _ACTIONS_WITHOUT_SCHEMA_CHANGE:
+            self._schema_change_count += 1
+            self._may_differ_from_file = True
+        rejection = _check_action(action, subject.lower(), (detail or "").lower())
         self._rejection = self._rejection or rejection
         return sqlite3.SQLITE_OK if rejection is None else sqlite3.SQLITE_DENY
 
-    # --- the schema ----------------------------------------------------------------------
-
-    def _definitions(self) -> list[tuple[str, str, str]]:
-        """Return the kind, name and SQL of each table, index, view and trigger of the program."""
-        return self._run(
-            "select type, name, sql from sqlite_master where sql not null and name != '_leto_notes'"
-        )
-
-    def _check_definitions(self) -> None:
-        """Raise `sqlite3.NotSupportedError` if an imported definition cannot be replicated."""
-        for kind, name, sql in self._definitions():
-            try:
-                check_statement(sql, enforces_foreign_keys=self.enforces_foreign_keys)
-            except sqlite3.NotSupportedError as error:
-                raise sqlite3.NotSupportedError(f"the {kind} {name} {error}") from None
-
     def _load_schema(self) -> None:
-        """Read the schema, reject temporary objects, and prepare the checks after each statement.
+        self._forget_statements()
+        self._schema.load()
 
-        Those need the functions whose results an index or a generated column stores, and queries
-        that find a table with the largest possible rowid. One temporary table is Leto's own.
-        """
-        if len(self._run("select 1 from sqlite_temp_master")) > 1:
-            raise not_replicable_error("a temporary table, view or trigger is lost at each restart")
-        definitions = self._definitions()
-        self._functions_with_stored_results = {
-            function
-            for kind, _, sql in definitions
-            for function in functions_with_stored_results(kind, sql)
-        }
-        queries = [
-            query
-            for kind, name, sql in definitions
-            if kind == "table" and not sql.startswith("CREATE VIRTUAL")
-            for query in self._rowid_queries(name)
-        ]
-        self._rowid_checks = [
-            " union all ".join(queries[start : start + _TABLES_PER_CHECK])
-            for start in range(0, len(queries), _TABLES_PER_CHECK)
-        ]
-
-    def _rowid_queries(self, table: str) -> Iterator[str]:
-        """Yield the queries that return a row if a table has used up its rowids."""
-        if table == "sqlite_sequence":
-            yield f"select 1 from sqlite_sequence where seq >= {_ROWID_MAX}"  # noqa: S608
-        query = f"select 1 from main.{quote_name(table)} where _rowid_ = {_ROWID_MAX}"  # noqa: S608 - quoted
-        with suppress(sqlite3.OperationalError):  # the table is WITHOUT ROWID
-            self._run(f"explain {query}")
-            yield query
-
-    def _check_rowids(self) -> None:
-        """Raise `sqlite3.NotSupportedError` if any table has used up its rowids."""
-        if any(self._run(check) for check in self._rowid_checks):
-            raise not_replicable_error(
-                f"after the rowid {_ROWID_MAX}, SQLite chooses rowids at random"
-            )
-
-
-def _statements_of(command: bytes) -> list[tuple[str, Any, bool]]:
-    """Decode a call into its statements: SQL, parameters, and whether those are a list of many."""
-    method_name, arguments = from_bytes(command)
-    if method_name == "transaction":
-        return [(sql, parameters, False) for sql, parameters in arguments[0]]
-    sql, parameters = arguments
-    return [(sql, parameters, method_name == "executemany")]
+    def _forget_statements(self) -> None:
+        """Forget the writes of all statements, and make SQLite compile each of them again."""
+        self._writes_by_sql.clear()
+        self._connection.set_authorizer(self._authorize)
 
 
 def _check_action(action: int, subject: str, detail: str) -> str | None:
@@ -376,6 +400,8 @@ def _check_action(action: int, subject: str, detail: str) -> str | None:
     table = detail if action == sqlite3.SQLITE_CREATE_VTABLE else subject
     if table in _LOCAL_TABLES or table.startswith(RESERVED_PREFIX):
         return f"{table} differs between nodes"
+    if action in _ACTIONS_ON_TABLES and detail.startswith(RESERVED_PREFIX):
+        return f"{detail} differs between nodes"
     return _REASON_BY_ACTION.get(action)
 
 
