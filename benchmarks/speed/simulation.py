@@ -21,7 +21,7 @@ import attrs
 
 from benchmarks.speed import detangle_peer
 from benchmarks.support.report import parser, run, table
-from leto_sim.levels import WALKS, any_level_named, level_named, run_scenario
+from leto_sim.levels import WALKS, level_named, run_scenario
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.search.process_pool import collect_garbage_rarely
 from leto_sim.workloads.profile import ClientProfile
@@ -112,7 +112,7 @@ def walk_table(speeds: Sequence[WalkSpeed]) -> Sequence[str]:
 
 def measure_walk(level_name: str, for_s: float) -> WalkSpeed:
     """Run a walk's seeds from 1 upwards for `for_s` of processor time, after one to warm up."""
-    level, step_counts = any_level_named(level_name), list[int]()
+    level, step_counts = level_named(level_name), list[int]()
 
     def run_walk(seed: int) -> int:
         walk = level.create_run(

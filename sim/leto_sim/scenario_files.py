@@ -23,11 +23,12 @@ import tomli_w
 from leto.raft.errors import LetoError
 from leto_sim.aliases import stored_field_name
 from leto_sim.faults import stored_fault_name
-from leto_sim.levels import LEVELS, WALKS, AnyLevel, any_level_named, level_of
+from leto_sim.levels import ALL_LEVELS, level_named, level_of
 from leto_sim.runs.invariants import Invariant
+from leto_sim.runs.level import Level
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.walks.scenario import WalkScenario
-from leto_sim.walks.walk import InvalidWalk, WalkLevel
+from leto_sim.walks.walk import InvalidWalk
 from leto_sim.workloads import CommandWorkload, Workload
 from leto_sim.world.scenario import AnyScenario
 
@@ -213,17 +214,21 @@ class SavedScenario:
     violates: str | None = None  # the property whose violation it reproduces
     made_with: SystemSpec | None = None  # None for Leto's built-in machine and clients
 
-    def find_level(self) -> AnyLevel:
+    def find_level(self) -> Level[Any]:
         """Return the simulation level on which to run the scenario. May raise `SystemNotFound`.
 
         `made_with` describes the user's state machine, workload and invariants. If it is set, they
         are imported, and replace the level's defaults.
         """
-        level = any_level_named(self.level)
+        level = level_named(self.level)
         if self.made_with is None:
             return level
         self.made_with.check_reproducible(self.violates)
-        return level.with_system(self.made_with.load())
+        system = self.made_with.load()
+        try:
+            return level.with_system(system)
+        except ValueError as error:
+            raise SystemNotFound(str(error)) from error
 
 
 def make_saved_scenario(
@@ -300,7 +305,7 @@ def _parse_scenario(text: str) -> SavedScenario:
     if table.get("format") != FORMAT:
         raise InvalidScenarioFile(f"format: must be {FORMAT}, not {table.get('format')!r}")
     level, violates = table.get("level"), table.get("violates")
-    level_names = [*LEVELS, *WALKS]
+    level_names = [*ALL_LEVELS]
     if not isinstance(level, str) or level not in level_names:
         raise InvalidScenarioFile(f"level: must be one of {', '.join(level_names)}, not {level!r}")
     if not isinstance(table.get("scenario"), dict):
@@ -309,22 +314,22 @@ def _parse_scenario(text: str) -> SavedScenario:
         raise InvalidScenarioFile(f"violates: must be a property's name, not {violates!r}")
     return SavedScenario(
         level=level,
-        scenario=_parse_scenario_of(any_level_named(level), table),
+        scenario=_parse_scenario_of(level_named(level), table),
         violates=violates,
         made_with=_parse_section("made_with", table, SystemSpec) if "made_with" in table else None,
     )
 
 
-def _parse_scenario_of(level: AnyLevel, table: _Table) -> AnyScenario:
+def _parse_scenario_of(level: Level[Any], table: _Table) -> AnyScenario:
     """Parse the `[scenario]` table for a level, or raise `InvalidScenarioFile`.
 
-    For a random walk (a short randomized test), also check its action and setting names.
+    For a walk, also check its action and setting names.
     """
-    if not isinstance(level, WalkLevel):
-        return cast("AnyScenario", _parse_section("scenario", table, level.scenario_type))
-    scenario = _parse_section("scenario", table, WalkScenario)
+    scenario: AnyScenario = _parse_section("scenario", table, level.scenario_type)
+    if isinstance(scenario, WalkScenario):
+        scenario = attrs.evolve(scenario, level=level.name)
     try:
-        level.check_names(scenario)
+        level.validate(scenario)
     except InvalidWalk as error:
         raise InvalidScenarioFile(f"scenario: {error}") from error
     return scenario
@@ -375,7 +380,7 @@ def _parse_value(value: object, expected_type: Any, path: str, errors: list[str]
 
 def _parse_fields(value: object, cls: type, path: str, errors: list[str]) -> object:
     """Build the attrs class `cls` from a TOML table, or append to `errors` and return None."""
-    fields = {field.name: field for field in attrs.fields(cls) if field.init}
+    fields = {field.name: field for field in attrs.fields(cls) if _is_stored(field)}
     known_names, errors_before = ", ".join(fields) or "none", len(errors)
     if not isinstance(value, dict):
         errors.append(f"{path}: must be a table of {known_names}, not {value!r}")
@@ -419,6 +424,10 @@ def _parse_planned_fault(value: object, cls: type, path: str, errors: list[str])
     return None
 
 
+def _is_stored(field: "attrs.Attribute[object]") -> bool:
+    return field.init and bool(field.metadata.get("is_stored", True))
+
+
 def _to_toml_value(value: object) -> Any:  # noqa: ANN401
     """Convert a value to TOML data, omitting the fields that equal their defaults.
 
@@ -433,7 +442,7 @@ def _to_toml_value(value: object) -> Any:  # noqa: ANN401
     table = {}
     for field in attrs.fields(cls):
         factory, field_value = getattr(field.default, "factory", None), getattr(value, field.name)
-        if field.init and field_value != (factory() if callable(factory) else field.default):
+        if _is_stored(field) and field_value != (factory() if callable(factory) else field.default):
             table[stored_field_name(field)] = _to_toml_value(field_value)
     if list(table) == ["at_us", "fault"]:
         fault = stored_fault_name(type(cast("Any", value).fault))

@@ -2,11 +2,12 @@
 
 import attrs
 
-from leto_sim.node_level.run import NodeLevelRun
+from leto_sim.node_level.run import CoreSystem
 from leto_sim.node_level.scenario import draw_scenario
 from leto_sim.reports.view.document import build_document
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.invariants import Invariant
+from leto_sim.runs.run import TimedRun
 from leto_sim.runs.system_under_test import REGISTERS
 from leto_sim.world.result import RunResult
 
@@ -15,7 +16,7 @@ SUNSET = Invariant("the sun shines", lambda cluster: cluster.events < 900 or "it
 
 @attrs.frozen
 class Recorded:
-    run: NodeLevelRun
+    run: CoreSystem
     recording: Recording
     result: RunResult
 
@@ -26,6 +27,6 @@ class Recorded:
 def recorded_violation():
     """Seed 3, until the sun sets."""
     scenario = draw_scenario(3, nodes=3, events_max=3_000)
-    run = NodeLevelRun(scenario, attrs.evolve(REGISTERS, invariants=(SUNSET,)), traced=True)
+    run = CoreSystem(scenario, attrs.evolve(REGISTERS, invariants=(SUNSET,)), traced=True)
     recording = run.record()
-    return Recorded(run, recording, run.run())
+    return Recorded(run, recording, TimedRun(run).run())

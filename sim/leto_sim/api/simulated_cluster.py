@@ -15,11 +15,12 @@ from leto.raft.types import Micros
 from leto.replicated import CommandTable
 from leto.resp import Reply
 from leto_sim.faults import Fault, ServerFault
-from leto_sim.levels import level_named, level_of
+from leto_sim.levels import LEVELS, UnknownLevel, level_named, level_of
 from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
 from leto_sim.reports.view.document import build_document, render_page
 from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
 from leto_sim.runs.invariants import Invariant, ScheduledFault
+from leto_sim.runs.run import TimedRun
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.workloads import CommandWorkload, Query
 from leto_sim.workloads.classes import AnyFactory, CommandProxy, require_command_table
@@ -166,7 +167,10 @@ class SimulatedCluster(ClusterView):
         recorded: bool = False,
     ) -> None:
         """Create the cluster, and advance time until its initial membership is established."""
-        selected_level = level_named(level) if scenario is None else level_of(scenario)
+        level = level if scenario is None else level_of(scenario).name
+        if level not in LEVELS:  # a walk takes its own steps
+            raise UnknownLevel(level, LEVELS)
+        selected_level = level_named(level)
         default_scenario = selected_level.scenario_type(seed=seed, nodes=nodes)
         system = SystemUnderTest(
             machine=machine or selected_level.default_system(default_scenario).machine,
@@ -176,10 +180,12 @@ class SimulatedCluster(ClusterView):
             compares_every_content=compares_every_content,
         )
         scenario = selected_level.without_clients(scenario or default_scenario)
-        self._run = selected_level.with_system(system).create_run(scenario, traced=True)
+        run = selected_level.with_system(system).create_run(scenario, traced=True)
+        assert isinstance(run, TimedRun), "these levels have timed plans"
+        self._run, self._system = run, run.system
         self.sent_commands: list[bytes] = []
-        self._recording = self._run.record() if recorded else None
-        super().__init__(self._run.view)
+        self._recording = self._system.record() if recorded else None
+        super().__init__(self._system.view)
         description = "the bootstrap of the cluster"
         self.run_until(
             lambda: not self.is_changing, within_us=_BOOTSTRAP_TIMEOUT_US, what=description
@@ -207,7 +213,7 @@ class SimulatedCluster(ClusterView):
         """
         if self._recording is None:
             return None
-        return render_page(build_document(self._recording, result or self.result, self._run))
+        return render_page(build_document(self._recording, result or self.result, self._system))
 
     # --- Time ---------------------------------------------------------------------------
 
@@ -249,7 +255,9 @@ class SimulatedCluster(ClusterView):
         Raises:
             DidNotHappen: There is no such leader after `within_us`.
         """
-        self.run_until(lambda: self._run.has_ready_leader, within_us=within_us, what="an election")
+        self.run_until(
+            lambda: self._system.has_ready_leader, within_us=within_us, what="an election"
+        )
         leader = self.leader
         assert leader is not None, "the wait ends only when there is a leader"
         return leader
@@ -262,8 +270,8 @@ class SimulatedCluster(ClusterView):
             SimulationFailed: Their state machines differ.
         """
         description = "agreement of all nodes"
-        self.run_until(lambda: self._run.is_converged, within_us=within_us, what=description)
-        self._call_checked(self._run.compare_contents)
+        self.run_until(lambda: self._system.is_converged, within_us=within_us, what=description)
+        self._call_checked(self._system.compare_contents)
 
     # --- Clients ------------------------------------------------------------------------
 
@@ -282,7 +290,7 @@ class SimulatedCluster(ClusterView):
         """
         node_name, pending = self._resolve_target(to), Pending(command)
         self.sent_commands.append(command)
-        self._call_checked(lambda: self._run.propose(node_name, command, pending.settle))
+        self._call_checked(lambda: self._system.propose(node_name, command, pending.settle))
         return pending
 
     def propose(
@@ -338,7 +346,7 @@ class SimulatedCluster(ClusterView):
 
     @cached_property
     def _command_table(self) -> CommandTable:
-        return require_command_table(self._run.system.machine)
+        return require_command_table(self._system.under_test.machine)
 
     @staticmethod
     def attempt(
@@ -407,7 +415,7 @@ class SimulatedCluster(ClusterView):
             self.wait_for_leader(within_us=within_us)
         node_name = self._resolve_target(at)
         outcomes: list[StateMachine | NotApplied] = []
-        self._call_checked(lambda: self._run.read(node_name, outcomes.append))
+        self._call_checked(lambda: self._system.read(node_name, outcomes.append))
         self._await_answer(lambda: outcomes, within_us, NotApplied)
         if isinstance(outcomes[0], NotApplied):
             raise outcomes[0]
@@ -437,7 +445,7 @@ class SimulatedCluster(ClusterView):
         node_name = None if to is None else self._resolve_target(to)
         replies: list[Reply] = []
         encoded_args = tuple(arg if isinstance(arg, bytes) else str(arg).encode() for arg in words)
-        disconnect = self._run.command(encoded_args, node_name, replies.append)
+        disconnect = self._system.command(encoded_args, node_name, replies.append)
         self._await_answer(lambda: replies, within_us, MaybeApplied, disconnect)
         return replies[0]
 
@@ -453,7 +461,7 @@ class SimulatedCluster(ClusterView):
         level = self._run.level
         if not isinstance(fault, ServerFault if level == "server" else Fault):
             raise TypeError(f'level="{level}" does not support the fault {fault!r}')
-        self._call_checked(lambda: self._run.nemesis.inject(fault))
+        self._call_checked(lambda: self._system.nemesis.inject(fault))
 
     # --- Helpers ------------------------------------------------------------------------
 

@@ -65,7 +65,7 @@ def simulate(
             and `events`. By default it is generated from those.
         level: `"node"` runs the machine on the Raft core alone. `"server"` runs it in whole
             servers, with files, the wire protocol and group commit, and with clients that embed a
-            server.
+            server. The names of the random walks, such as `"raft-walk"`, are levels too.
         seed: The seed from which the scenario is generated.
         nodes: The initial number of nodes.
         events: The number of events after which the fault phase ends.
@@ -80,7 +80,8 @@ def simulate(
         The result. A violation is reported in it, not raised; call `raise_if_violated`.
 
     Raises:
-        ValueError: There is no `workload`, and none can be generated for `machine`.
+        ValueError: There is no `workload`, and none can be generated for `machine`. Or the
+            level cannot run your machine, or check your invariants.
         UnknownLevel: There is no level of that name.
     """
     if machine is not None and workload is None:
@@ -103,17 +104,20 @@ def simulate(
     )
     result = run_scenario(level_of(scenario).with_system(system), scenario)
     if machine is not None:
-        restore_points = (CoveragePoint.SNAPSHOT_INSTALLED, CoveragePoint.RESTARTED_FROM_SNAPSHOT)
-        simulated.update(
-            runs=1,
-            events=result.events,
-            elections=result.elections,
-            commits=result.commits,
-            snapshots_restored=sum(
-                result.sometimes.get(point.title, 0) for point in restore_points
-            ),
-        )
+        add_to_statistics(result)
     return SimulatedResult.of(result, scenario, system)
+
+
+def add_to_statistics(result: RunResult) -> None:
+    """Count a run of a user's machine in `simulated`."""
+    restore_points = (CoveragePoint.SNAPSHOT_INSTALLED, CoveragePoint.RESTARTED_FROM_SNAPSHOT)
+    simulated.update(
+        runs=1,
+        events=result.events,
+        elections=result.elections,
+        commits=result.commits,
+        snapshots_restored=sum(result.sometimes.get(point.title, 0) for point in restore_points),
+    )
 
 
 def generate_workload(factory: AnyFactory, seed: int) -> CommandWorkload:

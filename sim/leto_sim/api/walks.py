@@ -3,11 +3,14 @@
 from collections.abc import Sequence
 from typing import Final
 
-from leto_sim.api.simulation import EVENTS_MAX, generate_workload
-from leto_sim.levels import any_level_named, run_scenario
+import attrs
+
+from leto_sim.api.simulation import EVENTS_MAX, SimulatedResult, generate_workload
+from leto_sim.levels import level_named, run_scenario
 from leto_sim.runs.invariants import Invariant
 from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.search.scenarios import ScenarioTest, outcome_of
+from leto_sim.search.interface import find_failure
+from leto_sim.search.scenarios import ScenarioTest
 from leto_sim.search.shrinking import shrink
 from leto_sim.workloads import Workload
 from leto_sim.workloads.classes import AnyFactory
@@ -43,10 +46,15 @@ def walk_machine(
         invariants=tuple(invariants),
     )
     for walk_name in _WALKS:
-        level = any_level_named(walk_name).with_system(system)
-        for seed in seeds:
-            scenario = level.scenario_for_seed(seed, nodes=None, events_max=EVENTS_MAX)
-            result = level.create_run(scenario).run()
-            if result.violation is not None:
-                shrunk = shrink(ScenarioTest(level), outcome_of(scenario, result))
-                run_scenario(level, shrunk.smallest.case).raise_if_violated()
+        level = level_named(walk_name)
+        level = level.with_system(
+            system if level.has_cluster else attrs.evolve(system, invariants=())
+        )
+        test = ScenarioTest(level)
+        scenarios = (level.draw(seed, nodes=None, events_max=EVENTS_MAX) for seed in seeds)
+        if failed := find_failure(test, scenarios):
+            if failed.run.finished is None and failed.error is not None:
+                raise failed.error  # the machine could not even be created
+            smallest = shrink(test, failed).smallest.case
+            result = run_scenario(level, smallest)
+            SimulatedResult.of(result, smallest, level.system or system).raise_if_violated()

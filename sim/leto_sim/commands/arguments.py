@@ -12,14 +12,16 @@ from functools import partial
 from pathlib import Path
 from pkgutil import resolve_name
 from threading import Event, Thread
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from tqdm import tqdm
 
 from leto_sim.aliases import property_title
 from leto_sim.commands import CommandLineError
-from leto_sim.levels import LEVELS, WALKS, AnyLevel, AnyRun, any_level_named
+from leto_sim.levels import ALL_LEVELS, WALKS, level_named
 from leto_sim.reports.text import COLUMNS
+from leto_sim.runs.level import Level
+from leto_sim.runs.run import Run
 from leto_sim.scenario_files import (
     InvalidScenarioFile,
     SavedScenario,
@@ -41,7 +43,7 @@ def add_size_flags(parser: ArgumentParser) -> None:
     """Add `--level`, `--nodes`, `--events` and `--split`."""
     parser.add_argument(
         "--level",
-        choices=[*LEVELS, *WALKS],
+        choices=[*ALL_LEVELS],
         metavar="LEVEL",
         default=DEFAULT_LEVEL,
         help=(
@@ -70,9 +72,9 @@ def add_size_flags(parser: ArgumentParser) -> None:
     parser.add_argument("--divide", action="store_true", dest="split", help=SUPPRESS)  # an alias
 
 
-def selected_level(arguments: Namespace) -> AnyLevel:
+def selected_level(arguments: Namespace) -> Level[Any]:
     """Return the simulation level that the flags select, and check that it supports `--split`."""
-    level = any_level_named(arguments.level or DEFAULT_LEVEL)
+    level = level_named(arguments.level or DEFAULT_LEVEL)
     if arguments.split and not level.can_split:
         raise CommandLineError("--split needs --level server")
     return level
@@ -177,7 +179,7 @@ def parse_duration(text: str) -> float:
     raise ArgumentTypeError(f"must be a time such as 90s, 10m or 1h, not {text!r}")
 
 
-def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, AnyLevel]:
+def selected_scenario(arguments: Namespace) -> tuple[SavedScenario, Level[Any]]:
     """Return the scenario and level of the seed or scenario file named on the command line.
 
     For a file, reject the flags that only apply to seeds, and warn of each invariant that was left
@@ -320,7 +322,7 @@ def progress_bar(
     )
 
 
-def run_with_progress(run: AnyRun, events_max: int) -> RunResult:
+def run_with_progress(run: Run, events_max: int) -> RunResult:
     """Execute a run, and show its event count in a progress bar if it takes long."""
     run_finished = Event()
 

@@ -19,9 +19,9 @@ from coverage import Coverage
 import leto
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
-from leto_sim.levels import WALKS, any_level_named
+from leto_sim.levels import WALKS, level_named
+from leto_sim.runs.limits import is_compiled
 from leto_sim.search.process_pool import collect_garbage_rarely
-from leto_sim.walks.limits import is_compiled
 
 _ROOT: Final = Path(leto.__file__).resolve().parent
 _DEFAULT_SECONDS: Final = 60.0
@@ -95,7 +95,7 @@ class _WalkProgress:
 
     def run_seeds(self, seconds: float) -> None:
         """Run the next seeds for `seconds` of processor time, and print any violations."""
-        level, started_at = any_level_named(self.name), time.process_time()
+        level, started_at = level_named(self.name), time.process_time()
         while (elapsed_s := time.process_time() - started_at) < seconds:
             seed = self.seed_count = self.seed_count + 1
             scenario = level.scenario_for_seed(seed, nodes=None, events_max=shared.DEFAULT_EVENTS)

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.commands.summary import describe_tested
-from leto_sim.levels import AnyRun
 from leto_sim.reports.text import format_commands, render_replay
+from leto_sim.runs.run import Run
 
 
 def add_flags(parser: ArgumentParser) -> None:
@@ -46,9 +46,9 @@ def run(arguments: Namespace) -> int:
     return 0 if result.violation is None else 1
 
 
-def _describe_nodes(simulation: AnyRun, names: Iterable[str]) -> Iterable[str]:
+def _describe_nodes(simulation: Run, names: Iterable[str]) -> Iterable[str]:
     """Yield the lines that describe the state of each named node."""
-    descriptions = simulation.describe_nodes()
+    descriptions = simulation.system.describe_nodes()
     for name in names:
         if name not in descriptions:
             raise CommandLineError(

@@ -3,6 +3,7 @@
 import json
 from argparse import ArgumentParser, Namespace
 
+from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.commands.summary import describe_tested
 from leto_sim.reports.text import render
@@ -37,7 +38,11 @@ def run(arguments: Namespace) -> int:
     simulation = level.create_run(scenario)
     result = shared.run_with_progress(simulation, arguments.events)
     if arguments.history is not None:
-        text = "".join(f"{line}\n" for line in simulation.history_lines())
+        text = "".join(f"{line}\n" for line in simulation.system.history_lines())
+        if not text and result.violation is None:
+            raise CommandLineError(
+                f"--history: this run of {level.name} has no operations that lincheck can read"
+            )
         shared.write_file("--history", arguments.history, text)
     if result.violation is not None:
         result = shared.run_with_progress(level.create_run(scenario, traced=True), arguments.events)

@@ -1,40 +1,18 @@
 """The part of a passing run's report that says what was tested."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
+from typing import Any
 
-from leto_sim.levels import AnyLevel
 from leto_sim.reports.text import format_labelled_list
-from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.runs.level import Level
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.workloads import LINEARIZABILITY, CommandWorkload
 from leto_sim.world.scenario import AnyScenario
 
-_RAFT_SAFETY: Final = ("one leader per term", "matching logs", "no committed entry lost")
-_PROGRESS: Final = "progress once the faults end"
-_CLUSTER_CHECKS: Final = (*_RAFT_SAFETY, "equal state machines", LINEARIZABILITY, _PROGRESS)
-_SERVER_WALK_CHECKS: Final = (*_RAFT_SAFETY, "replies match a reference model", _PROGRESS)
-
-MAIN_CHECKS: Final[Mapping[str, Sequence[str]]] = {
-    "node": _CLUSTER_CHECKS,
-    "server": _CLUSTER_CHECKS,
-    "raft-walk": (*_RAFT_SAFETY, _PROGRESS),
-    "wal-walk": ("the log that is recovered from disk matches a reference model",),
-    "kv-walk": ("replies match a reference model", "replicas agree"),
-    "session-walk": ("sessions match a reference model", "each command is applied at most once"),
-    "object-walk": ("the replicated object's fields behave like plain dicts, lists and sets",),
-    "server-walk": _SERVER_WALK_CHECKS,
-    "connection-walk": ("a connection receives what one plain Redis server would send",),
-    "shard-walk": _SERVER_WALK_CHECKS,
-    "disaster-walk": ("only the keys of a lost shard are rolled back",),
-    "program-walk": (*_RAFT_SAFETY, _PROGRESS),
-}
-"""The most important properties that each level checks."""
-
 
 def describe_tested(
-    level: AnyLevel, scenario: AnyScenario, fault_counts: Counter[str], columns: int
+    level: Level[Any], scenario: AnyScenario, fault_counts: Counter[str], columns: int
 ) -> Sequence[str]:
     """Return lines with a run's nodes, its faults, and the main properties that were checked.
 
@@ -48,13 +26,13 @@ def describe_tested(
     return [
         *format_labelled_list("nodes", [f"{scenario.nodes} at the start"], columns),
         *format_labelled_list(label, counted_kinds or ["none"], columns),
-        *format_labelled_list("checked", _list_checks(level.name, level.system), columns),
+        *format_labelled_list("checked", _list_checks(level), columns),
     ]
 
 
-def _list_checks(level_name: str, system: SystemUnderTest | None) -> Sequence[str]:
-    """Return the main properties that a level checks for `system`, or for its default system."""
-    checks = MAIN_CHECKS.get(level_name, ())
+def _list_checks(level: Level[Any]) -> Sequence[str]:
+    """Return the main properties that a level checks for its system under test."""
+    checks, system = level.main_checks, level.system
     if system is None:
         return checks
     if isinstance(system.workload, CommandWorkload) and system.workload.model is None:

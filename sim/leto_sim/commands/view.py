@@ -24,11 +24,13 @@ def run(arguments: Namespace) -> int:
     file = Path(arguments.output or f"leto-run-{saved.scenario.seed}.html")
     shared.check_writable("--output", file)
     simulation = level.create_run(saved.scenario, traced=True)
-    recording = simulation.record()
+    recording = simulation.system.record()
     result = shared.run_with_progress(simulation, saved.scenario.events_max)
     replay_command = shared.format_command_line("replay", shared.seed_or_file(arguments), arguments)
     shared.write_file(
-        "--output", file, render_page(build_document(recording, result, simulation, replay_command))
+        "--output",
+        file,
+        render_page(build_document(recording, result, simulation.system, replay_command)),
     )
     print(f"{file}: {len(recording.moments)} moments, {file.stat().st_size / 1e6:.1f} MB")
     if result.violation is None:

@@ -15,7 +15,6 @@ from leto.raft.types import NodeId
 from leto_sim.checkers.liveness import LivenessChecker, has_converged
 from leto_sim.checkers.memory import IdleMemoryCheck, check_busy_memory, make_idle_check
 from leto_sim.faults import LEADER, ChangeMembers
-from leto_sim.levels import Level
 from leto_sim.node_level.cluster import Cluster
 from leto_sim.node_level.nemesis import Nemesis
 from leto_sim.node_level.network import CALM_NETWORK
@@ -23,7 +22,9 @@ from leto_sim.node_level.operator import NodeOperator
 from leto_sim.node_level.process import OutcomeListener, Process
 from leto_sim.node_level.scenario import Scenario, draw_scenario
 from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
-from leto_sim.runs.run import WorkloadRun
+from leto_sim.runs.cluster_system import WorkloadSystem
+from leto_sim.runs.level import Level
+from leto_sim.runs.run import TimedRun
 from leto_sim.runs.system_under_test import REGISTERS, SystemUnderTest
 from leto_sim.workloads import HistoryEntry, Propose, Query
 from leto_sim.workloads.client import Client, OpenRequest
@@ -130,7 +131,7 @@ class NodeClient(Client[Process, NodeId]):
                 self._give_up(request)
 
 
-class NodeLevelRun(WorkloadRun):
+class CoreSystem(WorkloadSystem):
     """A simulation run of Raft cores with simulated clients."""
 
     level = "node"
@@ -175,7 +176,7 @@ class NodeLevelRun(WorkloadRun):
                 case _:
                     on_result(MaybeApplied(f"{name} stopped or lost its leadership"))
 
-        entry_data = self.system.workload.encode(Propose(command), request_id)
+        entry_data = self.under_test.workload.encode(Propose(command), request_id)
         process.request(
             CommandsProposed((Proposal(request_id, entry_data),)), {request_id: on_outcome}
         )
@@ -285,10 +286,9 @@ class NodeLevelRun(WorkloadRun):
 
 
 LEVEL: Final = Level(
-    name=NodeLevelRun.level,
+    name=CoreSystem.level,
     scenario_type=Scenario,
     draw=draw_scenario,
     without_clients=lambda scenario: attrs.evolve(scenario, habits=_NO_CLIENTS),
-    default_system=lambda _: REGISTERS,
-    new_run=NodeLevelRun,
+    new_run=lambda scenario, parts, traced: TimedRun(CoreSystem(scenario, parts, traced=traced)),
 )

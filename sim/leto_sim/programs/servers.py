@@ -20,7 +20,7 @@ from leto_sim.programs.calls import Call
 from leto_sim.reports.text import ClientOperation
 from leto_sim.reports.view.document import build_document, render_page
 from leto_sim.server_level.cluster import ServerMachine
-from leto_sim.server_level.key_value_run import KeyValueRun
+from leto_sim.server_level.key_value_run import KeyValueSystem
 from leto_sim.server_level.reply_checker import ReplyChecker
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.server_log import DurableLog
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros
 
 
-class _Run(KeyValueRun):
+class _Run(KeyValueSystem):
     """A simulated run of Leto servers whose only clients are the programs under test."""
 
     calls: Sequence[Call] = ()  # the programs' calls, for the HTML page

@@ -1,1 +1,9 @@
-"""Runs, common to both simulation levels: the system under test, its invariants, and the phases."""
+"""The one runner, and what it runs.
+
+- `level`: a system, and the way to draw a scenario for it from a seed.
+- `run`: the runner, which executes a scenario's plan on a system.
+- `system`: what is simulated. `cluster_system` is the base of the systems that are Raft clusters,
+  and has their common ending.
+- `clients`: the groups of clients that a cluster can have. `answers` has their errors.
+- `system_under_test`, `invariants`: the user's state machine, workload, invariants and faults.
+"""

@@ -19,7 +19,7 @@ from cattrs.errors import BaseValidationError
 from cattrs.preconf.json import make_converter
 
 from leto_sim.checkers.coverage import coverage_points_of
-from leto_sim.levels import WALKS, any_level_named, run_seed
+from leto_sim.levels import WALKS, level_named, run_seed
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import RunResult
 
@@ -120,7 +120,7 @@ class CampaignTotals:
         """Return the command variants (alone, in MULTI, ...) that no client has executed."""
         return [
             variant
-            for variant in any_level_named(level).command_variants()
+            for variant in level_named(level).command_variants()
             if variant not in self.commands
         ]
 
@@ -140,7 +140,7 @@ def _run_seed_catching_errors(campaign: Campaign, seed: int) -> SeedOutcome:
     result, traceback_text = None, ""
     try:
         result = run_seed(
-            any_level_named(campaign.level),
+            level_named(campaign.level),
             seed,
             nodes=_node_count_for(campaign, seed),
             events_max=campaign.events_max,

@@ -8,22 +8,23 @@ original one, so the result is never a longer run, wherever the search is stoppe
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 import attrs
 
 from leto.raft.errors import LetoError
-from leto_sim.levels import AnyLevel, AnyRun
 from leto_sim.reports.text import render
 from leto_sim.reports.view.document import build_document, render_page
 from leto_sim.reports.view.recording import Recording
+from leto_sim.runs.level import Level
+from leto_sim.runs.system import System
 from leto_sim.search.interface import Outcome, SimulatedTest
 from leto_sim.search.shrinking import without_chunks
 from leto_sim.world.result import RunResult, SimulationFailed
 from leto_sim.world.scenario import AnyScenario
 
 OTHER_SEEDS: Final = tuple(range(1, 13))
-_SIZE_FIELDS: Final = ("seed", "nodes", "events_max", "plan")
+_SIZE_FIELDS: Final = ("level", "seed", "nodes", "events_max", "plan")
 ValueT = TypeVar("ValueT")
 
 
@@ -35,7 +36,7 @@ class ScenarioRun:
     """
 
     finished: RunResult | None
-    recorded: tuple[AnyRun, Recording] | None = None
+    recorded: tuple[System, Recording] | None = None
 
     @property
     def result(self) -> RunResult:
@@ -47,7 +48,7 @@ ScenarioOutcome: TypeAlias = Outcome[AnyScenario, ScenarioRun]
 
 
 def outcome_of(
-    scenario: AnyScenario, result: RunResult, recorded: tuple[AnyRun, Recording] | None = None
+    scenario: AnyScenario, result: RunResult, recorded: tuple[System, Recording] | None = None
 ) -> ScenarioOutcome:
     """Return the outcome of a scenario that has run with this result."""
     error = None if result.violation is None else SimulationFailed(result)
@@ -58,13 +59,13 @@ def outcome_of(
 class ScenarioTest(SimulatedTest[AnyScenario, ScenarioRun]):
     """A level, with the commands that a report of its failure shows."""
 
-    level: AnyLevel
+    level: Level[Any]
     shown_commands: Mapping[str, str] = attrs.field(factory=dict[str, str])
 
     def run(self, case: AnyScenario, *, recorded: bool = False) -> ScenarioOutcome:
         try:
             run = self.level.create_run(case, traced=recorded)
-            recording = (run, run.record()) if recorded else None
+            recording = (run.system, run.system.record()) if recorded else None
             return outcome_of(case, run.run(), recording)
         except Exception as error:  # noqa: BLE001 - a custom fault may need a removed node
             return Outcome(case, ScenarioRun(None), error)
@@ -93,8 +94,8 @@ class ScenarioTest(SimulatedTest[AnyScenario, ScenarioRun]):
 
     def draw(self, recorded: ScenarioOutcome, command: str) -> str:
         assert recorded.run.recorded is not None, "only a recorded run has a page"
-        run, recording = recorded.run.recorded
-        return render_page(build_document(recording, recorded.run.result, run, command))
+        system, recording = recorded.run.recorded
+        return render_page(build_document(recording, recorded.run.result, system, command))
 
 
 def _smaller_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[AnyScenario]:

@@ -31,7 +31,7 @@ from leto_sim.server_level.key_comparison import format_key
 from leto_sim.server_level.nemesis import CORRUPTED_KEY
 from leto_sim.server_level.redis_client import ClientBehaviour, RequestSource
 from leto_sim.server_level.reply_checker import WRITE_DEADLINE_US
-from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerLevelRun
+from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerSystem
 from leto_sim.server_level.scenario import ALL_HAVE_JOINED_US
 from leto_sim.server_level.workloads import (
     RandomKeyClient,
@@ -66,7 +66,7 @@ _STALL_US: Final = 10 * SECOND  # how far a new leader's time may lag during the
 _EXPIRY_READ_SHARE: Final = 0.9
 
 
-class KeyValueRun(ServerLevelRun):
+class KeyValueSystem(ServerSystem):
     """A run in which Redis clients use the key-value store."""
 
     def _start_clients(self) -> None:

@@ -6,8 +6,8 @@ from typing import Final
 
 import attrs
 
-from leto_sim.levels import Level
-from leto_sim.runs.run import Run
+from leto_sim.runs.level import Level
+from leto_sim.runs.run import Run, TimedRun
 from leto_sim.runs.system_under_test import (
     KEYS_AND_VALUES,
     REGISTERS,
@@ -17,10 +17,10 @@ from leto_sim.runs.system_under_test import (
     replicated_object,
 )
 from leto_sim.server_level.command_fuzzer import command_variants
-from leto_sim.server_level.key_value_run import KeyValueRun
-from leto_sim.server_level.program_runs import MachineRun, ObjectRun
+from leto_sim.server_level.key_value_run import KeyValueSystem
+from leto_sim.server_level.program_runs import MachineSystem, ObjectSystem
 from leto_sim.server_level.scenario import ServerScenario, draw_server_scenario
-from leto_sim.server_level.sharding.run import SplitRun
+from leto_sim.server_level.sharding.run import ShardedSystem
 from leto_sim.server_level.sharding.scenario import draw_split_scenario
 from leto_sim.server_level.workloads import Workload
 
@@ -39,15 +39,17 @@ def _default_system(scenario: ServerScenario) -> SystemUnderTest:
 def _new_run(scenario: ServerScenario, system: SystemUnderTest, *, traced: bool) -> Run:
     """Create the type of run that suits the replicated state machine and the scenario."""
     if system.machine is keys_and_values:  # only the key-value store can be split
-        return (SplitRun if scenario.planned_splits else KeyValueRun)(
-            scenario, system, traced=traced
+        return TimedRun(
+            (ShardedSystem if scenario.planned_splits else KeyValueSystem)(
+                scenario, system, traced=traced
+            )
         )
-    run_type = ObjectRun if system.machine is replicated_object else MachineRun
-    return run_type(scenario, system, traced=traced)
+    run_type = ObjectSystem if system.machine is replicated_object else MachineSystem
+    return TimedRun(run_type(scenario, system, traced=traced))
 
 
 LEVEL: Final = Level(
-    name=KeyValueRun.level,
+    name=KeyValueSystem.level,
     scenario_type=ServerScenario,
     draw=draw_server_scenario,
     draw_with_splits=draw_split_scenario,

@@ -15,7 +15,7 @@ from leto.server.program import NotDone, NotLeader, Unknown
 from leto.server.world import ClockTicked
 from leto_sim.faults import LEADER
 from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
-from leto_sim.runs.run import WorkloadRun
+from leto_sim.runs.cluster_system import WorkloadSystem
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.objects import Callers, ReferenceObject
 from leto_sim.server_level.program_clients import (
@@ -23,7 +23,7 @@ from leto_sim.server_level.program_clients import (
     ProgramClientPool,
     outcome_of_result,
 )
-from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerLevelRun
+from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerSystem
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.user_machine import commands_in
 from leto_sim.workloads import Propose
@@ -35,7 +35,7 @@ from leto_sim.world.time import SECOND
 _TRAILING_ENTRIES: Final = 10  # entries kept in the log after a snapshot
 
 
-class MachineRun(WorkloadRun, ServerLevelRun):
+class MachineSystem(WorkloadSystem, ServerSystem):
     """A server-level run that replicates a user's state machine."""
 
     def _start_clients(self) -> None:
@@ -52,7 +52,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
             thinking_us=behaviour.think_us,
             patience_us=behaviour.patience_us,
         )
-        self.client_pool = ProgramClientPool(self.cluster, self.system, profile)
+        self.client_pool = ProgramClientPool(self.cluster, self.under_test, profile)
         self.history = self.client_pool.history
         self._clients = [
             ProgramClient(f"p{index + 1}", self.client_pool) for index in range(profile.clients)
@@ -110,7 +110,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
         client_pool, reply_checker = self.client_pool, self.cluster.reply_checker
         process, incarnation = self.nemesis.machine(name).process_and_incarnation
         request_id = client_pool.begin_request(process)
-        data = self.system.workload.encode(Propose(command), request_id)
+        data = self.under_test.workload.encode(Propose(command), request_id)
         reply_checker.on_request(data)
 
         def on_done(result: bytes | NotDone) -> None:
@@ -156,7 +156,7 @@ class MachineRun(WorkloadRun, ServerLevelRun):
         return NotApplied("the node does not become the leader", next(names, None))
 
 
-class ObjectRun(ServerLevelRun):
+class ObjectSystem(ServerSystem):
     """A server-level run in which programs call the commands of a replicated object."""
 
     def __init__(

@@ -20,7 +20,7 @@ from leto_sim.lincheck.strings import KeyDialect, StringKey
 from leto_sim.lincheck.witness import describe_operation
 from leto_sim.reports.text import ClientOperation
 from leto_sim.reports.trace import KEY_PATTERN
-from leto_sim.runs.run import Run
+from leto_sim.runs.cluster_system import ClusterSystem
 from leto_sim.runs.system_under_test import (
     KEYS_AND_VALUES,
     SystemUnderTest,
@@ -55,7 +55,7 @@ _LISTED_CHANGES_MAX: Final = 2
 _LISTED_ADMIN_COMMANDS_MAX: Final = 3
 
 
-class ServerLevelRun(Run):
+class ServerSystem(ClusterSystem):
     """A simulation run of complete servers. See `leto_sim.runs.run` for its phases."""
 
     level = "server"

@@ -4,8 +4,7 @@ A walk is a list of steps, drawn from a seed. Each seed enables only some kinds 
 those meet often (swarm testing). A few general rules judge every step.
 
 - `scenario`: a walk's input, which can be saved, replayed and shrunk.
-- `walk`: the base class of all walks, and its adapter for `leto-sim`.
-- `limit_table`, `limits`: the constants of Leto's modules that a walk can shrink, and how it does.
+- `walk`: the base class of all walks.
 - `eviction`: the settings for eviction, and the rules for evicted keys.
 - `server`: the walk over whole servers.
 - `connections`: the walk over the state of client connections.
@@ -13,5 +12,5 @@ those meet often (swarm testing). A few general rules judge every step.
 - `raft`, `wal`, `kv`, `sessions`: the walks over the Raft core, the write-ahead log, the key-value
   machine, and sessions with replicated objects.
 
-To add a walk, subclass `walk.Walk`, and list the class in `leto_sim.levels.WALKS`.
+To add a walk, subclass `walk.Walk`, and list the class in `leto_sim.levels`.
 """

@@ -43,6 +43,8 @@ class WalkScenario(AnyScenario):
     Steps are skipped once `events_max` events have happened.
     """
 
+    # The walk to which it belongs. A file has that in its own key, `level`.
+    level: str = attrs.field(default="", eq=False, metadata={"is_stored": False})
     limits: tuple[Limit, ...] = ()
     plan: tuple[Step, ...] = ()
     # Walks do not use these fields, so they cannot be set.

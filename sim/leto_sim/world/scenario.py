@@ -39,6 +39,11 @@ class AnyScenario:
     plan: tuple[Hashable, ...] = ()
     """The faults, with their times."""
 
+    @property
+    def constants(self) -> Mapping[str, int]:
+        """The limits that replace constants of Leto's modules during the run, by name."""
+        return {}
+
 
 def draw_fields(rng: Random, factory: Callable[..., ValueT], choices: Choices) -> ValueT:
     """Call `factory` with a randomly chosen value for each field in `choices`."""

@@ -5,7 +5,7 @@ import pytest
 from leto.replicated import Machine, command
 from leto_sim import CommandWorkload, Invariant, SimulationFailed, walk_machine
 
-pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.ConstantsAreCompiled")
+pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsAreCompiled")
 
 
 class Counter(Machine):

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from leto_sim.command_line import main
-from leto_sim.walks.limits import is_compiled
+from leto_sim.runs.limits import is_compiled
 
 pytestmark = pytest.mark.skipif(is_compiled(), reason="compiled code cannot be measured")
 

@@ -209,7 +209,7 @@ def test_what_makes_no_executor_is_named(name, complaint, capsys):
     assert f"leto-sim campaign: --executor {name}: {complaint}" in capsys.readouterr().err
 
 
-@pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.ConstantsAreCompiled")
+@pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsAreCompiled")
 def test_a_budget_of_processor_time_is_shared_among_the_walks(monkeypatch, capsys):
     monkeypatch.setattr(campaign, "WALKS", ["session-walk", "object-walk"])
     monkeypatch.setattr("leto_sim.search.campaign.time.thread_time", count().__next__)

@@ -11,10 +11,9 @@ from leto_sim import CommandWorkload, Invariant
 from leto_sim.command_line import main
 from leto_sim.commands import arguments, drift
 from leto_sim.commands.drift import DriftResult
-from leto_sim.commands.summary import MAIN_CHECKS
 from leto_sim.faults import Crash, PlannedFault
-from leto_sim.levels import LEVELS, WALKS
-from leto_sim.node_level.run import NodeLevelRun
+from leto_sim.levels import ALL_LEVELS, level_named
+from leto_sim.node_level.run import CoreSystem
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.scenario_files import SavedScenario, make_saved_scenario, write_scenario
@@ -38,7 +37,7 @@ def test_a_green_run_is_summed_up(capsys):
 
 
 def test_each_level_says_what_it_checks():
-    assert {*LEVELS, *WALKS} == set(MAIN_CHECKS)
+    assert all(level_named(name).main_checks for name in ALL_LEVELS)
 
 
 @pytest.mark.parametrize("command", ["run", "replay"])
@@ -94,7 +93,7 @@ def test_a_violation_is_shown_with_the_commands_that_look_at_it(capsys):
 def test_a_long_run_says_how_far_it_has_come(monkeypatch, capsys):
     monkeypatch.setattr(arguments, "_LOG_INTERVAL_SECONDS", 0.0)
     monkeypatch.setattr(arguments, "_PROGRESS_DELAY_SECONDS", 0.0)
-    monkeypatch.setattr(NodeLevelRun, "_run_final_checks", lambda _: time.sleep(1.5))
+    monkeypatch.setattr(CoreSystem, "_run_final_checks", lambda _: time.sleep(1.5))
 
     main(["run", "--seed", "5", *SHORT])
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from leto_sim.command_line import main
-from leto_sim.node_level.run import NodeLevelRun
+from leto_sim.node_level.run import CoreSystem
 from leto_sim.scenario_files import read_scenario
 from leto_sim.world.result import SimulationFailed
 
@@ -36,14 +36,14 @@ def test_a_failure_becomes_a_few_lines_and_a_test_that_fails_while_the_bug_is_th
 @pytest.mark.usefixtures("gloomy")
 def test_an_interrupt_ends_the_search_with_what_it_has_found(monkeypatch, capsys):
     runs = iter(range(1, 100))
-    begin = NodeLevelRun._run_fault_phase
+    begin = CoreSystem.run_fault_phase
 
     def interrupted(run):
         if next(runs) == 5:
             raise KeyboardInterrupt
         begin(run)
 
-    monkeypatch.setattr(NodeLevelRun, "_run_fault_phase", interrupted)
+    monkeypatch.setattr(CoreSystem, "run_fault_phase", interrupted)
 
     assert 1 == main(SMALL)
     output = capsys.readouterr().out

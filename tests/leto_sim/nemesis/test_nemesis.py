@@ -81,7 +81,7 @@ def test_leaders_are_ambushed():
 def test_where_leases_hold_one_clock_errs_at_a_time():
     scenario = attrs.evolve(QUIET, lease_us=100 * MS)
     cluster = SimulatedCluster(Adder, scenario=scenario)
-    clocks = [host.live_process.clock for host in cluster._run.cluster.hosts]
+    clocks = [host.live_process.clock for host in cluster._system.cluster.hosts]
     before = [clock.offset_us for clock in clocks]
 
     cluster.inject(f.AdvanceClock(0, 10 * MS))
@@ -96,7 +96,7 @@ def test_where_leases_hold_one_clock_errs_at_a_time():
 @pytest.mark.parametrize("seed", range(2))
 def test_a_core_goes_on_while_the_others_stay_broken(level, seed):
     cluster, _ = led(level, nodes=5)
-    nemesis = cluster._run.nemesis
+    nemesis = cluster._system.nemesis
     cluster.inject(f.CutLinks(0b11111, 0b11111, one_way=True, for_us=60 * SECOND))
     cluster.run_for(SECOND)
 

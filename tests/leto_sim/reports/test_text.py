@@ -2,7 +2,7 @@
 
 import attrs
 
-from leto_sim.node_level.run import NodeLevelRun
+from leto_sim.node_level.run import CoreSystem
 from leto_sim.reports.text import COLUMNS, render
 from leto_sim.world.result import Evidence, RunResult, TraceLine, Violation
 from tests.support.sims import QUIET, elect, pass_time
@@ -92,7 +92,7 @@ def test_each_node_has_a_lane_and_each_event_its_steps_below_it():
 
 
 def test_a_node_tells_what_it_believes_and_what_its_disk_holds():
-    run = NodeLevelRun(attrs.evolve(QUIET, nodes=2))
+    run = CoreSystem(attrs.evolve(QUIET, nodes=2))
     leader = elect(run.cluster)
     pass_time(run.cluster, 5_000)
     down = next(host for host in run.cluster.hosts if host.process is not leader)

@@ -8,7 +8,7 @@ from leto_sim.levels import LEVELS, level_named, run_scenario
 from leto_sim.lincheck import Finding, Verdict, Witness
 from leto_sim.reports.text import render
 from leto_sim.reports.view.document import build_document
-from leto_sim.runs.run import PROGRESS, Run
+from leto_sim.runs.cluster_system import PROGRESS, ClusterSystem
 from leto_sim.workloads import LINEARIZABILITY
 from leto_sim.world.result import PropertyViolated
 
@@ -30,7 +30,7 @@ def begin(level, *, traced=False):
 @pytest.mark.parametrize("level", LEVELS)
 def test_a_traced_and_recorded_run_is_the_same_run(level):
     traced = begin(level, traced=True)
-    recording = traced.record()
+    recording = traced.system.record()
 
     result = traced.run()
 
@@ -47,7 +47,7 @@ def test_a_violation_names_nodes_and_is_traced_when_it_happens_again(level, monk
         node_id = next(iter(run.operator.machine_states())).node_id
         raise PropertyViolated("the sun shines", f"not on [{node_id}]")
 
-    monkeypatch.setattr(Run, "_choose_quorum", lambda run, _: complain(run))
+    monkeypatch.setattr(ClusterSystem, "_choose_quorum", lambda run, _: complain(run))
 
     result = run_scenario(level_named(level), scenario_of(level))
 
@@ -72,14 +72,14 @@ def test_a_violation_leads_to_the_write_that_it_is_about_however_long_ago(
     def complain(_run):
         raise PropertyViolated("the sun shines", told)
 
-    monkeypatch.setattr(Run, "_await_agreement", complain)  # when all is over
+    monkeypatch.setattr(ClusterSystem, "_await_agreement", complain)  # when all is over
     run = begin(level, traced=True)
-    recording = run.record()
+    recording = run.system.record()
 
     result = run.run()
 
     written = result.violation.evidence.events[0]
-    listed = build_document(recording, result, run)
+    listed = build_document(recording, result, run.system)
     assert write in written.text
     assert written.event < result.last_events[0].event
     assert f"{written.event:>6}" in render(result)
@@ -107,14 +107,14 @@ def test_what_clients_saw_in_no_order_leads_to_what_they_asked_for(level, monkey
 
 def test_a_cluster_that_cannot_commit_makes_no_progress(monkeypatch):
     run = begin("node")
-    heal_all = run.nemesis.heal_all
+    heal_all = run.system.nemesis.heal_all
 
     def heal_one():
         heal_all()
-        for host in run.cluster.hosts[1:]:
-            run.cluster.retire(host)
+        for host in run.system.cluster.hosts[1:]:
+            run.system.cluster.retire(host)
 
-    monkeypatch.setattr(run.nemesis, "heal_all", heal_one)
+    monkeypatch.setattr(run.system.nemesis, "heal_all", heal_one)
 
     violation = run.run().violation
 

@@ -14,7 +14,7 @@ def test_calls_are_done_once_and_a_lost_one_is_noticed():
     run = level_named("server").create_run(scenario)
     assert run.run().violation is None
 
-    vars(run.cluster.leader.server.status.machine.machine)["tokens"] = []
+    vars(run.system.cluster.leader.server.status.machine.machine)["tokens"] = []
 
     with pytest.raises(PropertyViolated, match=r"has applied the call 'add \d+ at id\d' 0 times"):
-        run.compare_contents()
+        run.system.compare_contents()

@@ -46,8 +46,8 @@ def test_a_key_outlives_its_expiry_time_only_while_expiry_is_paused():
 def test_a_walk_without_limits_can_be_created_in_a_new_process():
     """Shrinking may remove all limits, and only limits make a walk import all of Leto."""
     program = (
-        "import attrs; from leto_sim.levels import any_level_named\n"
-        "level = any_level_named('kv-walk')\n"
+        "import attrs; from leto_sim.levels import level_named\n"
+        "level = level_named('kv-walk')\n"
         "scenario = level.scenario_for_seed(1, nodes=None, events_max=1)\n"
         "level.create_run(attrs.evolve(scenario, limits=()))"
     )

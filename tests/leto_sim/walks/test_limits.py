@@ -2,21 +2,22 @@
 
 import inspect
 import re
+from pkgutil import resolve_name
 
 import pytest
 
 from leto.server.keys import boot_acl
 from leto.server.log import applier
 from leto.server.sharding import split
-from leto_sim.levels import WALKS, any_level_named
-from leto_sim.walks.limit_table import CONSTANTS
-from leto_sim.walks.limits import is_compiled, places_of, replaced_constants
+from leto_sim.levels import ALL_LEVELS, WALKS
+from leto_sim.runs.limit_table import CONSTANTS
+from leto_sim.runs.limits import is_compiled, places_of, replaced_constants
 
 pytestmark = pytest.mark.skipif(is_compiled(), reason="compiled constants cannot be replaced")
 
 
 def test_the_table_has_exactly_the_constants_that_walks_shrink():
-    limits = {limit for name in WALKS for limit in any_level_named(name).walk.limit_choices}
+    limits = {limit for name in WALKS for limit in resolve_name(ALL_LEVELS[name]).limit_choices}
 
     assert set(CONSTANTS) == set(filter(str.isupper, limits))
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from leto_sim.levels import WALKS, any_level_named, run_seed
+from leto_sim.levels import WALKS, level_named, run_seed
 from leto_sim.reports.text import render
 
-pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.ConstantsAreCompiled")
+pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsAreCompiled")
 
 SEEDS_IN_CI = {
     "raft-walk": 150,
@@ -25,7 +25,7 @@ SEEDS_IN_CI = {
 @pytest.mark.parametrize("name", WALKS)
 def test_the_first_seeds_pass(name):
     for seed in range(SEEDS_IN_CI[name]):
-        result = run_seed(any_level_named(name), seed, nodes=None, events_max=10_000)
+        result = run_seed(level_named(name), seed, nodes=None, events_max=10_000)
         assert result.violation is None, render(result, f"leto-sim replay {seed} --level {name}")
 
 
@@ -34,7 +34,7 @@ def test_the_first_seeds_pass(name):
 )
 @pytest.mark.parametrize("name", WALKS)
 def test_tracing_does_not_change_a_walk(name, seed):
-    level = any_level_named(name)
+    level = level_named(name)
     scenario = level.scenario_for_seed(seed, nodes=None, events_max=10_000)
 
     plain, traced = (level.create_run(scenario, traced=flag).run() for flag in (False, True))

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from leto_sim.levels import any_level_named
+from leto_sim.levels import level_named
 from leto_sim.walks.scenario import Limit, WalkScenario
 from leto_sim.walks.server.stray_server import draw_stray_settings
 from leto_sim.world.result import PropertyViolated
@@ -14,7 +14,7 @@ from leto_sim.world.time import SECOND
 def started_walk(**options):
     limits = tuple(Limit(name, value) for name, value in options.items())
     scenario = WalkScenario(seed=0, nodes=3, events_max=10_000, limits=limits, plan=())
-    walk = any_level_named("server-walk").create_run(scenario)
+    walk = level_named("server-walk").create_run(scenario)
     walk.start()
     return walk
 
@@ -25,7 +25,7 @@ def test_an_older_node_does_not_raise_an_empty_log_above_its_own_level():
 
     for machine in cluster.machines:
         walk._operator.send(machine, "CONFIG SET maxmemory 1mb")
-    walk._run.run_until(lambda: walk._operator.has_no_pending_change, "no reply")
+    walk.system.run_until(lambda: walk._operator.has_no_pending_change, "no reply")
 
     assert all(
         machine.incarnation.server.status.store.command_level <= 4 for machine in cluster.machines
@@ -36,7 +36,7 @@ def test_the_cluster_records_the_new_host_of_a_node_without_being_told():
     walk = started_walk(loses_data=1)
     machine = walk._cluster.machines[1]
     old_address = machine.peer_address
-    walk._run.settle()
+    walk.system.settle()
 
     walk._operator.move_to_new_host(machine)
     walk.finish()

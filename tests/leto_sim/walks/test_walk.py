@@ -5,14 +5,15 @@ import pytest
 from leto.sessions import table
 from leto_sim import levels
 from leto_sim.command_line import main
+from leto_sim.runs import limits
+from leto_sim.runs.run import NO_EXCEPTION
 from leto_sim.scenario_files import InvalidScenarioFile, read_scenario
 from leto_sim.search.scenarios import ScenarioTest
 from leto_sim.search.shrinking import Budget, shrink
-from leto_sim.walks import limits
 from leto_sim.walks.scenario import Limit, Step, WalkScenario
-from leto_sim.walks.walk import NO_EXCEPTION, Walk, WalkLevel, action
+from leto_sim.walks.walk import Walk, action
 
-pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.walks.limits.ConstantsAreCompiled")
+pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsAreCompiled")
 
 
 class StackWalk(Walk):
@@ -35,7 +36,7 @@ class StackWalk(Walk):
         self.journal.log_event("pop")
 
 
-STACK = WalkLevel(StackWalk)
+STACK = StackWalk.as_level()
 
 
 def draw(seed):
@@ -44,7 +45,7 @@ def draw(seed):
 
 @pytest.fixture
 def _stack_is_a_level(monkeypatch):
-    monkeypatch.setitem(levels.WALKS, "stack-walk", "builtins:StackWalk")
+    monkeypatch.setitem(levels.ALL_LEVELS, "stack-walk", "builtins:StackWalk")
     monkeypatch.setattr("builtins.StackWalk", StackWalk, raising=False)
 
 
@@ -73,7 +74,7 @@ def test_constants_are_replaced_only_during_the_walk():
         def finish(self):
             seen.append(table.SESSIONS_MAX)
 
-    WalkLevel(Peek).create_run(WalkScenario(seed=0, limits=(Limit("SESSIONS_MAX", 2),))).run()
+    Peek.as_level().create_run(WalkScenario(seed=0, limits=(Limit("SESSIONS_MAX", 2),))).run()
 
     assert (seen, table.SESSIONS_MAX) == ([2], usual)
 

@@ -67,7 +67,7 @@ class Playground(SimulatedCluster):
         super().__init__(scenario=scenario, recorded=True)
         assert self._recording is not None, "the playground is always recorded"
         self._history: Recording = self._recording
-        self._servers: ServerCluster = self._run.cluster  # type: ignore[attr-defined]  # server level
+        self._servers: ServerCluster = self._system.cluster  # type: ignore[attr-defined]  # server level
         self.seed = seed
         self.step_count = 0
         self.actions: list[tuple[int, Action]] = []
@@ -82,7 +82,7 @@ class Playground(SimulatedCluster):
         self._flights: dict[int, MessageFlight] = {}  # by their position in the recording
         self._reported_flight_count = len(self._history.flights)
         self._narrated_change_count = len(self._history.changes)
-        self._narrated_summaries = {node.name: node for node in self._run.node_summaries()}
+        self._narrated_summaries = {node.name: node for node in self._system.node_summaries()}
         self._open_terminals()
 
     # --- Time -----------------------------------------------------------------------------
@@ -223,7 +223,7 @@ class Playground(SimulatedCluster):
         violation = self._failure and self._failure.violation
         state = {
             "seconds": self.now_us / SECOND,
-            "nodes": [self._node_as_json(summary) for summary in self._run.node_summaries()],
+            "nodes": [self._node_as_json(summary) for summary in self._system.node_summaries()],
             "cuts": self._cut_links,
             "messages": list(self._message_updates()),
             "replies": self._terminal_output,
@@ -270,7 +270,7 @@ class Playground(SimulatedCluster):
         """Describe a node, with the end of its log as `[index, term, label, is durable]`."""
         machine = self._nemesis.machine(summary.name)
         node_state = next(
-            state for state in self._run.operator.machine_states() if state.name == summary.name
+            state for state in self._system.operator.machine_states() if state.name == summary.name
         )
         log = node_state.memory_log or node_state.durable_state.log
         durable_ids = {entry.id for entry in node_state.durable_state.log.entries}

@@ -8,7 +8,7 @@ from functools import partial
 
 import attrs
 
-from leto_sim.levels import any_level_named
+from leto_sim.levels import level_named
 from leto_sim.world.result import RunResult
 
 
@@ -20,7 +20,7 @@ def run_level_seed(
     With `nodes` 0, the seed chooses the cluster size. The override `splits` is not a field: it
     selects a scenario that splits a shard.
     """
-    level = any_level_named(level_name)
+    level = level_named(level_name)
     splits = overrides.pop("splits", False)
     scenario = level.scenario_for_seed(seed, nodes=nodes or None, events_max=events, splits=splits)
     return level.create_run(attrs.evolve(scenario, **overrides)).run()

@@ -29,7 +29,7 @@ from leto_sim.server_level.redis_client import (
     is_moved,
 )
 from leto_sim.server_level.reply_checker import ACKNOWLEDGED_SURVIVES
-from leto_sim.server_level.run import ServerLevelRun
+from leto_sim.server_level.run import ServerSystem
 from leto_sim.server_level.sharding.clients import SessionForKey
 from leto_sim.server_level.sharding.cluster import ShardedCluster
 from leto_sim.server_level.sharding.nemesis import SplitNemesis
@@ -52,7 +52,7 @@ _EVENTS_AFTER_SPLIT: Final = 500  # how long faults continue after the last spli
 _IDLE_CHECK_SEED_INTERVAL: Final = 4  # one seed in this many runs the slow check of idle memory
 
 
-class SplitRun(ServerLevelRun):
+class ShardedSystem(ServerSystem):
     """A run that splits the cluster while clients work and faults are injected."""
 
     cluster: ShardedCluster
@@ -88,7 +88,7 @@ class SplitRun(ServerLevelRun):
 
     # --- Fault and recovery phases ---
 
-    def _run_fault_phase(self) -> None:
+    def run_fault_phase(self) -> None:
         """Form the cluster, write the probe keys, then run the splits under load and faults."""
         scheduler, journal, scenario = self.scheduler, self.journal, self._scenario
         # Form the cluster at normal speeds: the slowest ones can prevent any membership change.

@@ -14,7 +14,6 @@ from leto.kv import COMMANDS
 from leto.raft.types import Micros
 from leto.resp import NULL_ARRAY, OK, RESP3, ErrorReply, Reply, Request, encode_request
 from leto_sim import faults
-from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.workloads import Workload
@@ -41,7 +40,6 @@ from leto_sim.walks.server.connection import RawConnection, words
 from leto_sim.walks.server.limits import CONNECTION_LIMITS, server_scenario
 from leto_sim.walks.walk import Walk, action
 from leto_sim.world.randomness import stream
-from leto_sim.world.result import PropertyViolated, RunResult
 from leto_sim.world.time import MS, SECOND
 
 _OUTPUT_TIMEOUT_US: Final = 3 * SECOND
@@ -72,6 +70,8 @@ class ConnectionWalk(Walk):
     """A walk over a healthy cluster, whose clients use all the state that a connection has."""
 
     level = "connection-walk"
+    main_checks = ("a connection receives what one plain Redis server would send",)
+    system: WalkedServers
     limit_choices = CONNECTION_LIMITS
     node_counts = (1, 1, 1, 2, 3, 3)
     step_counts = (40, 80)
@@ -79,10 +79,7 @@ class ConnectionWalk(Walk):
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
-        # Without a workload, the observers do not judge the replies by their own, simpler rules.
-        settings = attrs.evolve(server_scenario(scenario), workload=Workload(clients=0))
-        self._run = run = WalkedServers(settings, traced=traced)
-        self._cluster, self.scheduler, self.journal = run.cluster, run.scheduler, run.journal
+        self._cluster = self.system.cluster
         self._cluster.event_recorder = TurnRecorder(self.journal)
         rng = stream(scenario.seed, "clients")
         self._requests = RequestGenerator(rng)
@@ -94,13 +91,18 @@ class ConnectionWalk(Walk):
         self._observed_clients: list[ModelledClient] = []  # including those that are closing
         self._listeners: dict[str, ModelledClient] = {}  # for redirected invalidations, by node
 
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+        # Without a workload, the observers do not judge the replies by their own, simpler rules.
+        settings = attrs.evolve(server_scenario(scenario), workload=Workload(clients=0))
+        return WalkedServers(settings, traced=traced)
+
     def start(self) -> None:
         """Form the cluster, and set the password and the size of the tracking tables."""
-        self._run.form_cluster()
-        self._run.settle()
+        self.system.form_cluster()
+        self.system.settle()
         machines = self._cluster.machines
         for machine in machines:  # a node replies LOADING until it has searched its log for users
-            self._run.execute(words("PING"), [machine.client_address])
+            self.system.execute(words("PING"), [machine.client_address])
         if keys_max := self.scenario.option("tracked_keys_max"):
             for machine in machines:
                 self._administer(machine, b"CONFIG SET tracking-table-max-keys %d" % keys_max)
@@ -120,7 +122,7 @@ class ConnectionWalk(Walk):
         self._wait(_ARRIVAL_US)
         for client in [*self._model.clients]:
             self._disconnect(client)
-        self._run.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
+        self.system.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
         self._send_arbitrary_requests(stream(self.scenario.seed, "arbitrary"))
 
     def _send_arbitrary_requests(self, rng: Random) -> None:
@@ -154,7 +156,7 @@ class ConnectionWalk(Walk):
     def _stall_all_disks(self) -> None:
         """Keep the cluster from committing anything for `_DISK_STALL_MAX_US`."""
         for victim in range(len(self._cluster.machines)):
-            self._run.nemesis.log_and_inject(faults.StallDisk(victim, _DISK_STALL_MAX_US))
+            self.system.nemesis.log_and_inject(faults.StallDisk(victim, _DISK_STALL_MAX_US))
 
     def _await_output(self, until: Micros = 0) -> None:
         """Run the cluster until it has caught up with the model.
@@ -169,7 +171,7 @@ class ConnectionWalk(Walk):
                     raise client.violation(missing)
                 self.scheduler.step()
         self._observed_clients = [*self._model.clients]
-        self._run.run_until(self._have_nodes_caught_up, "the nodes differ from the model")
+        self.system.run_until(self._have_nodes_caught_up, "the nodes differ from the model")
 
     def _have_nodes_caught_up(self) -> bool:
         """Return whether each node has applied the log, and has the model's clients and keys."""
@@ -213,7 +215,9 @@ class ConnectionWalk(Walk):
         client.connection.close(abort=abort)
         self._model.remove(client)
         connected = client.machine.process_and_incarnation[1].server.status.clients.connected
-        self._run.run_until(lambda: client.client_id not in connected, "a client is not forgotten")
+        self.system.run_until(
+            lambda: client.client_id not in connected, "a client is not forgotten"
+        )
 
     def _choose_client(self, rng: Random) -> ModelledClient:
         """Return a client that is not blocked, which may be a new one."""
@@ -398,7 +402,7 @@ class ConnectionWalk(Walk):
             self._send(rng, client, self._draw(rng, commands.EXPIRY)[:1])
             self._model.expire_keys()
             if not self._model.blocked and rng.randrange(3):
-                self._run.run_until(lambda: client.has_all_replies, "a write is not answered")
+                self.system.run_until(lambda: client.has_all_replies, "a write is not answered")
                 self._stall_all_disks()
                 self._wait(commands.SHORT_TIME_MS * MS + _CLOCK_LAG_US * self._leader_count)
                 self._send(
@@ -627,7 +631,7 @@ class ConnectionWalk(Walk):
     @action(share=0.3, weight=0.5)
     def transfer(self, rng: Random) -> None:
         """Move the leadership, which no client may notice."""
-        self._run.settle()  # an earlier transfer may be under way
+        self.system.settle()  # an earlier transfer may be under way
         machine = rng.choice(self._cluster.machines)
         if not machine.is_leader:
             self._administer(machine, b"RAFT TRANSFER " + machine.name.encode(), ANY_SUCCESS)
@@ -648,7 +652,7 @@ class ConnectionWalk(Walk):
             self._disconnect(client)
         self._cluster.kill(machine)
         if len(self._cluster.machines) > 1 and rng.randrange(2):
-            self._run.nemesis.log_and_inject(self._run.isolation_of(machine, 2 * _ARRIVAL_US))
+            self.system.nemesis.log_and_inject(self.system.isolation_of(machine, 2 * _ARRIVAL_US))
         self._cluster.start(machine)
         intruders: list[ModelledClient] = []
         for _ in range(_LOGIN_ATTEMPT_COUNT):
@@ -658,8 +662,8 @@ class ConnectionWalk(Walk):
                 self._send_unmodelled(intruder, words("ACL WHOAMI"), ANY_ERROR)
             if self._model.guest_rules is None:
                 self._send_unmodelled(intruder, (b"AUTH", b"guest", PASSWORD), ANY_ERROR)
-        self._run.nemesis.heal()
-        self._run.settle()
+        self.system.nemesis.heal()
+        self.system.settle()
         self._wait(_ARRIVAL_US)  # it replies LOADING until it has searched its log for users
         for intruder in intruders:
             intruder.connection.close()
@@ -672,8 +676,8 @@ class ConnectionWalk(Walk):
         It would disconnect its subscribers, so they leave first.
         """
         cluster, model = self._cluster, self._model
-        self._run.settle()  # a transfer may be under way
-        leader = self._run.leaders()[0]
+        self.system.settle()  # a transfer may be under way
+        leader = self.system.leaders()[0]
         followers = [machine for machine in cluster.machines if machine is not leader]
         if len(followers) <= 1:
             return  # the others would be no quorum
@@ -682,8 +686,10 @@ class ConnectionWalk(Walk):
         for client in [client for client in model.clients if _depends_on_messages(client)]:
             self._disconnect(client)
         cached_or_awaited = self._cache_and_block(rng, self._connect(follower))
-        self._run.nemesis.log_and_inject(self._run.isolation_of(follower, _OUTPUT_TIMEOUT_US))
-        self._run.nemesis.log_and_inject(faults.ResetConnections(cluster.machines.index(follower)))
+        self.system.nemesis.log_and_inject(self.system.isolation_of(follower, _OUTPUT_TIMEOUT_US))
+        self.system.nemesis.log_and_inject(
+            faults.ResetConnections(cluster.machines.index(follower))
+        )
         self._send_guest_change(rng, writer)
         if not rng.randrange(3):
             command = self._configure_model_notifications(rng)
@@ -691,8 +697,8 @@ class ConnectionWalk(Walk):
         topic = rng.choice((commands.PUSHES, commands.WRITES))
         self._send(rng, writer, self._draw_on_keys_of(rng, topic, cached_or_awaited))
         self._send_unmodelled(writer, words("SNAPSHOT"), OK)
-        self._run.run_until(lambda: writer.has_all_replies, "no snapshot is taken")
-        self._run.nemesis.heal()
+        self.system.run_until(lambda: writer.has_all_replies, "no snapshot is taken")
+        self.system.nemesis.heal()
         self._await_output()
         self._disconnect(writer)
         self._check_settings(follower)
@@ -710,24 +716,10 @@ class ConnectionWalk(Walk):
         """Send a pipeline while a disk hangs, so that its commands are long under way together."""
         client, stall_us = self._choose_client(rng), 1 + rng.randrange(_DISK_STALL_MAX_US)
         victim = rng.randrange(len(self._cluster.machines))
-        self._run.nemesis.log_and_inject(faults.StallDisk(victim, stall_us))
+        self.system.nemesis.log_and_inject(faults.StallDisk(victim, stall_us))
         topics = (commands.READS, commands.PUSHES, commands.BLOCKING, commands.MODES)
         self._send(rng, client, [*self._draw(rng, commands.PUSHES), *self._draw(rng, *topics)])
         self._wait(stall_us)
-
-    # --- Inspection ---
-
-    def result(self, error: PropertyViolated | None = None) -> RunResult:
-        """Return the run's result. After an `error`, record the interrupted turn first."""
-        if error is not None:
-            self._cluster.event_recorder.flush_partial_event()
-        return attrs.evolve(self._run.result(error), level=self.level)
-
-    def describe_nodes(self) -> Mapping[str, Sequence[str]]:
-        return self._run.describe_nodes()
-
-    def record(self) -> Recording:
-        return self._run.record()
 
 
 def _depends_on_messages(client: ModelledClient) -> bool:

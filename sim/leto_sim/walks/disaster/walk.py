@@ -56,6 +56,7 @@ class DisasterWalk(Walk):
     """A walk in which whole shards are lost, and restored from any backup."""
 
     level = "disaster-walk"
+    main_checks = ("only the keys of a lost shard are rolled back",)
     step_counts = (8, 16, 24)
     node_counts = (1, 1, 1, 3)  # of the first two shards
     limit_choices = {"has_other_cluster": (None, None, 1)}  # noqa: RUF012 - a class variable

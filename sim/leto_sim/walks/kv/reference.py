@@ -26,12 +26,12 @@ from leto.resp import (
     encode_reply,
 )
 from leto.steps import run_steps, run_to_end
+from leto_sim.runs.limits import usual_constants
 from leto_sim.server_level.redis_client import flatten_reply, strings_in
 from leto_sim.walks.eviction import is_evictable
 from leto_sim.walks.kv.commands import ClientCommand
 from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX
 from leto_sim.walks.kv.transcripts import Step
-from leto_sim.walks.limits import usual_constants
 from leto_sim.world.result import PropertyViolated
 
 REPLIES_MATCH_REDIS: Final = "replies match those recorded from redis-server"

@@ -16,6 +16,7 @@ from leto.kv.requests.transactions import watch_token_of
 from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request
 from leto.sessions import SESSION_TTL_MS
 from leto.steps import Incremental, run_steps, run_to_end
+from leto_sim.runs.limits import usual_constants
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.redis_client import strings_in
 from leto_sim.walks.eviction import draw_eviction_settings
@@ -41,7 +42,6 @@ from leto_sim.walks.kv.replicas import ENTRY_BYTES_MAX, Replicas
 from leto_sim.walks.kv.restrictions import GUEST, FreeSpace, Guest, ScriptAdmission
 from leto_sim.walks.kv.splitting import check_split
 from leto_sim.walks.kv.stored_code import StoredCode
-from leto_sim.walks.limits import usual_constants
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.walk import Walk, action
 from leto_sim.world.randomness import stream
@@ -65,6 +65,7 @@ class KeyValueWalk(Walk):
     """A test run on two replicas of the key-value machine. Each `@action` is a kind of step."""
 
     level = "kv-walk"
+    main_checks = ("replies match a reference model", "replicas agree")
     step_counts = (15, 40, 80)
     limit_choices = {  # noqa: RUF012 - never changed
         "transcript": (*[None] * 3_000, *range(1, 1_000)),

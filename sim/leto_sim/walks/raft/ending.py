@@ -14,14 +14,14 @@ from leto.raft.events import CommandsProposed, Proposal, ReadRequested
 from leto_sim.checkers.liveness import has_converged
 from leto_sim.checkers.memory import IdleMemoryCheck, make_idle_check
 from leto_sim.node_level.process import OutcomeListener, Process, ignore_outcome
-from leto_sim.node_level.run import NodeLevelRun
+from leto_sim.node_level.run import CoreSystem
 from leto_sim.workloads import Propose
 from leto_sim.world.randomness import stream
 
 _CALLS_BEFORE_TIMEOUT: Final = 400  # most waits are shorter, and need not watch the progress
 
 
-class WalkedCluster(NodeLevelRun):
+class WalkedCluster(CoreSystem):
     """A simulated Raft cluster whose requests and faults come from a randomized test's steps."""
 
     def propose_random_commands(
@@ -33,7 +33,7 @@ class WalkedCluster(NodeLevelRun):
         the commands may enlarge the state (`may_grow`), the term in which they must be appended (0
         for any), and the nodes that wait for their results (`awaited_by`).
         """
-        cluster, workload = self.cluster, self.system.workload
+        cluster, workload = self.cluster, self.under_test.workload
         proposals = tuple(
             Proposal(request_id := cluster.new_request_id(), workload.encode(request, request_id))
             for request in workload.draw(rng, cluster.scenario.client_profile)
@@ -59,7 +59,7 @@ class WalkedCluster(NodeLevelRun):
             self.scheduler.step()
         self.run_until(is_reached, failure_text)
 
-    def finish(self, *, watches: bool) -> None:
+    def finish_walk(self, *, watches: bool) -> None:
         """Heal all faults, and fail unless the cluster commits, converges, reads and compacts.
 
         If `watches` is true, also run the longer checks of liveness and of idle memory use.

@@ -6,7 +6,7 @@ the node that handled that event. So faults strike in the short windows where th
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from operator import attrgetter
@@ -37,7 +37,7 @@ from leto_sim.node_level.disk import DiskSpeed
 from leto_sim.node_level.network import NetworkConditions
 from leto_sim.node_level.process import Process, ignore_outcome
 from leto_sim.node_level.scenario import LEASE_DRIFT_MAX, Scenario
-from leto_sim.reports.view.recording import Recording
+from leto_sim.runs.level import CLUSTER_CHECKS
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.walks.raft.ending import WalkedCluster
 from leto_sim.walks.raft.membership import request_changes
@@ -46,7 +46,6 @@ from leto_sim.walks.scenario import Step, WalkScenario
 from leto_sim.walks.walk import Walk, action
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.randomness import stream
-from leto_sim.world.result import PropertyViolated, RunResult
 from leto_sim.world.time import MS, TRUE_RATE
 
 HEARTBEAT_US: Final = 50 * MS
@@ -71,6 +70,9 @@ class RaftWalk(Walk):
     """A test run on a few simulated Raft nodes. Each `@action` method is a kind of random step."""
 
     level = "raft-walk"
+    main_checks = CLUSTER_CHECKS
+    runs_user_machines = has_cluster = True
+    system: WalkedCluster
     node_counts = (1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5)
     step_counts = (8, 12, 20, 40)
     favourite_counts = (0, 0, 1, 2)
@@ -109,15 +111,15 @@ class RaftWalk(Walk):
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        """Create the simulated cluster, and adopt its scheduler and its event journal."""
         super().__init__(scenario, system, traced=traced)
-        self._run = WalkedCluster(_node_scenario(scenario), system, traced=traced)
-        self._cluster, self._nemesis = self._run.cluster, self._run.view
-        self.scheduler, self.journal = self._run.scheduler, self._run.journal
+        self._cluster, self._nemesis = self.system.cluster, self.system.nemesis
         # Every delay is random, so runs that diverge soon differ in the times of their events.
         self.journal.digest_form = attrgetter("__class__.__name__")
         self._signature_counts: dict[tuple[type, ...], int] = {}
         self._sent_by_message_type: dict[type, list[tuple[NodeId, Send]]] = defaultdict(list)
+
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedCluster:
+        return WalkedCluster(_node_scenario(scenario), self.under_test, traced=traced)
 
     def start(self) -> None:
         """In most walks, let a leader be elected first."""
@@ -160,7 +162,7 @@ class RaftWalk(Walk):
 
     def finish(self) -> None:
         """Heal all faults, and check that the cluster recovers."""
-        self._run.finish(watches=bool(self.scenario.option("watches_healthy_cluster")))
+        self.system.finish_walk(watches=bool(self.scenario.option("watches_healthy_cluster")))
 
     # --- Choosing nodes and times ---
 
@@ -203,7 +205,7 @@ class RaftWalk(Walk):
     def write(self, rng: Random) -> None:
         """Propose random commands with random options, mostly to a leader."""
         if process := self._choose_request_target(rng):
-            self._run.propose_random_commands(process, rng, ignore_outcome, is_reckless=True)
+            self.system.propose_random_commands(process, rng, ignore_outcome, is_reckless=True)
 
     @action(share=0.6, weight=3)
     def read(self, rng: Random) -> None:
@@ -230,14 +232,14 @@ class RaftWalk(Walk):
         """Request random membership changes, unless the node is paused or a recovery is running."""
         process = self._choose_request_target(rng)
         # A paused node might apply the request to another configuration than the one checked.
-        if process and not (process.processor.is_deferring or self._run.operator.is_recovering):
+        if process and not (process.processor.is_deferring or self.system.operator.is_recovering):
             request_changes(self._cluster, process, partial(self._choose_host, rng), rng)
 
     @action(share=0.1, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
         """Permanently destroy a majority of the nodes, so that a recovery must be forced."""
         hosts = self._nemesis.machines
-        self._run.operator.lose_quorum(rng.sample(hosts, len(hosts)))
+        self.system.operator.lose_quorum(rng.sample(hosts, len(hosts)))
 
     @action(share=0.1)
     def force_needlessly(self, rng: Random) -> None:
@@ -509,21 +511,6 @@ class RaftWalk(Walk):
             if is_reached():
                 return
             self._run_next_event()
-
-    # --- Inspection ---
-
-    def result(self, error: PropertyViolated | None = None) -> RunResult:
-        """Return the simulated cluster's result, labelled with this walk's name."""
-        return attrs.evolve(self._run.result(error), level=self.level)
-
-    def describe_nodes(self) -> Mapping[str, Sequence[str]]:
-        return self._run.describe_nodes()
-
-    def describe_machines(self) -> Iterator[str]:
-        return self._run.describe_machines()
-
-    def record(self) -> Recording:
-        return self._run.record()
 
 
 def _signature_of(turn: _Turn | None) -> tuple[type, ...]:

@@ -19,11 +19,11 @@ from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.objects import ReferenceObject
 from leto_sim.server_level.observer import ONE_CLUSTER
 from leto_sim.server_level.process import Process
-from leto_sim.server_level.program_runs import MachineRun, ObjectRun
-from leto_sim.server_level.run import ServerLevelRun
+from leto_sim.server_level.program_runs import MachineSystem, ObjectSystem
+from leto_sim.server_level.run import ServerSystem
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.sharding.ownership import Shard
-from leto_sim.server_level.sharding.run import SplitRun
+from leto_sim.server_level.sharding.run import ShardedSystem
 from leto_sim.server_level.trace import EventRecorder
 from leto_sim.walks.server.operator import RecklessOperator
 from leto_sim.workloads import HistoryEntry
@@ -84,7 +84,7 @@ class TurnRecorder(EventRecorder):
         super().after_turn(process)
 
 
-class WalkedCluster(ServerLevelRun):
+class WalkedCluster(ServerSystem):
     """A simulated cluster that a walk can form at its start and heal at its end.
 
     Attributes:
@@ -244,7 +244,7 @@ class WalkedServers(WalkedCluster):
             self._check_idle_memory()
 
 
-class WalkedShards(WalkedServers, SplitRun):
+class WalkedShards(WalkedServers, ShardedSystem):
     """Key-value servers of which some will be split off."""
 
     _has_begun_splitting = False
@@ -292,7 +292,7 @@ class WalkedPrograms(WalkedCluster):
         """Start the programs' workloads, which `_start_clients` has postponed."""
         super()._start_clients()  # type: ignore[safe-super]  # a subclass's other base has it
 
-    def finish(self) -> None:
+    def finish_walk(self) -> None:
         """Heal the cluster. Then it must make progress, answer all requests, and converge."""
         self.heal()
         self._await_progress()
@@ -301,11 +301,11 @@ class WalkedPrograms(WalkedCluster):
         self._run_final_checks()
 
 
-class WalkedMachines(WalkedPrograms, MachineRun):
+class WalkedMachines(WalkedPrograms, MachineSystem):
     """Programs that replicate a state machine."""
 
 
-class WalkedObjects(WalkedPrograms, ObjectRun):
+class WalkedObjects(WalkedPrograms, ObjectSystem):
     """Programs that replicate an object."""
 
     def _start_clients(self) -> None:

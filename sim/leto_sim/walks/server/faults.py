@@ -8,7 +8,7 @@ most likely hits the server that took that turn.
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
@@ -16,7 +16,6 @@ import attrs
 
 from leto.raft.types import Micros
 from leto_sim import faults
-from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.walks.scenario import Step, WalkScenario
@@ -24,7 +23,6 @@ from leto_sim.walks.server.cluster import TurnRecorder, WalkedCluster
 from leto_sim.walks.server.limits import HEARTBEAT_US
 from leto_sim.walks.server.stray_server import draw_stray_settings
 from leto_sim.walks.walk import Walk, action
-from leto_sim.world.result import PropertyViolated, RunResult
 from leto_sim.world.time import MS
 
 _EVENTS_PER_STEP_MAX: Final = 30
@@ -38,21 +36,22 @@ class ClusterWalk(Walk):
     changes the membership only when that is safe; a reckless one changes it at any time.
     """
 
+    system: WalkedCluster
+    has_cluster = True
     node_counts = (1, 2, *[3] * 9, 4)
     step_counts = (40, 80, 120)
     favourite_counts = (0, 1, 2, 3)
 
-    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, run: WalkedCluster) -> None:
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         """Attach to the simulated cluster of `run`, and read the walk's mode from the scenario.
 
         A calm walk has no faults. One that loses data destroys disks. A reckless one changes the
         membership at any time; it is the default unless a node runs an older release
         (`older_level`) or shard splits are planned.
         """
-        super().__init__(scenario, system, traced=run.journal.is_traced)
-        self._run = run
+        super().__init__(scenario, system, traced=traced)
+        run = self.system
         self._cluster, self._nemesis, self._operator = run.cluster, run.nemesis, run.server_operator
-        self.scheduler, self.journal = run.scheduler, run.journal
         self._turn_recorder = self._cluster.event_recorder = TurnRecorder(self.journal)
         self._signature_counts = Counter[
             frozenset[object]
@@ -75,11 +74,11 @@ class ClusterWalk(Walk):
         reckless one) skips the wait, so that faults hit the cluster while it forms.
         """
         if self.scenario.option("bootstraps_without_last"):
-            self._run.bootstrap_without_last_node()
+            self.system.bootstrap_without_last_node()
         if not (self.scenario.option("starts_unformed") and self._may_change_members_freely):
-            self._run.form_cluster()
+            self.system.form_cluster()
         if lease_us := self.scenario.option("lease_us"):
-            for leader in self._run.leaders():
+            for leader in self.system.leaders():
                 self._operator.send(leader, f"RAFT LEASE {lease_us // MS}")
 
     def take(self, step: Step, rng: Random) -> None:
@@ -120,14 +119,14 @@ class ClusterWalk(Walk):
             machine for machine in machines if machine.name == self._turn_recorder.last_process
         ]
         return rng.choice(
-            rng.choice((last_active, last_active, self._run.leaders(), machines)) or machines
+            rng.choice((last_active, last_active, self.system.leaders(), machines)) or machines
         )
 
     def _choose_server(self, rng: Random) -> ServerMachine:
         """Choose a machine for a request: a leader, or any that runs."""
         machines = self._cluster.machines
         running = [machine for machine in machines if machine.process is not None]
-        return rng.choice(rng.choice((self._run.leaders(), running, running)) or machines)
+        return rng.choice(rng.choice((self.system.leaders(), running, running)) or machines)
 
     @action(share=0.6, weight=2)
     def wait(self, rng: Random) -> None:
@@ -169,11 +168,11 @@ class ClusterWalk(Walk):
         """
         if self._is_fault_free:
             return
-        former_leaders = self._run.leaders() if rng.randrange(2) else ()
+        former_leaders = self.system.leaders() if rng.randrange(2) else ()
 
         def transfer_back(_replies: object) -> None:
             for former_leader in former_leaders:
-                for leader in self._run.leaders():
+                for leader in self.system.leaders():
                     self._operator.send(leader, f"RAFT TRANSFER {former_leader.name}")
 
         target = rng.choice((self._choose_victim(rng).name, ""))
@@ -274,7 +273,7 @@ class ClusterWalk(Walk):
     def _inject_fault(self, fault: faults.ServerFault) -> None:
         """Log and inject a fault, unless the walk has no faults."""
         if not self._is_fault_free:
-            self._run.has_delayed_messages |= isinstance(fault, _DELAYING_FAULTS)
+            self.system.has_delayed_messages |= isinstance(fault, _DELAYING_FAULTS)
             self._nemesis.log_and_inject(fault)
 
     def _draw_partition_masks(self, rng: Random) -> tuple[int, int]:
@@ -308,7 +307,7 @@ class ClusterWalk(Walk):
         What was under way is lost, so the node may need a snapshot while it still has its clients.
         """
         victim = self._choose_victim(rng)
-        self._inject_fault(self._run.isolation_of(victim, draw_duration_us(rng)))
+        self._inject_fault(self.system.isolation_of(victim, draw_duration_us(rng)))
         self._inject_fault(faults.ResetConnections(self._cluster.machines.index(victim)))
 
     @action(share=0.4)
@@ -328,7 +327,7 @@ class ClusterWalk(Walk):
         victim = rng.choice(self._cluster.machines)
         for_us = reply_timeout_us + rng.choice((12, 26)) * HEARTBEAT_US
         index = self._cluster.machines.index(victim)
-        isolation = self._run.isolation_of(victim, for_us)
+        isolation = self.system.isolation_of(victim, for_us)
         outages: Sequence[faults.ServerFault] = (
             isolation,
             attrs.evolve(isolation, one_way=True),
@@ -458,20 +457,6 @@ class ClusterWalk(Walk):
         """End all faults now. Under load, too little time passes for them to end by themselves."""
         self.journal.log_event("all faults end")
         self._nemesis.heal()
-
-    # --- Inspection ---
-
-    def result(self, error: PropertyViolated | None = None) -> RunResult:
-        """Return the run's result. After an `error`, record the interrupted turn first."""
-        if error is not None:
-            self._turn_recorder.flush_partial_event()
-        return attrs.evolve(self._run.result(error), level=self.level)
-
-    def describe_nodes(self) -> Mapping[str, Sequence[str]]:
-        return self._run.describe_nodes()
-
-    def record(self) -> Recording:
-        return self._run.record()
 
 
 def draw_duration_us(rng: Random) -> Micros:

@@ -3,13 +3,14 @@ Each step of a walk calls one randomly chosen `@action` method. `share` is the f
 seeds that use an action, and `weight` its relative frequency.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import Final
 
 from leto.server.clients.client_modes import ClientMode
 from leto_sim import faults
+from leto_sim.runs.level import CLUSTER_CHECKS
 from leto_sim.runs.system_under_test import REPLICATED_OBJECT, SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.walks.eviction import draw_eviction_command
@@ -55,24 +56,25 @@ class ServerWalk(ClusterWalk):
     """A walk over a few key-value servers, whose steps also send the clients' requests."""
 
     level = "server-walk"
+    main_checks = (*CLUSTER_CHECKS, "replies match a reference model")
     limit_choices = SERVER_LIMITS
-    _run: WalkedServers
+    system: WalkedServers
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        super().__init__(scenario, system, self._create_run(scenario, traced=traced))
-        self._clients = Clients(self._run, trusts_clocks=not scenario.option("has_bad_clocks"))
+        super().__init__(scenario, system, traced=traced)
+        self._clients = Clients(self.system, trusts_clocks=not scenario.option("has_bad_clocks"))
         self._has_limited_memory = False
         # The rules for clients that hang up are strictest if nothing else goes wrong.
         self._hang_up_percent = scenario.option("hang_up_percent", 25 * self._is_fault_free)
 
-    def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
         """Create the simulated servers for the scenario."""
         return WalkedServers(server_scenario(scenario), traced=traced)
 
     def start(self) -> None:
         """Form the cluster, and create the ACL user `guest` if some clients log in as it."""
         super().start()
-        for leader in self._run.leaders() if self._clients.has_guests else ():
+        for leader in self.system.leaders() if self._clients.has_guests else ():
             rules = f"on >password +@all allchannels {GRANT.decode()}"
             self._operator.send(leader, f"ACL SETUSER guest {rules}")
 
@@ -82,7 +84,7 @@ class ServerWalk(ClusterWalk):
         All requests must be answered, every node must serve, and the nodes' data must match the
         reference model. Some walks first check that a bare quorum makes progress.
         """
-        run, clients = self._run, self._clients
+        run, clients = self.system, self._clients
         if self._may_destroy_disks and not self._has_limited_memory and run.heal_only_quorum():
             clients.await_success(self._cluster.machines)
         run.heal()
@@ -107,7 +109,7 @@ class ServerWalk(ClusterWalk):
 
     def _remove_memory_limit(self) -> None:
         """Set `maxmemory` to 0, so that the final checks can write."""
-        self._run.execute(words("CONFIG SET maxmemory 0"))
+        self.system.execute(words("CONFIG SET maxmemory 0"))
 
     # --- Clients ---
 
@@ -261,7 +263,7 @@ class ShardWalk(ServerWalk):
     level = "shard-walk"
     node_counts = (1, 1, 2, 3)  # of the first shard
     limit_choices = SHARD_LIMITS
-    _run: WalkedShards
+    system: WalkedShards
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
@@ -270,19 +272,19 @@ class ShardWalk(ServerWalk):
     def finish(self) -> None:
         """Run the final checks. All shards must also end up with the same, acknowledged users."""
         super().finish()
-        self._run.run_until(
+        self.system.run_until(
             lambda: self._shared_users.are_settled(self._clients.committed_states),
             "the shards do not agree on the acknowledged users",
         )
 
-    def _create_run(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
         """Create simulated servers that will be split into shards."""
         return WalkedShards(sharded_scenario(scenario), traced=traced)
 
     def _remove_memory_limit(self) -> None:
         """Remove the limit through every node, so that no shard keeps it."""
         for machine in self._cluster.machines:
-            self._run.execute(words("CONFIG SET maxmemory 0"), [machine.client_address])
+            self.system.execute(words("CONFIG SET maxmemory 0"), [machine.client_address])
 
     @action(share=1, weight=4)
     def split(self, rng: Random) -> None:
@@ -291,11 +293,11 @@ class ShardWalk(ServerWalk):
         That phase is short, and would otherwise mostly come after the last step. A client of
         one of those nodes keeps sending meanwhile.
         """
-        self._run.begin_splitting()
-        if self._run.is_waiting_for_split:
-            self._clients.keep_sending(rng, rng.choice(self._run.cluster.extra_machines))
+        self.system.begin_splitting()
+        if self.system.is_waiting_for_split:
+            self._clients.keep_sending(rng, rng.choice(self.system.cluster.extra_machines))
         for _ in range(_SPLIT_WAIT_TURNS_MAX):
-            if not self._run.is_waiting_for_split:
+            if not self.system.is_waiting_for_split:
                 return
             self._run_next_turn()
 
@@ -334,7 +336,7 @@ class ShardWalk(ServerWalk):
     @action(share=0.3)
     def change_splitting_node(self, rng: Random) -> None:
         """Try to promote or remove a node that is meant for a new shard, to disturb the split."""
-        name = rng.choice(self._run.cluster.extra_machines).name
+        name = rng.choice(self.system.cluster.extra_machines).name
         command = rng.choice((("RAFT", "ROLE", name, "VOTER"), ("LEAVE", name)))
         self._inject_fault(faults.SendCommand(command))
 
@@ -343,31 +345,24 @@ class ProgramWalk(ClusterWalk):
     """A walk over servers that replicate the state machine or the object of their programs."""
 
     level = "program-walk"
+    main_checks = CLUSTER_CHECKS
+    runs_user_machines = True
     step_counts = (20, 40, 60)
     limit_choices = PROGRAM_LIMITS
-    _run: WalkedPrograms
+    system: WalkedPrograms
 
-    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedPrograms:
         """Create a cluster that replicates an object or a state machine, as the seed chooses."""
         settings = server_scenario(scenario)
-        run: WalkedPrograms
-        if scenario.option("replicates_object") and not system.has_user_machine:
-            run = WalkedObjects(settings, REPLICATED_OBJECT, traced=traced)
-        else:
-            run = WalkedMachines(settings, system, traced=traced)
-        super().__init__(scenario, system, run)
+        if scenario.option("replicates_object") and not self.under_test.has_user_machine:
+            return WalkedObjects(settings, REPLICATED_OBJECT, traced=traced)
+        return WalkedMachines(settings, self.under_test, traced=traced)
 
     def start(self) -> None:
         """Form the cluster, and then start the programs' workloads."""
         super().start()
-        self._run.start_programs()
+        self.system.start_programs()
 
     def finish(self) -> None:
         """Heal the cluster, and check that it makes progress and converges."""
-        self._run.finish()
-
-    def history_lines(self) -> Iterator[str]:
-        return self._run.history_lines()
-
-    def describe_machines(self) -> Iterator[str]:
-        return self._run.describe_machines()
+        self.system.finish_walk()

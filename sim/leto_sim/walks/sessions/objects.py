@@ -36,6 +36,7 @@ class ObjectWalk(SessionClients):
     """A test run on two nodes' copies of a replicated object, called in sessions or by key."""
 
     level = "object-walk"
+    main_checks = ("the replicated object's fields behave like plain dicts, lists and sets",)
     step_counts = (20, 50, 100)
     limit_choices = {  # noqa: RUF012 - never changed
         **SessionClients.limit_choices,

@@ -184,6 +184,8 @@ class SessionWalk(SessionClients):
     """A walk over `Sessions` around the state machine of the system under test."""
 
     level = "session-walk"
+    main_checks = ("sessions match a reference model", "each command is applied at most once")
+    runs_user_machines = True
     limit_choices = {**SessionClients.limit_choices, "sessions_max": (None, 1, 3)}  # noqa: RUF012
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
@@ -217,7 +219,7 @@ class SessionWalk(SessionClients):
         self.journal.log_event("another node restores a snapshot")
         content = self._sessions.snapshot()
         self._spare_sessions.restore(content)
-        if not self.system.has_user_machine:  # a user's snapshots may differ for equal states
+        if not self.under_test.has_user_machine:  # a user's snapshots may differ for equal states
             check_equal(RESTORE_ROUND_TRIPS, self._spare_sessions.snapshot(), content)
         self._sessions, self._spare_sessions = self._spare_sessions, self._sessions
         self._state_machine, self._spare = self._spare, self._state_machine
@@ -245,7 +247,7 @@ class SessionWalk(SessionClients):
 
         The journal's event count serves as the unique request id.
         """
-        workload = self.system.workload
+        workload = self.under_test.workload
         for request in workload.draw(rng, _PROFILE):
             if isinstance(request, Propose):
                 return workload.encode(request, self.journal.events)[workload.header_bytes :]

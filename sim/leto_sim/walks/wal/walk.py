@@ -51,6 +51,7 @@ class WalWalk(Walk):
     """A test run on one node's log and snapshot files. Each `@action` is a kind of random step."""
 
     level = "wal-walk"
+    main_checks = ("the log that is recovered from disk matches a reference model",)
     step_counts = (15, 40, 100)
     limit_choices = {  # noqa: RUF012 - never changed
         "sizes.segment_bytes": (None, 1, 300, 300, 700, 2000),

@@ -110,15 +110,15 @@ def test_what_the_machines_hold_shows_why_something_is_violated(level):
     )
     drawn = simulated.draw(5, nodes=3, events_max=3_000)
     run = simulated.create_run(RESTARTED if level == "node" else drawn, traced=True)
-    recording = run.record()
+    recording = run.system.record()
     result = run.run()
 
-    whole = json.loads(json.dumps(build_document(recording, result, run)))
+    whole = json.loads(json.dumps(build_document(recording, result, run.system)))
 
     lines = whole["witness"]["lines"]
     assert ["id1", "id2", "id3"] == whole["names"][:3]
     assert "nothing is restored" == result.violation.property_name
-    assert len(run.view.running) == len(lines)
+    assert len(run.system.view.running) == len(lines)
     assert all(" has applied " in one and ", holds b'" in one for one in lines)
     assert any(", restored from a snapshot at event " in one for one in lines)
     assert {"1"} == {text for _, text, *_ in whole["operations"]}

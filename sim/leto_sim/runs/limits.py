@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import TypeAlias
 
 import leto
-from leto_sim.walks.limit_table import CONSTANTS, current_limit_name
+from leto_sim.runs.limit_table import CONSTANTS, current_limit_name
 
 _Assignment: TypeAlias = tuple[ModuleType, str, int]
 _originals: list[_Assignment] = []  # of the constants that are replaced now
