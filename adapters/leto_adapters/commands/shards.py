@@ -69,6 +69,11 @@ def parse_slot_range(text: str) -> range:
     return range(int(first), int(last) + 1) if last else range(0)
 
 
+def parse_join_addresses(info: InfoFields) -> Sequence[Address]:
+    """Return the addresses in a node's -join, which older releases do not report."""
+    return [address for text in info.get("join", "").split(",") if (address := parse_address(text))]
+
+
 def parse_other_shards(info: InfoFields) -> Sequence[Shard]:
     """Return the shards listed in a node's INFO, except its own, in the order of their slots.
 

@@ -23,6 +23,7 @@ from leto_adapters.commands.shards import (
     InfoFields,
     Shard,
     numbered_fields,
+    parse_join_addresses,
     parse_member_fields,
     parse_other_shards,
     parse_slot_range,
@@ -152,12 +153,16 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
         )
         reason = seed_info.get("waits_for") or seed_info.get("problem0")
         raise Failed(f"the node at {seed_address} {state}" + (f": {reason}" if reason else ""))
-    if any(not member.address for member in members):
-        _find_missing_addresses(members, addresses, fetcher)
-    with ThreadPoolExecutor(PARALLEL_REQUESTS_MAX) as threads:
-        list(threads.map(lambda member: _fetch_member_info(member, fetcher), members))
+    _fetch_all_members(members, [*addresses, *parse_join_addresses(seed_info)], fetcher)
+    outdated_infos: list[InfoFields] = []
+    while (newer := _find_newer_seed(seed_info, members)) is not None:
+        outdated_infos.append(seed_info)
+        seed_address, seed_info = newer
+        members = parse_members(seed_info, seed_address)
+        _fetch_all_members(members, [*addresses, *parse_join_addresses(seed_info)], fetcher)
     last_index = max([_int_field(member, "commit_index") or 0 for member in members])
     problems = [
+        *_find_removed_nodes(outdated_infos, members),
         *_find_problems(members, seed_info["cluster_id"], last_index),
         *_find_unmatched_errors(members, fetcher.errors),
     ]
@@ -193,6 +198,38 @@ def _find_seed(addresses: Sequence[Address], fetcher: _InfoFetcher) -> tuple[Add
     if not leaderless:
         raise subcommand.merge_unreachable(fetcher.errors)
     return next((seed for seed in leaderless if "member0" in seed[1]), leaderless[0])
+
+
+def _find_newer_seed(
+    seed_info: InfoFields, members: Sequence[Member]
+) -> tuple[Address, InfoFields] | None:
+    """Return the member with the newest configuration, if the seed has no leader and is behind."""
+
+    def recency(info: InfoFields) -> tuple[bool, int, int]:
+        term, index = info.get("last_log_term", 0), info.get("last_log_index", 0)
+        return bool(info.get("leader")), int(term), int(index)
+
+    candidates = [
+        (address, member.info)
+        for member in members
+        if member.info.get("cluster_id") == seed_info["cluster_id"]
+        and "member0" in member.info
+        and recency(member.info) > recency(seed_info)
+        and (address := parse_address(member.address)) is not None
+    ]
+    if seed_info.get("leader"):
+        return None
+    return max(candidates, key=lambda candidate: recency(candidate[1]), default=None)
+
+
+def _fetch_all_members(
+    members: Sequence[Member], addresses: Sequence[Address], fetcher: _InfoFetcher
+) -> None:
+    """Fetch each member's INFO. Members without a known address are sought at `addresses`."""
+    if any(not member.address for member in members):
+        _find_missing_addresses(members, addresses, fetcher)
+    with ThreadPoolExecutor(PARALLEL_REQUESTS_MAX) as threads:
+        list(threads.map(lambda member: _fetch_member_info(member, fetcher), members))
 
 
 def _collect_shard_report(shard: Shard, credentials: Credentials) -> Report:
@@ -252,11 +289,11 @@ def parse_members(info: InfoFields, node_address: Address) -> Sequence[Member]:
 def _find_missing_addresses(
     members: Sequence[Member], addresses: Sequence[Address], fetcher: _InfoFetcher
 ) -> None:
-    """Fill in members' client addresses by querying the addresses that the user gave.
+    """Fill in members' client addresses by querying `addresses`.
 
-    The seed may not know a member's address, because older releases do not announce it.
+    The seed knows a member's address only if they have had a link since the seed's start.
     """
-    for address in addresses:
+    for address in dict.fromkeys(addresses):
         with suppress(Failed):
             info = fetcher.fetch(address)
             for member in members:
@@ -319,7 +356,7 @@ def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int
     `commit_index` is the highest that any member reports.
     """
     if not _leader_name(members):
-        yield "the cluster has no leader, and refuses writes"
+        yield "the cluster has no leader, and refuses writes: leto recover shows what to do"
     for member in members:
         info = member.info
         if member.error:
@@ -335,6 +372,17 @@ def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int
             yield f"{member.name} is not connected to the queried node{reason}"
         elif info.get("ready") != "0" and (lag := _lag(member, commit_index) or 0) > LAG_MAX:
             yield f"{member.name} is {lag} log entries behind"
+
+
+def _find_removed_nodes(infos: Sequence[InfoFields], members: Sequence[Member]) -> Iterator[str]:
+    """Yield a message for each of the nodes with these INFOs that is not among `members`."""
+    member_ids = {member.node_id for member in members}
+    for info in infos:
+        if info["node_id"] not in member_ids:
+            yield (
+                f"{info['name']} was removed from the cluster, and has outdated data: stop it. To"
+                " add it again, start it with an empty data directory"
+            )
 
 
 def _find_unmatched_errors(

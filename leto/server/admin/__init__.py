@@ -8,8 +8,8 @@ Reading order:
 - `info` serves INFO, and `check_result` holds the result of the last consistency check.
   `parameters` and `config_command` serve CONFIG.
 - `node_commands` is the table of commands that need no keys. `raft_command` parses RAFT,
-  `leader_commands` forwards admin commands to the leader, `backups` streams a copy of all data, and
-  `pubsub_command` serves PUBSUB.
+  `recover_command` checks RAFT RECOVER, `leader_commands` forwards admin commands to the leader,
+  `backups` streams a copy of all data, and `pubsub_command` serves PUBSUB.
 - `topology` lists the nodes and the leader for clients. `cluster_commands` and `sentinel_commands`
   present that list in the formats of Redis Cluster and Redis Sentinel.
 """

@@ -17,7 +17,9 @@ from leto.raft.configuration import MemberRole
 from leto.raft.types import Micros
 from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.status import ServerStatus
+from leto.server.host.secret import SECRET_REMEDY
 from leto.server.log.cluster_view import ClusterView
+from leto.server.log.members.split_brain import describe_split_brain
 from leto.wire import NO_CLUSTER
 
 LAG_MAX: Final = 1_000  # log entries; about half a second in a busy cluster
@@ -78,7 +80,8 @@ def _check_repair(server: ServerStatus) -> Iterator[Condition]:
             "repair_waits",
             Severity.NOT_SERVING,
             f"{node_name} has lost data{reason}, and waits for a healthy majority to replace that"
-            f" data: {repair_state.wait_reason}",
+            f" data: {repair_state.wait_reason}. If most nodes are damaged, run leto recover, which"
+            " merges their logs with leto repair",
         )
     elif repair_state.damaged_files or repair_state.is_rewriting:
         yield Condition(
@@ -247,6 +250,13 @@ def _check_cluster_mismatch(
         yield Condition("two_clusters", severity, description)
 
 
+def _check_split_brain(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that no former or present member leads a second cluster after a forced recovery."""
+    if rivals := cluster_view.links.quarantined_peers:
+        description = describe_split_brain(server.settings.name, rivals.values())
+        yield Condition("split_brain", Severity.PROBLEM, description)
+
+
 def _check_leader(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
     """Check that this node belongs to a cluster and knows its leader; name links that are down."""
     node_name = server.settings.name
@@ -358,13 +368,27 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
     """Yield a warning if the reachable voters are no majority, or could not survive a failure."""
     spare_voters, node_name = spare_voter_count(server), server.settings.name
     unreachable_names = _unreachable_voter_names(cluster_view)
-    if spare_voters is not None and spare_voters < 0:
+    damaged_names = [
+        member.name
+        for member in cluster_view.raft.configuration.members
+        if server.repair_state.is_member_waiting(member.node_id, server.turn.now)
+    ]
+    if spare_voters is not None and spare_voters < 0 and damaged_names:
+        down_names = [name for name in unreachable_names if name not in damaged_names]
+        start_hint = f"start {' and '.join(down_names)}, or " if down_names else ""
+        yield Condition(
+            "no_majority",
+            Severity.WARNING,
+            f"{node_name} cannot reach a majority, because the data of"
+            f" {' and '.join(sorted(damaged_names))} is damaged: {start_hint}run leto recover, which"
+            " keeps the most writes, if necessary with leto repair",
+        )
+    elif spare_voters is not None and spare_voters < 0:
         yield Condition(
             "no_majority",
             Severity.WARNING,
             f"{node_name} cannot reach a majority, so writes fail: start"
-            f" {' and '.join(unreachable_names)}. Only if the disks of a majority are permanently"
-            f" lost, send RAFT RECOVER LOST {' '.join(unreachable_names)}",
+            f" {' and '.join(unreachable_names)}. If that does not help, run leto recover",
         )
     elif spare_voters == 0 and cluster_view.raft.configuration.voters == (server.node_id,):
         yield Condition(
@@ -375,7 +399,7 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
         )
     elif spare_voters == 0:
         remedy = (
-            f"start {' and '.join(unreachable_names)}; to replace a node that has lost its disk, first send LEAVE {unreachable_names[0]}"
+            f"start {' and '.join(unreachable_names)}"
             if unreachable_names
             else "add a node to the cluster"
         )
@@ -424,8 +448,23 @@ def _check_join_setting(server: ServerStatus, cluster_view: ClusterView) -> Iter
     )
 
 
+def _check_repair_login(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Yield a warning if a damaged node could not log in to ask for its replacement."""
+    settings = server.settings
+    needs_login = not server.access_control.default_user.allows_anonymous
+    has_peers = len(cluster_view.raft.configuration.members) > 1
+    if settings.repairs and has_peers and needs_login and not settings.secrets:
+        yield Condition(
+            "repair_needs_secret",
+            Severity.WARNING,
+            "the cluster has a password but no -secret, so a node with a damaged or empty disk"
+            f" cannot log in to be repaired: {SECRET_REMEDY}",
+        )
+
+
 _CLUSTER_CHECKS: Final[tuple[Callable[[ServerStatus, ClusterView], Iterator[Condition]], ...]] = (
     _check_cluster_mismatch,
+    _check_split_brain,
     _check_leader,
     _check_own_lag,
     _check_followers,
@@ -434,6 +473,7 @@ _CLUSTER_CHECKS: Final[tuple[Callable[[ServerStatus, ClusterView], Iterator[Cond
     _check_quorum,
     _check_priorities,
     _check_join_setting,
+    _check_repair_login,
 )
 
 
@@ -503,18 +543,29 @@ def is_memory_full(server: ServerStatus) -> bool:
     return is_at_limit and not server.can_evict()
 
 
+def _expects_peers(server: ServerStatus, cluster_view: ClusterView) -> bool:
+    """Return whether this node has had peers, is a shard, or names other nodes in -join.
+
+    The first node of a restored cluster has never had peers.
+    """
+    return (
+        cluster_view.storage.log.had_peers
+        or bool(cluster_view.identity.known_shard_ids)
+        or server.settings.join is not None
+    )
+
+
 def spare_voter_count(server: ServerStatus) -> int | None:
     """Return how many more reachable voters can fail before the quorum is lost.
 
     The result is negative if the quorum is already lost. It is None before the node has joined a
-    cluster (`is_blank`), and for a node that has never had peers, whose operator wants a single
-    node.
+    cluster (`is_blank`), and for a node whose operator evidently wants a single node.
     """
     cluster_view = server.cluster_view
     if cluster_view is None or cluster_view.own_membership.is_blank:
         return None
     configuration, own_id = cluster_view.raft.configuration, cluster_view.identity.node_id
-    if len(configuration.members) == 1 and not cluster_view.storage.log.had_peers:
+    if len(configuration.members) == 1 and not _expects_peers(server, cluster_view):
         return None
     voters = configuration.voters
     reachable = [voter for voter in voters if voter == own_id or cluster_view.links.is_up(voter)]

@@ -1,5 +1,4 @@
 """The replies to INFO, ROLE, WAIT, WAITAOF and MEMORY, which describe this node.
-`Turn` (the current iteration of the event loop) provides the clock.
 
 Each `_..._fields` function yields the names and values of one INFO section. Fields that clients
 know from Redis have the closest meaning that Leto can give them. The `raft` section has Leto's own
@@ -418,8 +417,11 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     - `stamp_ms`: the replicated clock's time at the last applied entry.
     """
     cluster_view = server.cluster_view
+    yield "join", ",".join(server.settings.join_addresses)
     if cluster_view is None:
         yield "cluster_id", f"{0:016x}"
+        yield "name", server.settings.name
+        yield from _damaged_log_fields(server.repair_state)
         return
     status, identity = cluster_view.raft, cluster_view.identity
     yield "cluster_id", f"{identity.cluster_id:016x}"
@@ -429,6 +431,8 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
         yield "founds_without", ",".join(cluster_view.own_membership.excluded_targets)
     if mismatch := cluster_view.cluster_mismatch.description:
         yield "two_clusters", mismatch
+    if identity.has_missing_shards:
+        yield "has_missing_shards", 1
     yield "node_id", f"{identity.node_id:016x}"
     yield "name", server.settings.name
     yield "peer_address", str(identity.peer_address)
@@ -459,6 +463,16 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     match_indexes = {follower.node_id: follower.match_index for follower in status.followers}
     for position, member in enumerate(status.configuration.members):
         yield f"member{position}", _format_member(cluster_view, member, match_indexes)
+
+
+def _damaged_log_fields(state: RepairState) -> InfoFields:
+    """Yield the former identity and the last intact entry of a node that waits to be replaced."""
+    if state.wait_reason and state.last is not None:
+        yield "damaged_cluster_id", f"{state.last.cluster_id:016x}"
+        yield "damaged_node_id", f"{state.last.old_id:016x}"
+        if state.last_intact_id is not None:
+            yield "last_log_index", state.last_intact_id.index
+            yield "last_log_term", state.last_intact_id.term
 
 
 def _health_fields(server: ServerStatus) -> InfoFields:

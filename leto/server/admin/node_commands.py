@@ -1,5 +1,4 @@
 """The table of commands that need no keys: INFO, CONFIG, TIME, JOIN, LEAVE, RAFT and others.
-`Turn` (the current iteration of the event loop) provides the clock.
 
 This module maps each command name to its handler. It also implements the handlers that are too
 short for a module of their own.
@@ -11,6 +10,7 @@ from typing import Final, TypeAlias
 from leto.kv import REDIS_VERSION, CommandGroup, Kind
 from leto.kv.errors import SYNTAX
 from leto.raft.actions import Outcome, Refusal, Refused, SnapshotDone
+from leto.raft.types import NodeId
 from leto.resp import OK, ErrorReply, Reply, Request, Simple, Verbatim
 from leto.server.admin.backups import BACKUP_TIMED_OUT, BackupCommands
 from leto.server.admin.cluster_commands import ClusterCommands
@@ -19,6 +19,7 @@ from leto.server.admin.info import info, memory_doctor, memory_stats, role, wait
 from leto.server.admin.leader_commands import LeaderCommands, execute_admin_command
 from leto.server.admin.pubsub_command import PubSubCommand
 from leto.server.admin.raft_command import AdminCommand, decode_arg, parse_raft_command
+from leto.server.admin.recover_command import RecoverCommand
 from leto.server.admin.sentinel_commands import SentinelCommands
 from leto.server.admin.status import ServerStatus
 from leto.server.admin.topology import Topology
@@ -29,6 +30,7 @@ from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
+from leto.server.log.members.probe import parse_hex_id
 from leto.server.log.pending import PendingAdminReply
 
 command = CommandGroup("server", kind=Kind.SERVER)
@@ -103,9 +105,6 @@ _PSYNC_UNSUPPORTED: Final = ErrorReply(
     "NOMASTERLINK a redis-server cannot replicate from Leto; use `leto export` to copy the data"
 )
 
-_RECOVER_WAIT_US: Final = 10_000_000  # detecting a lost quorum takes 2 or 3 election timeouts
-_RECOVER_POLL_US: Final = 100_000
-
 _REPLICAOF_UNSUPPORTED: Final = ErrorReply(
     "ERR Leto cannot be a replica; to replicate from a redis-server, use `leto import --follow`"
 )
@@ -133,6 +132,7 @@ class NodeCommands:
         self._admission = admission = log.admission
         self._deadlines = log.deadlines
         self._cluster_secret = host.cluster_secret
+        self._recover_command = RecoverCommand(host, log, status, leader_commands)
         self._timers = timers = host.timers
         clients, access_control = status.clients, status.access_control
         self.immediate_handlers: Final[dict[str, ImmediateHandler]] = {
@@ -254,6 +254,9 @@ class NodeCommands:
                 connection.reply(self._status.access_control.act_as(connection, user_name))
             case b"BACKUP", _:
                 self._serve_backup(connection, request)
+            case b"REPLACE", (old_id_text, _) if self._is_leaderless:
+                self._record_waiting_member(old_id_text)
+                self._serve_on_leader(connection, request)
             case _:
                 parsed = parse_raft_command(request)
                 if not isinstance(parsed, AdminCommand):
@@ -261,38 +264,20 @@ class NodeCommands:
                 elif parsed.needs_leadership:
                     self._serve_on_leader(connection, request)
                 elif request[1].upper() == b"RECOVER":
-                    self._serve_recover(connection, request)
+                    self._recover_command.serve(connection, request)
                 else:
                     self._serve_locally(connection, request)
 
-    def _serve_recover(self, connection: ClientConnection, request: Request) -> None:
-        """Execute RAFT RECOVER as soon as this node knows whether a quorum is alive.
+    @property
+    def _is_leaderless(self) -> bool:
+        raft = self._status.raft
+        return raft is not None and raft.leader is None
 
-        A node that has just started, or has just lost its leader, needs a few seconds to find out.
-        After `_RECOVER_WAIT_US` the command is executed regardless.
-        """
-        rejection = self._admission.check_read()
-        if rejection is not None:
-            connection.reply(rejection)
-            return
-        member, timers = self._status.member, self._timers
-        assert member is not None, "an admitted command implies that the node has booted"
-        raft, wait_deadline = member.raft_driver.status, timers.now + _RECOVER_WAIT_US
-        pending = PendingAdminReply(connection, request, timers.now, errors.CHANGE_UNKNOWN)
-        connection.add_pending(pending)
-
-        def recover_when_ready() -> None:
-            is_quorum_state_known = raft.leader is not None or raft.is_without_quorum
-            if connection.id not in self._status.clients.connected:
-                return  # the operator has disconnected
-            if not is_quorum_state_known and timers.now < wait_deadline:
-                timers.call_in(_RECOVER_POLL_US, recover_when_ready)
-                return
-            pending.received_at = timers.now  # the reply deadline starts now
-            self._deadlines.add_pending(pending)
-            execute_admin_command(member, request, pending.reply)
-
-        recover_when_ready()
+    def _record_waiting_member(self, id_text: bytes) -> None:
+        """Remember that a member asks for its replacement, so that health checks can name it."""
+        raft, node_id = self._status.raft, NodeId(parse_hex_id(id_text) or 0)
+        if raft is not None and raft.configuration.member(node_id) is not None:
+            self._status.repair_state.requested_at[node_id] = self._timers.now
 
     def _check_booted(self) -> ErrorReply | None:
         """Return a LOADING error while the node is booting, and None afterwards."""

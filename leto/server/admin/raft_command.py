@@ -1,4 +1,5 @@
 """The RAFT command, with which operators manage a cluster.
+
 Parsing yields an `AdminCommand`, whose function later runs on this node's `LocalMember`.
 
 This module parses the subcommands and formats their replies. `leto.server.log.member` does the
@@ -93,16 +94,17 @@ command(
     known_level=4,
 )
 command(
-    "RAFT RECOVER LOST name ...",
+    "RAFT RECOVER [ACCEPT-LOSS] LOST name ...",
     "0.1.0",
     "Force the removal of these members after a majority is permanently lost. Writes that were"
-    " stored only on these members are lost. Send this to the survivor with the longest log",
+    " stored only on these members are lost. Send this to the survivor with the longest log, or let"
+    " `leto recover` do it. ACCEPT-LOSS is needed if one of them answers and has newer entries",
 )
 command(
     "RAFT REPLACE old-id new-id",
     "0.3.0",
-    "Let an empty node take the place of a member that has lost data; a damaged node sends this"
-    " command by itself",
+    "Let an empty node take the place of a member that has lost data; a damaged or empty node sends"
+    " this command by itself",
     known_level=7,
 )
 
@@ -152,9 +154,10 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
             return ErrorReply(
                 "ERR list the nodes that will never start, as in RAFT FOUND WITHOUT 10.0.0.3"
             )
-        case b"RECOVER", [option, *names] if option.upper() == "LOST" and names:
+        case b"RECOVER", _ if (recover := parse_recover_arguments(request)) is not None:
+            lost_names = recover.lost_names
             return AdminCommand(
-                lambda node, on_reply: _force_recovery(node, names, on_reply),
+                lambda node, on_reply: _force_recovery(node, lost_names, on_reply),
                 needs_leadership=False,
             )
         case b"RECOVER", _:
@@ -265,6 +268,25 @@ def _transfer_reply(outcome: Outcome, name: str | None) -> Reply:
         Refusal.TIMED_OUT: "the member did not take over in time; nothing was changed",
     }
     return _outcome_to_reply(outcome, refusal_texts, errors.CHANGE_UNKNOWN)
+
+
+@attrs.frozen
+class RecoverArguments:
+    """The arguments of `RAFT RECOVER [ACCEPT-LOSS] LOST name ...`."""
+
+    lost_names: list[str]
+    accepts_loss: bool
+
+
+def parse_recover_arguments(request: Request) -> RecoverArguments | None:
+    """Parse the arguments of RAFT RECOVER; return None if they are malformed."""
+    words = [decode_arg(argument) for argument in request[2:]]
+    accepts_loss = bool(words) and words[0].upper() == "ACCEPT-LOSS"
+    match words[accepts_loss:]:
+        case [keyword, *names] if keyword.upper() == "LOST" and names:
+            return RecoverArguments(names, accepts_loss)
+        case _:
+            return None
 
 
 def _force_recovery(

@@ -162,6 +162,7 @@ class Links(LinkOwner):
         self._rejection_counts = Counter[str]()  # keyed by reason
         self._ever_members: set[NodeId] = set()  # all nodes that have ever been members
         self._members_with_lost_data: set[NodeId] = set()
+        self.quarantined_peers: dict[NodeId, str] = {}  # the other side of a split brain, by name
         self._configuration = EMPTY_CONFIGURATION
         # The local host of the latest outbound connection, or else that of the first link.
         self.own_host = ""
@@ -615,6 +616,8 @@ class Links(LinkOwner):
             return hello_error.removeprefix(f"{our_hello} refuses {peer_hello}: ")
         if peer_hello.blank and not link.is_outbound:
             rejection = "it is not a member yet, and this node did not initiate the connection"
+        elif peer_hello.node_id in self.quarantined_peers:
+            rejection = "it is on the other side of a split brain"
         elif not self._dialer.accept_incarnation(peer_hello.node_id, peer_hello.incarnation):
             # Both copies would vote under one node id, and would keep replacing each other's links.
             rejection = (

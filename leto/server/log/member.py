@@ -42,6 +42,7 @@ from leto.server.log.members.discovery import PeerDiscovery
 from leto.server.log.members.joiner import Joiner
 from leto.server.log.members.membership import Membership
 from leto.server.log.members.own_membership import OwnMembership
+from leto.server.log.members.split_brain import SplitBrain
 from leto.server.log.preconditions import only_level
 from leto.server.log.proposer import Proposer
 from leto.server.log.raft_driver import RaftDriver
@@ -193,6 +194,9 @@ class LocalMember(LinkListener):
                 f"the disk has failed, so this node stops: {reason}; check the disk, then restart"
                 " the node",
             ),
+        )
+        self._split_brain = SplitBrain(
+            host, driver.status, links, self.own_membership, driver.request_read
         )
         self.cluster_view = ClusterView(
             raft=driver.status,
@@ -556,8 +560,8 @@ class LocalMember(LinkListener):
             log_clock.record_leader_time(ping.term, ping.stamp_us)
 
     def on_removal_notice(self, sender: Hello, text: str) -> None:
-        """Exit or rejoin, because a peer reports that this node is not a member."""
-        self.own_membership.on_removal_notice(sender, text)
+        """Exit or rejoin if a peer is right to report that this node is not a member."""
+        self._split_brain.on_removal_notice(sender, text)
 
     def on_data_loss_notice(self, sender: Hello, text: str) -> None:
         """Have this node replaced, because a leader has found that it has lost entries."""

@@ -3,7 +3,7 @@ only their commands. After the loss of a quorum it forces a recovery, in which a
 configuration without the lost members.
 
 A server that exits is restarted. A machine that has lost its disk returns empty under its old name;
-it must be rejected until LEAVE has removed the old member.
+unless it repairs itself, it must be rejected until LEAVE has removed the old member.
 
 Recovery from a lost quorum follows docs/how-to/operate.md. The operator reads `INFO raft` from
 every survivor, and sends `RAFT RECOVER LOST` to the one that `leto_sim.nemesis.operator` chooses.
@@ -262,12 +262,17 @@ class ServerOperator(Operator[ServerMachine]):
             self._cluster.retire(machine)
 
     def _replace_disk(self, machine: ServerMachine, *, in_one_change: bool) -> None:
-        """Wipe and restart a machine. Its old member is removed after its join is rejected."""
+        """Wipe and restart a machine. It replaces its old member, or that member is removed.
+
+        Without automatic repair, or at a new address, its join is rejected until the removal.
+        """
         del in_one_change  # servers can only remove and add in separate steps
-        self._removal = _PendingRemoval(machine)
-        machine.awaits_old_member_removal = True
-        if self._rng.random() < _NEW_ADDRESS_SHARE:
-            self._cluster.change_peer_port(machine)  # it must be rejected at a new address too
+        has_new_address = self._rng.random() < _NEW_ADDRESS_SHARE
+        if has_new_address:
+            self._cluster.change_peer_port(machine)
+        if has_new_address or not self._cluster.scenario.repairs:
+            self._removal = _PendingRemoval(machine)
+            machine.awaits_old_member_removal = True
         self._wipe_and_restart(machine)
 
     def _request_leave(

@@ -5,6 +5,6 @@ A *blank* node is one that has no Raft configuration yet.
 Suggested reading order: `membership` (JOIN, LEAVE and other changes on the leader),
 `address_changes` (members that have moved), `own_membership` (this node's own status), `joiner`
 (how a blank node joins, using `probe`), `bootstrap` (which of several blank nodes creates the
-cluster), `discovery` (how a member finds peers that have moved), and `cluster_mismatch` (a
-second cluster created by accident).
+cluster), `discovery` (how a member finds peers that have moved), `cluster_mismatch` (a
+second cluster created by accident), and `split_brain` (a second one created by a forced recovery).
 """

@@ -1,6 +1,4 @@
 """Rediscovery of peers whose addresses have changed.
-A *probe* sends `INFO raft` to a node's client port. `Turn` (the current iteration of the event
-loop) provides the clock.
 
 A member that has no leader, or lacks a link to some member, probes the client addresses in `-join`
 and those of its connected peers. Each response names the node, its peer address and the leader.
@@ -161,8 +159,19 @@ class PeerDiscovery:
             self._dial_member(result.peer_address)
         elif member is not None:
             self._mark_confirmed(self._probe.address)
+        elif self._is_unknown_leader(result):
+            self._dial_member(result.peer_address)  # it tells this node if it was removed
         if result.leader_address:
             self._probed.setdefault(result.leader_address, False)
+
+    def _is_unknown_leader(self, result: ProbeResult) -> bool:
+        """Return whether this node has no leader, and the probed one leads a cluster without it."""
+        return (
+            self._status.leader is None
+            and result.is_leader
+            and result.cluster_id == self._identity.cluster_id
+            and result.member_with_id(self._identity.node_id) is None
+        )
 
     def _mark_confirmed(self, address: str) -> None:
         """Stop probing a -join address, as long as this node has a leader and all its links."""

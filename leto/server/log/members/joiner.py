@@ -1,12 +1,12 @@
 """The procedure by which a blank node, one without a configuration, joins a cluster.
-It sends `INFO raft` (a *probe*) to each address in -join (the *targets*), and then JOIN. If all are
-blank, one of them, the *founder*, creates the cluster. `Turn` (the current iteration of the event
-loop) provides the clock and the logger.
 
 The node probes the client addresses in `-join`. It learns the cluster id from `INFO raft`, makes
 that id durable, and then sends `JOIN`, just as an operator could. A node that is not the leader
 redirects it. The leader dials the new node, and Raft does the rest. If all targets are blank,
 `leto.server.log.members.bootstrap` decides which of them creates the cluster.
+
+A node that has lost its disk finds that a member already has its name and address. With automatic
+repair, it then sends RAFT REPLACE to take that member's place.
 
 Invariants:
     1. JOIN is sent only after the cluster id is durable, because this node accepts links only from
@@ -14,6 +14,8 @@ Invariants:
     2. JOIN is sent only while the disk has free space.
     3. A permanent rejection stops the node with the error message. Any other failure is retried and
        logged: a new reason immediately, and a repeated one at growing intervals.
+    4. While a restored cluster lacks some shards, a new node joins only the shard of its first
+       target. The other shards cannot know that it belongs to a missing one.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from leto.server.host.secret import SECRET_REMEDY
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.members.bootstrap import Bootstrap
+from leto.server.log.members.membership import NOTHING_TO_REPLACE, name_taken_error
 from leto.server.log.members.probe import (
     RESPONSE_TIMEOUT_US,
     Probe,
@@ -42,7 +45,7 @@ if TYPE_CHECKING:
 
     from leto.raft.events import Event
     from leto.raft.status import Status
-    from leto.raft.types import Micros
+    from leto.raft.types import Micros, NodeId
     from leto.server.host.host import Host
     from leto.server.host.identity import NodeIdentity
     from leto.wal import WriteAheadLog
@@ -107,6 +110,8 @@ class Joiner:
         self._next_log_at: Micros = 0
         self._warn_after = self._turn.now + _WARNING_DELAY_US
         self._current_target = self._targets[0]  # may also be a leader that a target redirected to
+        self._target_info = ProbeResult()  # the last reply to `INFO raft`
+        self._first_other_target = ""  # the first target that is not this node, in this round
         self._timer = Timer(host.timers, self._probe_unless_admitted)
         self._probe_target()
 
@@ -194,11 +199,12 @@ class Joiner:
                 ErrorReply(f"ERR {self._current_target} is running; nothing was changed")
             )
         if result is not None:
+            self._target_info = result
             self._identity.learn_host(self._probe.local_address)
             self._handle_probe_result(result)
         elif isinstance(reply, ErrorReply):
             self._on_error_reply(reply)
-        else:  # JOIN returned OK, so the leader will send its configuration
+        else:  # JOIN or RAFT REPLACE returned OK, so the leader will send its configuration
             self._probe.close()
             self._timer.set_in(RESPONSE_TIMEOUT_US)
 
@@ -207,6 +213,7 @@ class Joiner:
         self._probe.close()
         if reason:
             self._failure_reasons[self._current_target] = reason
+            self._first_other_target = self._first_other_target or self._targets[self._target_index]
         self._target_index = (self._target_index + 1) % len(self._targets)
         self._current_target = self._targets[self._target_index]
         if self._target_index:
@@ -221,6 +228,7 @@ class Joiner:
         creates the cluster once all nodes have voted for it.
         """
         bootstrap, reasons = self.bootstrap, self._failure_reasons
+        self._first_other_target = ""
         if bootstrap.targets_only_self:
             self._stop()
             self._host.stop(
@@ -311,6 +319,11 @@ class Joiner:
             self._handle_blank_node(result, is_self=is_self)
         elif result.cluster_id == NO_CLUSTER:
             self._try_next_target("it has not joined a cluster yet")
+        elif self._may_belong_to_missing_shard(result):
+            self._try_next_target(
+                "its cluster lacks a shard, to which this node may belong; to join this shard now,"
+                " list one of its nodes first in -join"
+            )
         elif result.cluster_id == self._identity.cluster_id:
             self._send_join()
         else:
@@ -318,6 +331,15 @@ class Joiner:
             self._persist_cluster_id(
                 result.cluster_id, lambda: None if probe.is_closed else self._send_join()
             )
+
+    def _may_belong_to_missing_shard(self, result: ProbeResult) -> bool:
+        """Return whether this node must not join the probed node's shard yet (invariant 4)."""
+        own_addresses = [member.client_address for member in result.members]
+        return (
+            (result.has_missing_shards or result.is_held)
+            and self._first_other_target not in {"", *own_addresses}
+            and result.member_named(self._identity.settings.name) is None
+        )
 
     def _handle_blank_node(self, result: ProbeResult, *, is_self: bool) -> None:
         """Record a blank target for the bootstrap decision, and move to the next target.
@@ -372,8 +394,19 @@ class Joiner:
             self._timer.set_in(0)
         elif message.startswith("NOAUTH"):
             self._try_next_target(f"it asks for a password: {SECRET_REMEDY}")
-        elif leader is not None or message.startswith(_TRANSIENT_ERROR_PREFIXES):
+        elif (
+            leader is not None
+            or message.startswith(_TRANSIENT_ERROR_PREFIXES)
+            or error == NOTHING_TO_REPLACE  # somebody has just removed the old member
+        ):
             self._try_next_target(message)
+        elif (old_id := self._find_member_to_replace(error)) is not None:
+            self._send_replace(old_id)
+        elif "unknown subcommand 'REPLACE'" in message:
+            name = self._identity.settings.name
+            self._try_next_target(
+                f"its release is too old to replace {name}: upgrade it, or send LEAVE {name}"
+            )
         elif error == errors.TLS_REQUIRED:
             self._stop()
             remedy = "start this node with -tls-cert, -tls-key and -tls-ca too"
@@ -381,6 +414,30 @@ class Joiner:
         else:
             self._stop()
             self._host.stop(EXIT_FAILED, f"{self._current_target} refused the JOIN: {message}")
+
+    def _find_member_to_replace(self, error: ErrorReply) -> NodeId | None:
+        """Return the member whose place this node may take, if that is why JOIN was rejected."""
+        settings = self._identity.settings
+        member = self._target_info.member_named(settings.name)
+        if (
+            settings.repairs
+            and error == name_taken_error(settings.name)
+            and member is not None
+            and member.peer_address == str(self._identity.peer_address)
+        ):
+            return member.node_id
+        return None
+
+    def _send_replace(self, old_id: NodeId) -> None:
+        """Ask the leader to replace the member that had this node's name and address."""
+        new_id = self._identity.node_id
+        self._turn.log_warning(
+            "repair: this node has lost data, and asks to rejoin under a new id",
+            reason="its data directory is empty",
+            old=f"{old_id:016x}",
+            new=f"{new_id:016x}",
+        )
+        self._probe.send_request(b"RAFT", b"REPLACE", b"%016x" % old_id, b"%016x" % new_id)
 
     def _stop(self) -> None:
         """Stop probing: cancel the retry timer, and close the current connection."""

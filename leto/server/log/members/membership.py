@@ -1,6 +1,7 @@
 """The leader's handling of JOIN, LEAVE, RAFT REPLACE and all other configuration changes.
+
 Each request is a generator (`ChangeSteps`) that yields the changes to propose, and returns the
-reply. `Turn` (the current iteration of the event loop) provides the clock and the logger.
+reply.
 
 Before it adds a node, the leader checks the address and the name, and verifies with a handshake
 which node is there. A wrong address therefore changes nothing. The Raft core allows one change at a
@@ -174,7 +175,7 @@ class Membership:
         while change is not None:
             rejection = _check_joiner(self._status.configuration, joiner)
             if rejection is not None:
-                return ErrorReply(f"ERR {rejection}")
+                return rejection
             yield change
             change = self._next_change_for(joiner)
         while True:
@@ -445,6 +446,14 @@ def _retry_until_committed(change: ConfigurationChange) -> ChangeSteps:
     return OK
 
 
+def name_taken_error(name: str) -> ErrorReply:
+    """Return the reply to a JOIN with the name of another member. Joiners recognize its text."""
+    return ErrorReply(
+        f"ERR the name '{name}' belongs to a member with a different data directory; send LEAVE"
+        f" {name} first"
+    )
+
+
 def _no_such_member(name: str) -> ErrorReply:
     return ErrorReply(f"ERR no such member '{name}'")
 
@@ -470,19 +479,16 @@ def check_peer_address(text: str, others: Iterable[str]) -> str | None:
     return None
 
 
-def _check_joiner(configuration: Configuration, joiner: Member) -> str | None:
-    """Return an error message if another member has the joiner's name or address, else None."""
+def _check_joiner(configuration: Configuration, joiner: Member) -> ErrorReply | None:
+    """Return an error if another member has the joiner's name or address, else None."""
     for member in configuration.members:
         if member.node_id == joiner.node_id:
             continue
         if member.name == joiner.name:
-            return (
-                f"the name '{joiner.name}' belongs to a member with a different data directory;"
-                f" send LEAVE {joiner.name} first"
-            )
+            return name_taken_error(joiner.name)
         if member.address == joiner.address:
-            return (
-                f"the address {joiner.address} belongs to '{member.name}'; send LEAVE"
+            return ErrorReply(
+                f"ERR the address {joiner.address} belongs to '{member.name}'; send LEAVE"
                 f" {member.name} first"
             )
     return None

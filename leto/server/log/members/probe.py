@@ -9,15 +9,15 @@ from typing import Final
 
 import attrs
 
-from leto.raft.types import Micros, NodeId
-from leto.resp import Reply, ReplyParser, Verbatim, encode_request
+from leto.raft.types import EntryId, Micros, NodeId
+from leto.resp import Reply, ReplyParser, Verbatim, encode_request, parse_integer
 from leto.server.host.connection_table import Endpoint
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.secret import AuthExchange
 from leto.server.host.timers import Timer
 from leto.server.world import ConnectionDialled, ConnectionId
-from leto.wire import FRAME_MAGIC, NO_CLUSTER, ClusterId
+from leto.wire import FRAME_MAGIC, NO_CLUSTER, NO_NODE, ClusterId
 
 RESPONSE_TIMEOUT_US: Final = 6_000_000  # a leader replies within four seconds
 
@@ -121,19 +121,47 @@ class Probe:
 
 
 @attrs.frozen(kw_only=True)
+class ListedMember:
+    """A member in the configuration of a probed node."""
+
+    name: str
+    node_id: NodeId
+    peer_address: str
+    client_address: str  # empty if the probed node does not know it
+
+
+@attrs.frozen(kw_only=True)
 class ProbeResult:
     """The parsed reply of a node to `INFO raft`."""
 
     cluster_id: ClusterId = NO_CLUSTER
     node_id: NodeId | None = None  # None while the node is booting
+    damaged_node_id: NodeId | None = None  # its old id, if the node waits to be replaced
     peer_address: str = ""  # empty if the node runs version 0.1
+    leader_name: str = ""
     leader_address: str = ""  # the leader's client address
     is_leader: bool = False
-    is_blank: bool = True  # true if the node has no Raft configuration
+    last_log_id: EntryId | None = None  # of a damaged node, the last intact entry
+    members: tuple[ListedMember, ...] = ()
+    is_configuration_forced: bool = False
     excluded_targets: tuple[str, ...] = ()  # the addresses that its operator has declared dead
     key_count: int | None = None  # None if the node runs version 0.2
     known_shard_ids: tuple[int, ...] = ()  # the cluster ids of the shards that the node knows
     is_held: bool = False  # true if the node is a restored shard that waits for RAFT MEET
+    has_missing_shards: bool = False  # true if no node is known for some slots
+
+    @property
+    def is_blank(self) -> bool:
+        """True if the node has no Raft configuration."""
+        return not self.members
+
+    def member_with_id(self, node_id: NodeId) -> ListedMember | None:
+        """Return the member with this id in the probed node's configuration, or None."""
+        return next((member for member in self.members if member.node_id == node_id), None)
+
+    def member_named(self, name: str) -> ListedMember | None:
+        """Return the member with this name in the probed node's configuration, or None."""
+        return next((member for member in self.members if member.name == name), None)
 
 
 def is_other_shard(result: ProbeResult, identity: NodeIdentity) -> bool:
@@ -153,32 +181,68 @@ def is_other_shard(result: ProbeResult, identity: NodeIdentity) -> bool:
 def parse_probe_result(reply: Reply) -> ProbeResult | None:
     """Parse the reply to `INFO raft`; return None for any other kind of reply.
 
-    The reply consists of `name:value` lines. A node that lists no first member (`member0`) is
-    blank: it has no Raft configuration. `founds_without` lists the -join addresses that the
-    operator has declared dead, and `other_groups` the cluster ids of the shards that the node
-    knows.
+    `leto.server.admin.info` explains the fields.
     """
     text = reply.text if isinstance(reply, Verbatim) else reply
     if not isinstance(text, bytes):
         return None
-    fields = dict(line.partition(b":")[::2] for line in text.split(b"\r\n"))
-    node_id, key_count = parse_hex_id(fields.get(b"node_id", b"")), fields.get(b"keys", b"")
-    excluded = fields.get(b"founds_without", b"").decode("utf-8", "replace")
-    shard_ids = fields.get(b"other_groups", b"")
+    fields = _split_fields(text.decode("utf-8", "replace").split("\r\n"), ":")
+    excluded, shard_ids = fields.get("founds_without", ""), fields.get("other_groups", "")
+    last_term, last_index = (
+        _parse_count(fields.get("last_log_term", "")),
+        _parse_count(fields.get("last_log_index", "")),
+    )
     return ProbeResult(
-        cluster_id=ClusterId(parse_hex_id(fields.get(b"cluster_id", b"")) or NO_CLUSTER),
-        node_id=None if node_id is None else NodeId(node_id),
-        peer_address=fields.get(b"peer_address", b"").decode("utf-8", "replace"),
-        leader_address=fields.get(b"leader_address", b"").decode("utf-8", "replace"),
-        is_leader=fields.get(b"raft_role") == b"leader",
-        is_blank=b"member0" not in fields,
+        cluster_id=ClusterId(_parse_node_id(fields.get("cluster_id", "")) or NO_CLUSTER),
+        node_id=_parse_node_id(fields.get("node_id", "")),
+        damaged_node_id=_parse_node_id(fields.get("damaged_node_id", "")),
+        peer_address=fields.get("peer_address", ""),
+        leader_name=fields.get("leader", ""),
+        leader_address=fields.get("leader_address", ""),
+        is_leader=fields.get("raft_role") == "leader",
+        last_log_id=None
+        if last_term is None or last_index is None
+        else EntryId(last_term, last_index),
+        members=_parse_members(fields),
+        is_configuration_forced=fields.get("configuration_is_forced") == "1",
         excluded_targets=tuple(excluded.split(",")) if excluded else (),
-        key_count=int(key_count) if key_count.isdigit() else None,
-        is_held=b"held" in fields,
+        key_count=_parse_count(fields.get("keys", "")),
+        is_held="held" in fields,
+        has_missing_shards="has_missing_shards" in fields,
         known_shard_ids=tuple(
-            [parse_hex_id(text) or NO_CLUSTER for text in shard_ids.split(b",") if text]
+            [_parse_node_id(hex_id) or NO_CLUSTER for hex_id in shard_ids.split(",") if hex_id]
         ),
     )
+
+
+def _parse_members(fields: dict[str, str]) -> tuple[ListedMember, ...]:
+    """Parse the fields `member0`, `member1` and so on."""
+    members: list[ListedMember] = []
+    while (line := fields.get(f"member{len(members)}")) is not None:
+        subfields = _split_fields(line.split(","), "=")
+        members.append(
+            ListedMember(
+                name=subfields.get("name", ""),
+                node_id=_parse_node_id(subfields.get("id", "")) or NO_NODE,
+                peer_address=subfields.get("address", ""),
+                client_address=subfields.get("client_address", ""),
+            )
+        )
+    return tuple(members)
+
+
+def _split_fields(items: list[str], separator: str) -> dict[str, str]:
+    parts = [item.partition(separator) for item in items]
+    return {name: value for name, _, value in parts}
+
+
+def _parse_count(text: str) -> int | None:
+    return parse_integer(text.encode())
+
+
+def _parse_node_id(text: str) -> NodeId | None:
+    value = parse_hex_id(text.encode())
+    return None if value is None else NodeId(value)
 
 
 def parse_hex_id(text: bytes) -> int | None:

@@ -8,7 +8,8 @@ A replacement has three steps:
        `replacing` to `last-repair`. The node then catches up like any new member. A state machine
        on disk is set aside first.
 
-After a crash, the node repeats steps 2 and 3.
+After a crash, the node repeats steps 2 and 3. If a forced recovery has removed the old member
+meanwhile, step 3 names the old files `excluded-*`, and the node then joins like a new one.
 
 Invariants:
     1. While `replacing` exists, the node starts no Raft core and opens no link.
@@ -18,11 +19,13 @@ Invariants:
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, TypeAlias
 
 import attrs
 
-from leto.raft.types import NodeId
+from leto.raft.types import EntryId, NodeId
+from leto.salvage.scan import CannotSalvage, LogScan
 from leto.server.host.disk_queue import DiskJobs
 from leto.server.host.host import EXIT_BAD_DATA, Host
 from leto.server.host.identity import NodeIdentity
@@ -32,6 +35,7 @@ from leto.server.log.machine_files import MachineFiles
 from leto.server.log.repair.replace_request import ReplaceRequest
 from leto.server.log.repair.state import (
     DAMAGED_PREFIX,
+    EXCLUDED_PREFIX,
     LAST_REPAIR_FILE,
     PARTIAL_RECORD_FILE,
     REPLACING_FILE,
@@ -75,6 +79,8 @@ class Startup:
     _files: tuple[FileFound, ...]
     _machine_files: MachineFiles | None
     _on_opened: Callable[[Opened, NodeIdentity], None]
+    _is_scanning: bool = attrs.field(default=False, init=False)
+    _after_scan: Callable[[], None] | None = attrs.field(default=None, init=False)
 
     def run(self) -> None:
         """Read the data directory, and then call `on_opened` or stop the node."""
@@ -85,7 +91,7 @@ class Startup:
         if isinstance(outcome, str):
             self._host.stop(EXIT_BAD_DATA, outcome)
         elif isinstance(outcome, RepairRecord):
-            ReplaceRequest(self._host, self._state, outcome, self._on_replaced).send()
+            self._request_replacement(outcome)
         else:
             self._on_opened(*outcome)
 
@@ -163,34 +169,82 @@ class Startup:
         yield (Rename(REPLACING_FILE, LAST_REPAIR_FILE), SyncDirectory())
         return (yield from self._boot())
 
-    def _on_replaced(self, record: RepairRecord, cluster_id: ClusterId) -> None:
-        """Create an empty log for the new node id, now that the cluster has committed the
-        replacement.
+    def _request_replacement(self, record: RepairRecord) -> None:
+        """Ask the leader for a replacement, and examine the damaged log if that takes a while."""
+        excluded_prefix = f"{EXCLUDED_PREFIX}{record.old_id:016x}-"
+
+        def store_last_intact_id(entry_id: EntryId | None) -> None:
+            self._state.last_intact_id = entry_id
+            self._is_scanning = False
+            if self._after_scan is not None:
+                self._after_scan()
+
+        def scan_log() -> None:
+            self._is_scanning = True
+            self._host.disk_queue.submit_all(self._find_last_intact_id(), store_last_intact_id)
+
+        ReplaceRequest(
+            self._host,
+            self._state,
+            record,
+            on_replaced=partial(self._replace_log, record, DAMAGED_PREFIX),
+            on_excluded=partial(self._replace_log, record, excluded_prefix),
+            on_waiting=scan_log,
+        ).send()
+
+    def _find_last_intact_id(self) -> DiskJobs[EntryId | None]:
+        """Return the id of the newest entry that `leto repair` could get from the damaged log.
+
+        An operator needs it to choose between that command and RAFT RECOVER.
+        """
+        segments = [
+            (number, file)
+            for file in self._files
+            if (number := segment_number(file.name)) is not None
+        ]
+        for number, file in sorted(segments, key=lambda segment: segment[0], reverse=True):
+            (content,) = yield (ReadAt(file.name, 0, file.size_bytes),)
+            scan = LogScan()
+            try:
+                scan.add_segment(number, content)
+            except CannotSalvage:
+                return None
+            scan.finish()
+            if scan.entries:
+                return max([*scan.entries, *[mark.last_included for mark in scan.snapshots]])
+        return None
+
+    def _replace_log(self, record: RepairRecord, prefix: str, cluster_id: ClusterId) -> None:
+        """Create an empty log for the new node id, now that the old id is no longer a member.
 
         If the state machine has files of its own, they are set aside first.
         """
+        if self._is_scanning:  # the scan still needs the old files under their names
+            self._after_scan = partial(self._replace_log, record, prefix, cluster_id)
+            return
 
         def replace_log() -> None:
-            self._host.disk_queue.submit_all(self._create_log(record, cluster_id), self._on_outcome)
+            jobs = self._create_log(record, prefix, cluster_id)
+            self._host.disk_queue.submit_all(jobs, self._on_outcome)
 
         if self._machine_files is None:
             replace_log()
         else:
             self._machine_files.set_aside(replace_log)
 
-    def _create_log(self, record: RepairRecord, cluster_id: ClusterId) -> DiskJobs[_Outcome]:
-        """Set the old files aside, and create the empty log of the new member."""
+    def _create_log(
+        self, record: RepairRecord, prefix: str, cluster_id: ClusterId
+    ) -> DiskJobs[_Outcome]:
+        """Add `prefix` to the names of the old files, and create the log of the new member."""
         settings, state = self._host.settings, self._state
-        kept_names = [*self._find_damaged_files()]
+        kept_names = [file.name for file in self._files if file.name.startswith(prefix)]
         disk_operations: list[DiskOperation] = []
         for file_name in filter(is_wal_or_snapshot_file, [file.name for file in self._files]):
-            if DAMAGED_PREFIX + file_name in kept_names:
-                disk_operations.append(
-                    Delete(file_name)
-                )  # a remnant of an interrupted attempt at the new log
+            if prefix + file_name in kept_names:  # an interrupted attempt has left this one
+                disk_operations.append(Delete(file_name))
             else:
-                disk_operations.append(Rename(file_name, DAMAGED_PREFIX + file_name))
-                kept_names.append(DAMAGED_PREFIX + file_name)
+                disk_operations.append(Rename(file_name, prefix + file_name))
+                kept_names.append(prefix + file_name)
         yield (*disk_operations, SyncDirectory())
         opened = create_log(
             Recovered(),
@@ -201,7 +255,8 @@ class Startup:
         yield opened.steps
         opened.log.synced(opened.log.end)
         yield (Rename(REPLACING_FILE, LAST_REPAIR_FILE), SyncDirectory())
-        state.wait_reason, state.damaged_files = "", tuple(kept_names)
+        state.wait_reason, state.last_intact_id = "", None
+        state.damaged_files = tuple(kept_names) if prefix == DAMAGED_PREFIX else ()
         return opened, NodeIdentity(settings, record.new_id, opened.log.incarnation, cluster_id)
 
     def _find_damaged_files(self) -> tuple[str, ...]:

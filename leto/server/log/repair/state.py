@@ -4,6 +4,7 @@
     last-repair     the last replacement or rewrite, kept for the operator
     repair.partial  one of those two while it is being written; deleted at the next start
     damaged-*       the old log and snapshot, kept until the new member has caught up
+    excluded-*      the same, but never deleted: they may have writes that a forced recovery lost
 
 Older releases ignore these files.
 """
@@ -14,7 +15,7 @@ from zlib import crc32
 
 import attrs
 
-from leto.raft.types import NodeId
+from leto.raft.types import EntryId, Micros, NodeId
 from leto.server.settings import Settings
 from leto.wal import DiskOperation, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
 from leto.wire import ClusterId
@@ -22,7 +23,10 @@ from leto.wire import ClusterId
 REPLACING_FILE: Final = "replacing"
 LAST_REPAIR_FILE: Final = "last-repair"
 DAMAGED_PREFIX: Final = "damaged-"
+EXCLUDED_PREFIX: Final = "excluded-"
 PARTIAL_RECORD_FILE: Final = "repair.partial"
+
+_REQUEST_LIFETIME_US: Final = 10_000_000  # a waiting node repeats its request much more often
 
 
 @attrs.frozen(kw_only=True)
@@ -65,18 +69,27 @@ class RepairState:
     Attributes:
         last: The repair that is under way, or else the last one, or None if there never was one.
         wait_reason: Why the leader has not replaced this node yet; empty unless it waits for that.
+        last_intact_id: The newest entry in the damaged log of a node that waits; None if unknown.
         damaged_files: The names of the files that a replacement has set aside.
         is_rewriting: Whether the node is replacing damaged or deleted files from its memory.
         is_directory_deleted: Whether the data directory is gone, so that nothing can be stored.
         checked_at_ms: The Unix time at which this process last finished a check of all files.
+        requested_at: When each other member last asked this node to have it replaced.
     """
 
     last: RepairRecord | None = None
     wait_reason: str = ""
+    last_intact_id: EntryId | None = None
     damaged_files: tuple[str, ...] = ()
     is_rewriting: bool = False
     is_directory_deleted: bool = False
     checked_at_ms: int | None = None
+    requested_at: dict[NodeId, Micros] = attrs.field(factory=dict[NodeId, Micros])
+
+    def is_member_waiting(self, node_id: NodeId, now: Micros) -> bool:
+        """Return whether another member has recently asked to be replaced."""
+        requested_at = self.requested_at.get(node_id)
+        return requested_at is not None and now - requested_at < _REQUEST_LIFETIME_US
 
     @property
     def count(self) -> int:

@@ -187,10 +187,7 @@ def test_a_cluster_that_would_not_survive_the_next_loss_names_who_is_missing(wor
     third.kill()
     world.run(3_000)
 
-    text = (
-        "the loss of one more node stops all writes: start id3; to replace a node that has lost its"
-        " disk, first send LEAVE id3"
-    )
+    text = "the loss of one more node stops all writes: start id3"
     assert [text, text] == [warnings(machine)["survives_no_loss"] for machine in (first, second)]
     assert f"warning0:{text}" in str(world.client(first).execute("INFO health"))
 
@@ -203,7 +200,7 @@ def test_without_a_majority_the_remedy_is_one_that_works_then(world):
 
     text = warnings(first)["no_majority"]
     assert "start id2 and id3" in text
-    assert "RAFT RECOVER LOST id2 id3" in text
+    assert "run leto recover" in text
     assert "LEAVE" not in str(warnings(first))
 
     assert OK == world.client(first).execute("RAFT RECOVER LOST id2 id3")

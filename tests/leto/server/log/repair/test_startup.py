@@ -332,17 +332,20 @@ def test_a_node_that_may_not_repair_itself_exits_and_changes_nothing(machines, s
     assert sorted(victim.files) == names
 
 
-def test_a_node_exits_if_its_leader_is_too_old_to_replace_it(world, machines):
+def test_a_node_waits_while_its_leader_is_too_old_to_replace_it(world, machines):
     leader, _, victim = machines
     unknown = ErrorReply("ERR unknown subcommand 'REPLACE'. Try RAFT HELP.")
     handlers = leader.node.status.clients.dispatcher.handlers
+    serve_raft = handlers["raft"]
     handlers["raft"] = lambda connection, _request: connection.reply(unknown)
 
     restart_with_flipped_bit(victim, b"one-value")
-    world.run_until(lambda: victim.has_ended)
+    world.run(3_000)
+    assert "too old" in victim.node.status.repair_state.wait_reason
+    handlers["raft"] = serve_raft
 
-    assert victim.exit_code == 4
-    assert kept_files(victim) == []
+    wait_until_repaired(victim)
+    assert_is_voter_with_all_data(victim, machines)
 
 
 def test_a_node_whose_id_cannot_be_read_exits(machines):
