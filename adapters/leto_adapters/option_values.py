@@ -356,6 +356,10 @@ _TIME_UNITS_US: Final = {
     **dict.fromkeys(("m", "min", "minute", "minutes"), 60_000_000),
     **dict.fromkeys(("h", "hour", "hours"), 3_600_000_000),
     **dict.fromkeys(("d", "day", "days"), 86_400_000_000),
+    **dict.fromkeys(("w", "week", "weeks"), 7 * 86_400_000_000),
+    # The longest month and year, so that a retention period is never shorter than was meant.
+    **dict.fromkeys(("mo", "month", "months"), 31 * 86_400_000_000),
+    **dict.fromkeys(("y", "year", "years"), 366 * 86_400_000_000),
 }
 
 

@@ -2,9 +2,10 @@
 
 Invariants:
     1. No file expires that is needed to restore a moment within the retention period.
-    2. The newest backup never expires.
+    2. The newest backup never expires, and neither does the newest intact one.
 """
 
+from collections.abc import Container
 from typing import Final
 
 import attrs
@@ -31,11 +32,12 @@ class ArchivedBackup:
 
 @attrs.frozen(kw_only=True)
 class ArchivedLog:
-    """A file with consecutive entries from `first_index` on."""
+    """A file with consecutive entries from `first_index` on, last written at `modified_ms`."""
 
     file_name: str
     first_index: Index
     size_bytes: int
+    modified_ms: int = 0
 
 
 @attrs.frozen
@@ -75,12 +77,16 @@ class Catalog:
         age_ms = unix_ms - newest.unix_ms
         return log_bytes >= log_bytes_max or age_ms >= min(BACKUP_INTERVAL_MS, retention_ms)
 
-    def expired_file_names(self, oldest_needed_ms: int) -> list[str]:
+    def expired_file_names(
+        self, oldest_needed_ms: int, damaged_names: Container[str] = ()
+    ) -> list[str]:
         """Return the files that no restore to the time `oldest_needed_ms` or later would read.
 
-        The newest backup before that time is kept, with the log files that follow it.
+        The newest intact backup before that time is kept, with the log files that follow it.
         """
         old_backups = [backup for backup in self.backups if backup.unix_ms < oldest_needed_ms]
+        while old_backups and old_backups[-1].file_name in damaged_names:
+            old_backups.pop()
         if not old_backups:
             return []
         oldest_kept = old_backups[-1]
@@ -89,3 +95,17 @@ class Catalog:
             *[backup.file_name for backup in old_backups[:-1]],
             *[log.file_name for log in self.logs[:expired_log_count]],
         ]
+
+    def logs_to_replace_by_backup(self, oldest_needed_ms: int, free_bytes: int) -> list[str]:
+        """Return the log files to delete if the disk is too full for the next backup.
+
+        Log files expire only after a later backup, so a full disk would otherwise stay full. They
+        are given up when all of them are older than `oldest_needed_ms`, and only if a backup of the
+        last one's size then fits.
+        """
+        if any(log.size_bytes and log.modified_ms >= oldest_needed_ms for log in self.logs):
+            return []
+        needed_bytes = self.backups[-1].size_bytes if self.backups else 0
+        if free_bytes + sum([log.size_bytes for log in self.logs]) < needed_bytes:
+            return []
+        return [log.file_name for log in self.logs]

@@ -1,20 +1,20 @@
 """The format of an archive's log files, which hold checksummed batches of committed entries.
 
-A *run* is a sequence of files without a gap between them. A batch's *clock correction* is the
-offset from the entries' timestamps to Unix time.
+A *run* is a sequence of entries without a gap. A batch's *clock correction* is the offset from the
+entries' timestamps to Unix time.
 
     file:   "leto-archive 1 <first index of the run>" | newline | batch | batch | ...
     batch:  checksum (4 bytes) | size (8) | last index (8) | clock correction (8) | entries
 
 The entries of a file are consecutive. A file is only appended to, and never again after a failure
-or a restart. So a reader ignores everything from the first bad batch on: either that is a torn
-write and the next file repeats the entries, or the replay notices that they are missing.
+or a restart. So a crash can leave a *torn end*: a last batch that is cut short, or that ends in
+zeros. That loses nothing, because the node archives those entries again in its next file. Any other
+bad batch is *damage*. A reader reports it, and continues with the next intact batch.
 """
 
 import re
-from collections.abc import Iterator
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 from zlib import crc32
 
 import attrs
@@ -25,8 +25,13 @@ from leto.raft.types import Index
 from leto.wire.values import U32, Parts, Reader, put_entries, read_entries
 
 _FILE_HEADER: Final = re.compile(rb"leto-archive 1 (\d{1,20})\n")
+_TORN_FILE_HEADER: Final = re.compile(rb"leto-archive 1 \d{0,20}")
 _BATCH_FIELDS: Final = Struct(">QQq")  # size of the entries, last index, clock correction
 _BATCH_HEADER_BYTES: Final = U32.size + _BATCH_FIELDS.size
+# A batch's header, followed by the number of its entries, and the term and index of the first one.
+_BATCH_START: Final = Struct(">IQQqIQQ")
+# The size and the last index of a batch: both are small, and neither is zero.
+_PLAUSIBLE_FIELDS: Final = re.compile(rb"\0{3}(?!\0{5}).{5}\0(?!\0{7})", re.DOTALL)
 
 
 @attrs.frozen
@@ -47,12 +52,43 @@ class Batch:
         return sum([entry.size_bytes for entry in self.entries])
 
 
+class StoredBatch(NamedTuple):
+    """An intact batch in a file, whose entries have not been decoded yet."""
+
+    first_index: Index
+    last_index: Index
+    correction_ms: int
+    body: memoryview
+
+    def decode(self) -> Batch:
+        """Decode the entries."""
+        return Batch(read_entries(Reader(bytes(self.body))), self.correction_ms)
+
+
 @attrs.frozen
 class LogEnd:
     """The extent of an archive's latest run, from `run_first_index` to `last_index`."""
 
     run_first_index: Index
     last_index: Index
+
+
+@attrs.frozen(kw_only=True)
+class LogFile:
+    """The contents of a log file.
+
+    Attributes:
+        batches: All intact batches, including those that follow damage.
+        damaged_offsets: The position of each stretch of damage.
+        is_end_damaged: Whether there is damage after the last intact batch, so that the index of
+            the file's last entry is unknown.
+        intact_end: The extent of the run up to the first damage; None if no batch precedes it.
+    """
+
+    batches: tuple[StoredBatch, ...]
+    damaged_offsets: tuple[int, ...]
+    is_end_damaged: bool
+    intact_end: LogEnd | None
 
 
 def encode_file_header(run_first_index: Index) -> bytes:
@@ -69,33 +105,84 @@ def encode_batch(batch: Batch) -> bytes:
     return U32.pack(crc32(body, crc32(fields))) + fields + body
 
 
-def decode_batches(content: bytes, after_index: Index = 0) -> Iterator[Batch]:
-    """Yield the intact batches of a file that have an entry after `after_index`."""
-    for last_index, correction_ms, body in _intact_batches(content):
-        if last_index > after_index:
-            yield Batch(read_entries(Reader(bytes(body))), correction_ms)
+def scan_log_file(content: bytes) -> LogFile:
+    """Verify the checksums in a log file, and return its intact batches and its damage."""
+    view, header = memoryview(content), _FILE_HEADER.match(content)
+    batches: list[StoredBatch] = []
+    offset = 0 if header is None else _read_batches(view, header.end(), batches)
+    intact_end = None
+    if header is not None and batches:
+        # The header has no checksum, so do not trust an impossible index.
+        intact_end = LogEnd(min(int(header[1]), batches[0].first_index), batches[-1].last_index)
+    damaged_offsets: list[int] = []
+    is_end_damaged = False
+    while offset < len(content):
+        next_offset = _find_next_batch(view, offset, batches[-1].last_index + 1 if batches else 0)
+        if next_offset is None:
+            is_end_damaged = not _is_torn_end(content, offset)
+            if is_end_damaged:
+                damaged_offsets.append(offset)
+            break
+        damaged_offsets.append(offset)
+        offset = _read_batches(view, next_offset, batches)
+    return LogFile(
+        batches=tuple(batches),
+        damaged_offsets=tuple(damaged_offsets),
+        is_end_damaged=is_end_damaged,
+        intact_end=intact_end,
+    )
 
 
-def find_log_end(content: bytes) -> LogEnd | None:
-    """Return the extent of the run that ends with this file, or None if it has no intact batch."""
-    header = _FILE_HEADER.match(content)
-    last_indexes = [last_index for last_index, _, _ in _intact_batches(content)]
-    return LogEnd(int(header[1]), last_indexes[-1]) if header and last_indexes else None
+def _read_batches(view: memoryview, offset: int, batches: list[StoredBatch]) -> int:
+    """Append the consecutive intact batches at `offset` to `batches`, and return their end."""
+    while (batch := _read_batch(view, offset)) is not None:
+        batches.append(batch)
+        offset += _BATCH_HEADER_BYTES + len(batch.body)
+    return offset
 
 
-def _intact_batches(content: bytes) -> Iterator[tuple[Index, int, memoryview]]:
-    """Yield the last index, correction and encoded entries of each batch before any bad one."""
-    header = _FILE_HEADER.match(content)
-    if header is None:
-        return
-    view, offset = memoryview(content), header.end()
-    while offset + _BATCH_HEADER_BYTES <= len(content):
-        (checksum,) = U32.unpack_from(content, offset)
-        size_bytes, last_index, correction_ms = _BATCH_FIELDS.unpack_from(
-            content, offset + U32.size
-        )
-        end_offset = offset + _BATCH_HEADER_BYTES + size_bytes
-        if end_offset > len(content) or crc32(view[offset + U32.size : end_offset]) != checksum:
-            return
-        yield last_index, correction_ms, view[offset + _BATCH_HEADER_BYTES : end_offset]
-        offset = end_offset
+def _read_batch(view: memoryview, offset: int) -> StoredBatch | None:
+    """Return the batch at `offset`, or None if it is not intact."""
+    if offset + _BATCH_START.size > len(view):
+        return None
+    checksum, size_bytes, last_index, correction_ms, count, _term, first_index = (
+        _BATCH_START.unpack_from(view, offset)
+    )
+    end = offset + _BATCH_HEADER_BYTES + size_bytes
+    if first_index + count != last_index + 1 or end > len(view):
+        return None
+    if crc32(view[offset + U32.size : end]) != checksum:
+        return None
+    return StoredBatch(
+        first_index, last_index, correction_ms, view[offset + _BATCH_HEADER_BYTES : end]
+    )
+
+
+def _find_next_batch(view: memoryview, bad_offset: int, bad_index: Index) -> int | None:
+    """Return the offset of the first intact batch after a bad one that starts with `bad_index`."""
+    position = bad_offset + U32.size + 1
+    while match := _PLAUSIBLE_FIELDS.search(view, position):
+        batch = _read_batch(view, match.start() - U32.size)
+        # A client's value inside the bad batch may look like a batch. It must not replace it.
+        if batch is not None and batch.first_index > bad_index:
+            return match.start() - U32.size
+        position = match.start() + 1
+    return None
+
+
+def _is_torn_end(content: bytes, offset: int) -> bool:
+    """Return whether an interrupted write explains the bad bytes from `offset` to the end."""
+    written = content[offset:].rstrip(b"\0")
+    if offset == 0:
+        return b"leto-archive 1 ".startswith(written) or bool(_TORN_FILE_HEADER.fullmatch(written))
+    if len(written) < _BATCH_START.size:
+        return True
+    checksum, size_bytes, last_index, correction_ms, count, _term, first_index = (
+        _BATCH_START.unpack_from(written)
+    )
+    if first_index + count != last_index + 1 or _BATCH_HEADER_BYTES + size_bytes <= len(written):
+        return False
+    # The batch seems to be cut short. But it is complete if only its size is wrong.
+    body = content[offset + _BATCH_HEADER_BYTES :]
+    corrected_fields = _BATCH_FIELDS.pack(len(body), last_index, correction_ms)
+    return int(checksum) != crc32(body, crc32(corrected_fields))

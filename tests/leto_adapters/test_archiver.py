@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import random
+import shutil
 from contextlib import asynccontextmanager, closing
 
 import pytest
@@ -14,12 +15,16 @@ from leto.server.addresses import Address
 from leto.server.admin.health import find_conditions
 from leto.server.world import Port
 from leto_adapters.archive import archiver as archiver_module
+from leto_adapters.archive import backups as backups_module
+from leto_adapters.archive import disk as disk_module
+from leto_adapters.archive import entries as entries_module
 from leto_adapters.archive.archiver import Archiver
-from leto_adapters.archive.folders import Folder, find_folders
+from leto_adapters.archive.folders import find_folders
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.archive.settings import ArchiveSettings
 from leto_adapters.commands import restore
 from leto_adapters.commands.check import check_directory
+from leto_adapters.commands.histories import survey
 from leto_adapters.directory import DataDirectory
 from leto_adapters.listening import listen
 from leto_adapters.runtime import Runtime
@@ -27,22 +32,24 @@ from leto_adapters.runtime import Runtime
 
 @pytest.fixture(autouse=True)
 def _hurry(monkeypatch):
-    monkeypatch.setattr(archiver_module, "WRITE_INTERVAL_S", 0.01)
-    monkeypatch.setattr(archiver_module, "RETRY_INTERVAL_S", 0.01)
+    monkeypatch.setattr(entries_module, "WRITE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(entries_module, "BARRIER_INTERVAL_S", 0.05)
+    monkeypatch.setattr(backups_module, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(disk_module, "RETRY_INTERVAL_S", 0.01)
     monkeypatch.setattr(archiver_module, "STOP_TIMEOUT_S", 50)
 
 
 @pytest.fixture
 def node(tmp_path, free_ports):
     @asynccontextmanager
-    async def run(*, is_archiving=True):
+    async def run(*, is_archiving=True, seed=1):
         port, peer_port = free_ports
         settings = Settings(
             name="a", listen=f"127.0.0.1:{port}", peer_bind=f"127.0.0.1:{peer_port}"
         )
         archive = ArchiveSettings(directory=tmp_path / "archive", retention_ms=3_600_000)
         archiver = Archiver(archive, tmp_path / "data", lambda: server.status)
-        server = Server(settings, random.Random(1), archiver.on_applied)
+        server = Server(settings, random.Random(seed), archiver.on_applied)
         with closing(DataDirectory(tmp_path / "data")) as directory:
             runtime = Runtime(server, directory, {Port.CLIENT: listen(Address("127.0.0.1", port))})
             serving = asyncio.create_task(
@@ -120,7 +127,7 @@ async def test_a_failing_archive_is_reported_and_resumes(
     async with node() as (client, status):
         await until(lambda: status.last_backup_at_ms)
         with monkeypatch.context() as patch:
-            patch.setattr(archiver_module, "PENDING_BYTES_MAX", pending_bytes_max)
+            patch.setattr(entries_module, "PENDING_BYTES_MAX", pending_bytes_max)
             patch.setattr(LogWriter, "_write_durably", fail)
             await write(client, status, "one")
             during_failure = await write(client, status, "two")
@@ -136,7 +143,7 @@ async def test_a_failing_archive_is_reported_and_resumes(
 
 
 async def test_an_archive_on_the_disk_of_the_data_leaves_room_for_the_node(node, monkeypatch):
-    monkeypatch.setattr(archiver_module, "_SHARED_DISK_RESERVE_BYTES", 1 << 60)
+    monkeypatch.setattr(disk_module, "_SHARED_DISK_RESERVE_BYTES", 1 << 60)
 
     async with node() as (client, status):
         await until(lambda: status.archive_error)
@@ -145,22 +152,93 @@ async def test_an_archive_on_the_disk_of_the_data_leaves_room_for_the_node(node,
         assert await client.set("key", 1)
 
 
-def test_old_folders_expire_only_if_they_are_of_this_node_and_it_has_a_backup(tmp_path):
-    own, earlier, foreign = [
-        Folder.for_node(tmp_path, name, cluster_id, 1)
-        for name, cluster_id in (("a", 2), ("a", 1), ("b", 1))
-    ]
-    for folder in (own, earlier, foreign):
-        folder.create()
-    for folder in (earlier, foreign):
-        folder.backup_path(1, 0).touch()
-        os.utime(folder.backup_path(1, 0), (100, 100))
+async def test_an_idle_node_records_up_to_when_its_archive_is_complete(node, tmp_path):
+    async with node() as (client, status):
+        await until(lambda: status.last_backup_at_ms)
+        await write(client, status, "one")
+        moment_ms = status.log_clock.unix_time_ms() + 20
+        (folder,) = find_folders(tmp_path / "archive")
+        await until(lambda: folder.read_record().complete_until_ms >= moment_ms)
 
-    own.delete_expired(200_000)
-    assert earlier.path.exists()
-    own.backup_path(1, 0).touch()
-    own.delete_expired(100_000)
-    assert earlier.path.exists()
-    own.delete_expired(200_000)
+    flags = [f"--before={moment_ms}", f"-raftdir={tmp_path / 'new'}", "-id=b"]
+    assert 0 == restore.main([str(tmp_path / "archive"), *flags])
+    assert "1 keys" in check_directory(tmp_path / "new")["snapshot"]
 
-    assert [own, foreign] == find_folders(tmp_path)
+
+@pytest.mark.parametrize("pattern, marker", [("entries-*", b"two"), ("*.backup", b"leto-kv")])
+async def test_damage_is_reported_and_followed_by_a_backup(
+    node, tmp_path, monkeypatch, pattern, marker
+):
+    monkeypatch.setattr(backups_module, "VERIFICATION_INTERVAL_S", 0.02)
+    async with node() as (client, status):
+        await until(lambda: status.last_backup_at_ms)
+        for key in ("one", "two", "three"):
+            next_index = await write(client, status, key)
+        (folder,) = find_folders(tmp_path / "archive")
+        await until(lambda: folder.read_record().complete_index == next_index - 1)
+        (path,) = [path for path in folder.path.glob(pattern) if marker in path.read_bytes()]
+
+        with path.open("r+b") as file:
+            os.pwrite(file.fileno(), b"X", path.read_bytes().index(marker))
+
+        await until(lambda: len(backup_indexes(tmp_path)) >= 2)
+        assert status.archive_damage.startswith(f"{path} is damaged")
+        assert 3 == restored_keys(tmp_path, next_index)
+        path.unlink()
+        await until(lambda: status.archive_damage is None)
+
+
+async def test_a_vanished_archive_is_reported_even_after_a_restart(node, tmp_path):
+    async with node() as (client, status):
+        await until(lambda: status.last_backup_at_ms)
+        (tmp_path / "archive").rename(tmp_path / "unmounted")
+        await until(lambda: "has vanished" in (status.archive_error or ""))
+    async with node() as (client, status):
+        await until(lambda: "has vanished" in (status.archive_error or ""))
+        next_index = await write(client, status, "one")
+        assert not (tmp_path / "archive").exists()
+
+        (tmp_path / "unmounted").rename(tmp_path / "archive")
+        await until(lambda: status.archive_error is None)
+
+    assert 1 == restored_keys(tmp_path, next_index)
+
+
+async def test_a_full_disk_gets_a_new_backup_in_place_of_its_expired_log(
+    node, tmp_path, monkeypatch
+):
+    async with node() as (client, status):
+        await until(lambda: status.last_backup_at_ms)
+        for _ in range(3):
+            await client.set("key", bytes(10_000))
+    (folder,) = find_folders(tmp_path / "archive")
+    (backup,) = folder.read_catalog().backups
+    (folder.path / backup.file_name).rename(folder.backup_path(backup.index, 1000))
+    for path in folder.path.iterdir():
+        os.utime(path, (1, 1))
+
+    def check_space(_disk, _reserve_bytes):
+        if sum(log.size_bytes for log in folder.read_catalog().logs) > 30_000:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(disk_module.ArchiveDisk, "check_shared_disk", check_space)
+    async with node() as (client, status):
+        await until(lambda: status.last_backup_at_ms > 1000 and status.archive_error is None)
+        next_index = await write(client, status, "other")
+
+    assert 2 == restored_keys(tmp_path, next_index)
+
+
+async def test_a_restored_node_records_its_predecessor(node, tmp_path):
+    async with node() as (_, status):
+        await until(lambda: status.last_backup_at_ms)
+    (old,) = find_folders(tmp_path / "archive")
+    shutil.rmtree(tmp_path / "data")
+    assert 0 == restore.main([str(old.path), f"-raftdir={tmp_path / 'data'}", "-id=a"])
+
+    async with node(seed=2) as (_, status):
+        await until(lambda: status.last_backup_at_ms)
+
+    (new,) = set(find_folders(tmp_path / "archive")) - {old}
+    assert old.cluster_id == new.read_record().predecessor_id
+    assert [str(new.path)] == [each.path for each in survey([tmp_path / "archive"])]

@@ -1,7 +1,11 @@
 """`leto restore` and `leto inspect` with archives, and with the directory of a stopped node."""
 
+import json
+import os
+
 import pytest
 
+from leto.archive.folder_record import FolderRecord
 from leto.archive.log_files import Batch
 from leto.archive.replay import Cutoff, replay
 from leto.kv import KeyValueMachine
@@ -9,8 +13,9 @@ from leto.kv.sharding.changes import merge_rows_command
 from leto.kv.sharding.shard_map import Shard
 from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
-from leto_adapters.commands import inspect, restore
+from leto_adapters.commands import check, inspect, restore
 from leto_adapters.commands.backup_file import write_backup
+from leto_adapters.commands.histories import survey
 from leto_adapters.commands.stored_node import open_stopped_directory, read_log, read_snapshot
 from tests.support.stored_logs import append, command, flip, log_files, store
 
@@ -55,7 +60,7 @@ def restored_counter(tmp_path):
         assert all(path.is_file() for path in new.iterdir())
         with open_stopped_directory(new) as directory:
             machine = read_snapshot(directory, read_log(directory).outcome.head.snapshot)
-        return int(machine.read((b"GET", b"n"), 0))
+        return int(machine.read((b"GET", b"n"), 0) or 0)
 
     return run
 
@@ -140,6 +145,145 @@ def test_a_slot_selects_the_shard_although_a_node_has_a_folder_from_before_the_s
         back_up(folder, 2, machine=machine)
 
     assert 3 == restored_counter(archive, "--before-index=5", "--slot=16383")
+
+
+def damage_entry(folder, text):
+    """Flip a bit in the last log entry that contains `text`, and return its file."""
+    path = next(path for path in sorted(folder.path.glob("*.log")) if text in path.read_bytes())
+    path.write_bytes(flip(path.read_bytes(), path.read_bytes().rindex(text)))
+    return path
+
+
+@pytest.mark.parametrize("text, counter", [(b"flushall", 3), (b"100", 0)])
+def test_a_restore_with_losses_needs_acceptance(archive, restored_counter, capsys, text, counter):
+    folder, _ = fill(archive, backups=[1])
+    path = damage_entry(folder, text)
+
+    assert restored_counter(archive) is None
+    output = capsys.readouterr()
+    assert f"warning: {path} is damaged" in output.out
+    assert "has a gap after entry" in output.err
+    assert "--accept-loss" in output.err
+    assert counter == restored_counter(archive, "--accept-loss")
+    assert "later writes are lost" in capsys.readouterr().out
+
+
+def test_a_shorter_folder_does_not_hide_the_loss_in_a_longer_one(archive, restored_counter):
+    damage_entry(fill(archive, node_id=1, backups=[1])[0], b"brief")
+    fill(archive, node_id=2, backups=[1], missing=[5, 6])
+
+    assert restored_counter(archive) is None
+    assert 3 == restored_counter(archive, "--accept-loss")
+
+
+def test_a_truncated_file_is_a_loss_if_the_record_shows_it(archive, restored_counter):
+    folder, _ = fill(archive, backups=[1], missing=[5, 6])
+    folder.write_record(FolderRecord(retention_ms=1, complete_index=6), is_durable=False)
+
+    assert restored_counter(archive) is None
+    assert 1 == check.main([str(archive)])
+
+
+def test_entries_that_were_archived_again_replace_damaged_ones(archive, restored_counter, capsys):
+    folder, _ = fill(archive, backups=[1])
+    damage_entry(folder, b"brief")
+    LogWriter(folder).append([Batch((ENTRIES[2],), 0)])
+
+    assert 100 == restored_counter(archive)
+    assert "is damaged" in capsys.readouterr().out
+
+
+def test_inspect_reports_damage_and_prints_the_entries_behind_it(archive, capsys):
+    path = damage_entry(fill(archive)[0], b"brief")
+
+    assert 1 == inspect.main([str(archive)])
+
+    output = capsys.readouterr()
+    assert "flushall" in output.out
+    assert f"{path} is damaged" in output.err
+
+
+def test_check_prints_the_periods_that_can_be_restored(archive, capsys):
+    folder, _ = fill(archive, backups=(1, 4))
+    assert 0 == check.main([str(archive)])
+    assert "14:01:00.000Z to 2026-01-31T14:06:00.000Z (entries 1 to 6)" in capsys.readouterr().out
+    path = damage_entry(folder, b"brief")
+
+    assert 1 == check.main([str(archive), "--json"])
+
+    (report,) = json.loads(capsys.readouterr().out)["folders"]
+    assert [(1, 2), (4, 6)] == [(p["first_index"], p["last_index"]) for p in report["periods"]]
+    assert report["damage"][0].startswith(f"{path} is damaged")
+    assert not report["has_lost_end"]
+
+
+def test_a_moment_after_the_last_write_is_restored_as_far_as_the_record_reaches(
+    archive, restored_counter, capsys
+):
+    folder, _ = fill(archive)
+    at_1500_ms = AT_1400_MS + 3_600_000
+    record = FolderRecord(retention_ms=1, complete_index=6, complete_until_ms=at_1500_ms)
+    folder.write_record(record, is_durable=False)
+    (restorable,) = survey([archive])
+
+    assert restorable.covers(at_1500_ms)
+    assert not restorable.covers(at_1500_ms + 1)
+    assert restored_counter(archive, f"--before={at_1500_ms + 1}") is None
+    assert "complete only until 2026-01-31T15:00:00.000Z" in capsys.readouterr().err
+    assert 100 == restored_counter(archive, f"--before={at_1500_ms}")
+
+
+def test_the_entries_that_a_forced_recovery_discarded_are_not_restored(archive, restored_counter):
+    fill(archive, node_id=1, backups=[1])
+    survivor, _ = fill(archive, node_id=2, backups=[1], missing=[3, 4, 5, 6])
+    LogWriter(survivor).append([Batch((command(3, 2, "SET n 7", AT_1400_MS + 900_000),), 0)])
+
+    assert 7 == restored_counter(archive)
+
+
+@pytest.mark.parametrize("flag", ["--before=2026-01-31T14:05Z", "--before-index=5"])
+def test_the_folder_of_a_new_shard_supersedes_the_one_from_before_the_split(
+    archive, restored_counter, flag
+):
+    fill(archive, cluster_id=7, backups=[1], missing=[3, 4, 5, 6])
+    folder, _ = fill(archive, cluster_id=8, backups=(), missing=[1, 2])
+    folder.write_record(FolderRecord(retention_ms=1, predecessor_id=7), is_durable=False)
+    machine = state_after(3)
+    rows = [Shard(first_slot=0, shard_id=7), Shard(first_slot=100, shard_id=8)]
+    machine.apply(merge_rows_command(8, rows), 0)
+    back_up(folder, 3, machine=machine)
+
+    assert [range(100, 16384)] == [each.slots for each in survey([archive])]
+    assert [7] == [each.cluster_id for each in survey([archive], before_ms=AT_1400_MS + 90_000)]
+    assert 3 == restored_counter(archive, flag, "--slot=9000")
+
+
+@pytest.mark.parametrize("predecessor_id, last_index", [(0, 2), (7, 6)])
+def test_neither_an_unrelated_cluster_nor_a_trial_restore_supersedes_a_cluster(
+    archive, restored_counter, capsys, predecessor_id, last_index
+):
+    fill(archive, cluster_id=7, backups=[1], missing=range(last_index + 1, 7))
+    folder, _ = fill(archive, cluster_id=8, backups=[3])
+    record = FolderRecord(retention_ms=1, predecessor_id=predecessor_id)
+    folder.write_record(record, is_durable=False)
+
+    assert restored_counter(archive, "--before=2026-01-31T14:05Z") is None
+    assert "Name one of these folders" in capsys.readouterr().err
+
+
+def test_root_gives_the_new_files_to_the_owner_of_the_directory(archive, tmp_path, monkeypatch):
+    fill(archive)
+    (tmp_path / "new").mkdir()
+    if os.geteuid() == 0:
+        os.chown(tmp_path / "new", 65534, 65534)
+    owners = {}
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(os, "chown", lambda name, user, _group, **_: owners.update({name: user}))
+
+    assert 0 == restore.main([str(archive), f"-raftdir={tmp_path / 'new'}", "-id=a"])
+
+    user = (tmp_path / "new").stat().st_uid
+    assert {path.name: user for path in (tmp_path / "new").iterdir()} == owners
 
 
 def test_a_time_without_a_zone_is_refused(archive, restored_counter, capsys):

@@ -3,34 +3,43 @@
     <node name>-<cluster id>-<node id>/
         2026-01-31T040000.000Z-1234.backup    the state after entry 1234, as `leto backup` writes it
         entries-00000000000000001235.log      see `leto.archive.log_files`
+        record                                see `leto.archive.folder_record`
 
 A folder holds what one node has applied in one cluster, so its history never branches: a restored
 cluster, a new shard and a replaced node each begin a new folder. Nodes can share a directory.
 """
 
+import errno
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import zip_longest
+from operator import attrgetter
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 from urllib.parse import quote
 
 import attrs
 
 from leto.archive.catalog import ArchivedBackup, ArchivedLog, Catalog
-from leto.archive.log_files import Batch, LogEnd, decode_batches, find_log_end
+from leto.archive.folder_record import FolderRecord, decode_record, encode_record
+from leto.archive.log_files import Batch, LogEnd, LogFile, StoredBatch, scan_log_file
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.slots import format_slot_range
 from leto.raft.types import Index
 from leto_adapters.commands.backup_file import Description
 from leto_adapters.directory import sync_directory
+from leto_adapters.disk import sync_descriptor
+
+RECORD_FILE: Final = "record"
 
 _FOLDER_NAME: Final = re.compile(r"(.+)-([0-9a-f]{16})-[0-9a-f]{16}")
 _BACKUP_NAME: Final = re.compile(r"(\d{4}-\d\d-\d\dT\d{6}\.\d{3}Z)-(\d+)\.backup")
 _LOG_NAME: Final = re.compile(r"entries-(\d{20})\.log")
 _UNFINISHED_BACKUPS_GLOB: Final = "*.backup.*.partial"
+_RECORD_READ_ATTEMPTS: Final = 3  # a read that overlaps the node's write can see a mixture
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 
@@ -65,6 +74,20 @@ def build_backup_description(
         "command_level": machine.command_level,
         "time": format_time(unix_ms),
     }
+
+
+@attrs.frozen
+class Damage:
+    """A file of an archive that has wrong bytes, or cannot be read."""
+
+    path: Path
+    reason: str
+
+    def __str__(self) -> str:
+        return f"{self.path} is damaged: {self.reason}"
+
+
+OnDamage: TypeAlias = Callable[[Damage], object]
 
 
 @attrs.frozen
@@ -107,7 +130,7 @@ class Folder:
         """List the backups and log files. A folder that does not exist has none."""
         backups: list[ArchivedBackup] = []
         logs: list[ArchivedLog] = []
-        for file_name, size_bytes in self._list_files():
+        for file_name, file_status in self._list_files():
             if match := _BACKUP_NAME.fullmatch(file_name):
                 unix_ms = to_unix_ms(datetime.strptime(match[1], "%Y-%m-%dT%H%M%S.%f%z"))
                 backups.append(
@@ -115,70 +138,106 @@ class Folder:
                         file_name=file_name,
                         index=int(match[2]),
                         unix_ms=unix_ms,
-                        size_bytes=size_bytes,
+                        size_bytes=file_status.st_size,
                     )
                 )
             elif match := _LOG_NAME.fullmatch(file_name):
                 logs.append(
                     ArchivedLog(
-                        file_name=file_name, first_index=int(match[1]), size_bytes=size_bytes
+                        file_name=file_name,
+                        first_index=int(match[1]),
+                        size_bytes=file_status.st_size,
+                        modified_ms=int(file_status.st_mtime * 1000),
                     )
                 )
         backups.sort(key=lambda backup: (backup.index, backup.unix_ms))
         logs.sort(key=lambda log: log.first_index)
         return Catalog(tuple(backups), tuple(logs))
 
-    def read_batches(self, after_index: Index) -> Iterator[Batch]:
-        """Yield the batches with entries after `after_index`. They may overlap, or have gaps."""
-        for log in self.read_catalog().logs_after(after_index):
-            yield from decode_batches((self.path / log.file_name).read_bytes(), after_index)
+    def unfinished_backups(self) -> list[Path]:
+        """Return the temporary files of backups that are being written, or were interrupted."""
+        return sorted(self.path.glob(_UNFINISHED_BACKUPS_GLOB))
+
+    def scan_log(self, log: ArchivedLog, on_damage: OnDamage) -> LogFile:
+        """Read and verify a log file. A file that has expired meanwhile counts as empty."""
+        path = self.path / log.file_name
+        try:
+            log_file = scan_log_file(path.read_bytes())
+        except FileNotFoundError:
+            return scan_log_file(b"")
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            on_damage(Damage(path, error.strerror or str(error)))
+            return LogFile(batches=(), damaged_offsets=(0,), is_end_damaged=True, intact_end=None)
+        if log_file.damaged_offsets:
+            offset = log_file.damaged_offsets[0]
+            on_damage(Damage(path, f"the checksum at offset {offset} does not match"))
+        return log_file
+
+    def read_batches(self, after_index: Index, on_damage: OnDamage) -> Iterator[Batch]:
+        """Yield the intact batches with entries after `after_index`, in the order of their starts.
+
+        They may overlap, or have gaps.
+        """
+        logs = self.read_catalog().logs_after(after_index)
+        postponed: list[StoredBatch] = []
+        for log, next_log in zip_longest(logs, logs[1:]):
+            batches = [*postponed, *self.scan_log(log, on_damage).batches]
+            postponed = []
+            for batch in sorted(batches, key=attrgetter("first_index")):
+                if next_log is not None and batch.first_index > next_log.first_index:
+                    postponed.append(batch)  # the next file repeats damaged entries before it
+                elif batch.last_index > after_index:
+                    yield batch.decode()
 
     def read_log_end(self) -> LogEnd | None:
-        """Return the index range of the latest consecutive entries, or None if there are none."""
+        """Return the extent of the latest run, up to any damage; None if there are no entries."""
         for log in reversed(self.read_catalog().logs):
-            if log_end := find_log_end((self.path / log.file_name).read_bytes()):
+            if log_end := self.scan_log(log, lambda _damage: None).intact_end:
                 return log_end
         return None
 
-    def delete_expired(self, oldest_needed_ms: int) -> None:
-        """Delete what no restore from `oldest_needed_ms` on needs, and any unfinished backup.
+    def read_record(self, on_damage: OnDamage = lambda _damage: None) -> FolderRecord | None:
+        """Return the folder's record, or None if it is missing or damaged."""
+        path = self.path / RECORD_FILE
+        for _ in range(_RECORD_READ_ATTEMPTS):
+            try:
+                content = path.read_bytes()
+            except FileNotFoundError:
+                return None
+            record = decode_record(content)
+            if record is not None or not content:  # it is empty until the first write succeeds
+                return record
+        on_damage(Damage(path, "its checksum does not match"))
+        return None
 
-        Earlier folders of a node with this name are deleted when all their files are older, but
-        only if this folder has a backup.
-        """
-        catalog = self.read_catalog()
-        for file_name in catalog.expired_file_names(oldest_needed_ms):
-            (self.path / file_name).unlink(missing_ok=True)
-        for path in self.path.glob(_UNFINISHED_BACKUPS_GLOB):
-            path.unlink(missing_ok=True)
-        for folder in find_folders(self.path.parent) if catalog.backups else ():
-            if folder != self and folder.node_name == self.node_name:
-                folder._delete_if_older(oldest_needed_ms)  # noqa: SLF001 - the same class
+    def write_record(self, record: FolderRecord, *, is_durable: bool) -> None:
+        """Overwrite the folder's record, and sync it if it must survive a power failure."""
+        descriptor = os.open(self.path / RECORD_FILE, os.O_WRONLY | os.O_CREAT, 0o600)
+        try:
+            os.pwrite(descriptor, encode_record(record), 0)
+            if is_durable:
+                sync_descriptor(descriptor)
+                sync_directory(self.path)
+        finally:
+            os.close(descriptor)
 
-    def _delete_if_older(self, unix_ms: int) -> None:
-        """Delete the archive's files in this folder if none has been written since `unix_ms`."""
-        catalog = self.read_catalog()
-        paths = [
-            *[self.path / backup.file_name for backup in catalog.backups],
-            *[self.path / log.file_name for log in catalog.logs],
-            *self.path.glob(_UNFINISHED_BACKUPS_GLOB),
-        ]
-        if all(path.stat().st_mtime * 1000 < unix_ms for path in paths):
-            for path in paths:
-                path.unlink(missing_ok=True)
-            with suppress(OSError):  # the operator has put other files there
-                self.path.rmdir()
-
-    def _list_files(self) -> Iterator[tuple[str, int]]:
-        """Yield the name and size of each file, while the node may be deleting some."""
+    def _list_files(self) -> Iterator[tuple[str, os.stat_result]]:
+        """Yield the name and status of each file, while the node may be deleting some."""
         with suppress(FileNotFoundError), os.scandir(self.path) as listing:
             for file in listing:
                 with suppress(FileNotFoundError):
-                    yield file.name, file.stat().st_size
+                    yield file.name, file.stat()
 
 
 def find_folders(path: Path) -> list[Folder]:
     """Return the folders in an archive directory, or `path` itself if it is such a folder."""
     subdirectories = [child for child in sorted(path.iterdir()) if child.is_dir()]
     candidates = subdirectories or [path.resolve()]
-    return [Folder(candidate) for candidate in candidates if _FOLDER_NAME.fullmatch(candidate.name)]
+    return [Folder(candidate) for candidate in candidates if is_folder_name(candidate.name)]
+
+
+def is_folder_name(name: str) -> bool:
+    """Return whether a node would give this name to its folder."""
+    return _FOLDER_NAME.fullmatch(name) is not None

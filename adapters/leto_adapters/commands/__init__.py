@@ -5,9 +5,9 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 
 - `status` reports the health of every member of a cluster.
 - `backup` saves all data to a file, and `restore` creates a new cluster from that file, or from
-  a past moment (`point_in_time`).
+  a past moment (`point_in_time`, `histories`, `typed_times`).
 - `repair` creates a new cluster from the damaged data directories of stopped nodes.
-- `check` and `inspect` read the data directory of a stopped node; `inspect` also reads archives.
+- `check` and `inspect` read an archive, or the data directory of a stopped node.
 - `import` copies data from Redis (see `leto_adapters.importing`), and `export` writes an RDB file.
 - `certs` creates TLS certificates.
 - `split` splits a shard, and `move` replaces a member.
@@ -30,7 +30,7 @@ COMMANDS: Final[Mapping[str, str]] = {
     "move": "Replace a member of a shard with a new node.",
     "import": "Copy all keys of a Redis server, or of its files, into a running cluster.",
     "export": "Write all keys of a running cluster to a dump.rdb for redis-server.",
-    "check": "Check the data directory of a stopped node, or a backup.",
+    "check": "Check a backup, an archive, or the data directory of a stopped node.",
     "inspect": "Print the log of a stopped node, or of an archive.",
     "certs": "Create a CA, and certificates for nodes and clients.",
 }

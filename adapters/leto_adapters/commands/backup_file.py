@@ -160,6 +160,17 @@ def read_backup(path: Path) -> Sequence[Backup]:
     ]
 
 
+def read_first_description(path: Path) -> Description:
+    """Return the header of a single-shard backup without verifying the file; empty if invalid."""
+    try:
+        with path.open("rb") as file:
+            header = file.readline(_LINE_BYTES_MAX)
+        description = json.loads(header.removeprefix(_SINGLE_SHARD_MAGIC))
+    except (OSError, ValueError):
+        return {}
+    return description if isinstance(description, dict) else {}
+
+
 def _read_chunks(file: BinaryIO, header: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield (shard index, chunk) pairs from the current file position up to the checksum.
 

@@ -1,18 +1,25 @@
-"""`leto check`: verify a backup file, or the data directory of a stopped node.
+"""`leto check`: verify a backup file, an archive, or the data directory of a stopped node.
 
-A directory is read completely, with the same checks as at a node's startup.
+A data directory is read completely, with the same checks as at a node's startup.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+import attrs
+
+from leto.archive.periods import Restorable
+from leto.archive.replay import Cutoff
 from leto.kv import KeyValueMachine
+from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.raft.entries import SnapshotMark
 from leto.wal import Corrupt, Recovered, has_file, segment_name
+from leto_adapters.archive.folders import Folder, find_folders, format_time
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup
 from leto_adapters.commands.backup_file import read_backup
+from leto_adapters.commands.histories import describe_folder, read_archive_history
 from leto_adapters.commands.stored_node import (
     describe_damage,
     latest_configuration,
@@ -26,13 +33,15 @@ from leto_adapters.commands.subcommand import Failed
 def main(arguments: Sequence[str]) -> int:
     """Run `leto check`; print a summary and return 0 if the data is intact."""
     parser = subcommand.Parser("check")
-    parser.add_path("path", "data directory of a stopped node, or a backup", "DIR")
+    parser.add_path("path", "a backup, an archive, or the data directory of a stopped node", "DIR")
     parser.add_switch("--json", "print the result as JSON")
     options = parser.parse_args(arguments)
 
     def check() -> int:
-        """Verify the file or directory, print its summary, and return exit code 0."""
+        """Verify the file or directory, print its summary, and return the exit code."""
         path: Path = options.path
+        if folders := [] if path.is_file() else find_folders(path):
+            return _check_archive(path, folders, as_json=options.json)
         summary = _check_backup(path) if path.is_file() else check_directory(path)
         if options.json:
             print(json.dumps(summary, indent=2))
@@ -43,6 +52,55 @@ def main(arguments: Sequence[str]) -> int:
         return 0
 
     return subcommand.run("check", check)
+
+
+def _check_archive(path: Path, folders: Sequence[Folder], *, as_json: bool) -> int:
+    """Verify an archive, print the periods that each folder can restore, and return 0.
+
+    Raises:
+        Failed: A file is damaged or missing.
+    """
+    histories = [read_archive_history(folder, lambda _damage: None) for folder in folders]
+    restorables = [describe_folder(history, history.slots_at(Cutoff())) for history in histories]
+    if as_json:
+        print(json.dumps({"folders": list(map(_folder_to_json, restorables))}, indent=2))
+    else:
+        print("\n".join([line for each in restorables for line in _format_folder(each)]))
+    if any(restorable.damage or restorable.has_lost_end for restorable in restorables):
+        raise Failed(
+            f"{path} is damaged or incomplete: only the listed periods can be restored from it"
+        )
+    if not as_json:
+        print(f"{path} is intact.")
+    return 0
+
+
+def _format_folder(restorable: Restorable) -> Iterator[str]:
+    """Yield the lines that describe a folder of an archive."""
+    is_shard = 0 < len(restorable.slots) < SLOT_COUNT
+    slots_text = f" (slots {format_slot_range(restorable.slots)})" if is_shard else ""
+    yield f"{restorable.path}{slots_text} can restore:"
+    for period in restorable.periods:
+        yield (
+            f"  {format_time(period.start_ms)} to {format_time(period.end_ms)}"
+            f" (entries {period.first_index} to {period.last_index})"
+        )
+    if not restorable.periods:
+        yield "  nothing, because it has no intact backup"
+    elif restorable.has_lost_end:
+        yield "  but not the latest entries that it has received"
+    yield from (f"  {damage}" for damage in restorable.damage)
+
+
+def _folder_to_json(restorable: Restorable) -> Mapping[str, object]:
+    return {
+        "path": restorable.path,
+        "cluster_id": f"{restorable.cluster_id:016x}",
+        "slots": format_slot_range(restorable.slots),
+        "periods": [attrs.asdict(period) for period in restorable.periods],
+        "damage": list(restorable.damage),
+        "has_lost_end": restorable.has_lost_end,
+    }
 
 
 def _check_backup(path: Path) -> Mapping[str, object]:

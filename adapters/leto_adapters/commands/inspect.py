@@ -20,7 +20,7 @@ from leto.resp import Request
 from leto.resp.quoting import quote_arg
 from leto.server.log.entries import decode_entry_requests, decode_stamp
 from leto.wal import Corrupt, Recovered
-from leto_adapters.archive.folders import Folder, find_folders, format_time
+from leto_adapters.archive.folders import Damage, Folder, OnDamage, find_folders, format_time
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.stored_node import (
     describe_damage,
@@ -58,9 +58,12 @@ def main(arguments: Sequence[str]) -> int:
     def print_logs() -> int:
         """Print the log of each folder if the path is an archive, or else the node's log."""
         folders = find_folders(options.path)
+        damage: list[Damage] = []
         for folder in folders:
             print(f"{folder.path}:", file=sys.stderr, flush=True)
-            _print_entries(_read_archived_entries(folder, options.first), options)
+            _print_entries(_read_archived_entries(folder, options.first, damage.append), options)
+        if damage:
+            raise Failed("; ".join(map(str, damage)))
         if not folders:
             _print_entries(_read_stored_entries(options), options)
         return 0
@@ -68,16 +71,18 @@ def main(arguments: Sequence[str]) -> int:
     return subcommand.run("inspect", print_logs)
 
 
-def _read_archived_entries(folder: Folder, first_index: Index) -> _CorrectedEntries:
+def _read_archived_entries(
+    folder: Folder, first_index: Index, on_damage: OnDamage
+) -> _CorrectedEntries:
     """Yield the entries of an archive's folder from `first_index` on, and report any gaps.
 
     Each entry is paired with its clock correction: the offset in milliseconds from its timestamp to
     Unix time. Entries can change that offset, and each batch records its final value.
     """
     last_index, correction_ms = 0, 0
-    for batch in folder.read_batches(first_index - 1):
+    for batch in folder.read_batches(first_index - 1, on_damage):
         batch_index = batch.entries[0].id.index
-        if batch_index != last_index + 1:
+        if batch_index > last_index + 1:
             correction_ms = batch.correction_ms
         if 0 < last_index < batch_index - 1:
             gap_text = f"the entries {last_index + 1} to {batch_index - 1} are missing"

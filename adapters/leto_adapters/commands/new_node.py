@@ -8,7 +8,7 @@ from pathlib import Path
 
 from leto.server.settings import InvalidSettings, Settings
 from leto_adapters.commands.subcommand import Failed, Parser
-from leto_adapters.directory import DataDirectory, DirectoryUnusable
+from leto_adapters.directory import LOCK_FILE, DataDirectory, DirectoryUnusable
 
 
 def add_new_node_flags(parser: Parser) -> None:
@@ -41,6 +41,9 @@ def _parse_node_name(name: str) -> Settings:
 def create_empty_directory(path: Path) -> Iterator[DataDirectory]:
     """Create and lock a data directory for the caller to fill; on failure, leave it empty.
 
+    If root runs the command, the new files get the directory's owner, who must be able to run the
+    node. Nobody else would correct that on a mount point.
+
     Raises:
         Failed: The directory is not empty, or cannot be used.
     """
@@ -63,3 +66,15 @@ def create_empty_directory(path: Path) -> Iterator[DataDirectory]:
                 with suppress(OSError):
                     os.unlink(file.name, dir_fd=directory.descriptor)
             raise
+        finally:
+            _give_files_to_owner(directory)
+
+
+def _give_files_to_owner(directory: DataDirectory) -> None:
+    """Give the files that root has created in a directory to the directory's owner."""
+    descriptor = directory.descriptor
+    owner = os.fstat(descriptor)
+    if os.geteuid() != 0 or owner.st_uid == 0:
+        return
+    for name in (LOCK_FILE, *[file.name for file in directory.files()]):
+        os.chown(name, owner.st_uid, owner.st_gid, dir_fd=descriptor, follow_symlinks=False)

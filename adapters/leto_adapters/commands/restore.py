@@ -15,18 +15,21 @@ from contextlib import closing
 from pathlib import Path
 from zlib import crc32
 
+from leto.archive.replay import Cutoff
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.changes import HeldSlots
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range, parse_slots
 from leto.levels import COMMAND_LEVEL
 from leto.server.sharding.restored_log import RestoredLog
 from leto.wal import SyncFile, WriteAt
+from leto_adapters.archive.origin import write_restored_from
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Backup
 from leto_adapters.commands.disk_backup import restore_disk_machine
+from leto_adapters.commands.histories import slots_in
 from leto_adapters.commands.new_node import add_new_node_flags, create_empty_directory
-from leto_adapters.commands.point_in_time import add_cutoff_flags, open_backups
-from leto_adapters.commands.shards import ALL_SLOTS, parse_slot_range
+from leto_adapters.commands.point_in_time import Selection, add_cutoff_flags, open_backups
+from leto_adapters.commands.shards import ALL_SLOTS
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.disk import Files
 
@@ -45,6 +48,10 @@ def main(arguments: Sequence[str]) -> int:
         ),
     )
     add_cutoff_flags(parser)
+    parser.add_switch(
+        "--accept-loss",
+        "if the log is damaged, has a gap or ends too early, restore the last state before that",
+    )
     add_new_node_flags(parser)
     parser.add_argument(
         "--slot", type=int, metavar="N", help="restore only the shard that owns this slot"
@@ -94,7 +101,13 @@ def _restore_empty(options: Namespace) -> int:
 
 def _restore_sources(options: Namespace) -> int:
     """Restore a backup file, or the result of a replay up to a past moment, and return 0."""
-    with open_backups(options) as backups:
+    selection = Selection(
+        sources=options.sources,
+        cutoff=Cutoff(index=options.before_index, unix_ms=options.before),
+        slot=options.slots[0] if options.slots else options.slot,
+        is_loss_accepted=options.accept_loss,
+    )
+    with open_backups(selection, options.raftdir, print) as backups:
         return _restore_backup(options, backups)
 
 
@@ -127,7 +140,8 @@ def _restore_backup(options: Namespace, backups: Sequence[Backup]) -> int:
         held=held_slots,
         store_id=_store_id_of(backups),
     )
-    _write_data_directory(options, log, backup.read_chunks())
+    former_id = int(str(description["cluster_id"]), 16)
+    _write_data_directory(options, log, backup.read_chunks(), former_id)
     if held_slots is not None:
         _print_held_instructions(options, held_slots, f"a backup with {description['keys']} keys")
         return 0
@@ -163,7 +177,7 @@ def _print_held_instructions(options: Namespace, held_slots: HeldSlots, source_t
 
 def _slots_of(backup: Backup) -> range:
     """Return the hash slots that a shard's backup covers; none if the shard had been replaced."""
-    return parse_slot_range(str(backup.description.get("slots", ALL_SLOTS)))
+    return slots_in(backup.description)
 
 
 def _store_id_of(backups: Sequence[Backup]) -> int:
@@ -201,12 +215,16 @@ def _select_backup(backups: Sequence[Backup], slot: int | None, slots: range | N
     return matches[0]
 
 
-def _write_data_directory(options: Namespace, log: RestoredLog, chunks: Iterable[bytes]) -> None:
+def _write_data_directory(
+    options: Namespace, log: RestoredLog, chunks: Iterable[bytes], former_cluster_id: int = 0
+) -> None:
     """Write the snapshot's chunks, and then the log. On failure, leave the directory empty."""
     with (
         create_empty_directory(options.raftdir) as directory,
         closing(Files(directory.descriptor)) as files,
     ):
+        if former_cluster_id:
+            write_restored_from(options.raftdir, former_cluster_id)
         offset = 0
         for chunk in chunks:
             files.perform(WriteAt(log.snapshot_file, offset, chunk))

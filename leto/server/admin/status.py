@@ -65,6 +65,7 @@ class ServerStatus:
     # The Unix time of the newest backup that this process has served, or has found in its archive.
     last_backup_at_ms: int = 0
     archive_error: str | None = None  # why the archive cannot be written; the archiver sets it
+    archive_damage: str | None = None  # the first damaged file that the archiver has found
     started_at: Micros | None = None
     # The key-value frontend sets the remaining fields.
     store: "KeyValueMachine | None" = None

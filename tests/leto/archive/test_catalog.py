@@ -42,3 +42,23 @@ def test_a_backup_is_due_at_first_after_a_gap_after_a_day_and_after_much_log():
     assert catalog().is_backup_due(**calm | {"unix_ms": 300 + BACKUP_INTERVAL_MS})
     assert catalog().is_backup_due(**calm | {"retention_ms": 100})
     assert catalog(log_bytes=1 << 30).is_backup_due(**calm)
+
+
+def test_a_damaged_backup_does_not_make_the_one_before_it_expire():
+    assert ["b10", "l5"] == catalog().expired_file_names(WEEK_MS, damaged_names={"b30"})
+
+
+@pytest.mark.parametrize(
+    "oldest_needed_ms, backup_bytes, names",
+    [(501, 30, ["old", "new"]), (500, 30, []), (501, 31, [])],
+)
+def test_the_log_gives_way_to_a_backup_only_if_it_is_old_and_the_backup_then_fits(
+    oldest_needed_ms, backup_bytes, names
+):
+    backup = ArchivedBackup(file_name="b", index=1, unix_ms=1, size_bytes=backup_bytes)
+    logs = (
+        ArchivedLog(file_name="old", first_index=2, size_bytes=10, modified_ms=100),
+        ArchivedLog(file_name="new", first_index=9, size_bytes=10, modified_ms=500),
+    )
+
+    assert names == Catalog((backup,), logs).logs_to_replace_by_backup(oldest_needed_ms, 10)

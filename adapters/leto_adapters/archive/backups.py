@@ -1,0 +1,269 @@
+"""The tasks that take a node's archived backups, delete expired files, and verify the others.
+
+Times are those of the cluster, so that one wrong clock cannot make files expire.
+
+Invariants:
+    1. After a gap or damage that keeps the latest state from being restored, a backup is taken as
+       soon as possible.
+"""
+
+import asyncio
+import errno
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import Final
+
+from leto.raft.status import Status
+from leto.raft.types import Index
+from leto.server.world import LogLevel, LogLine
+from leto_adapters import logs
+from leto_adapters.archive import retention
+from leto_adapters.archive.disk import STALL_S, ArchiveDisk, run_in_thread
+from leto_adapters.archive.entries import EntryArchiver
+from leto_adapters.archive.folders import RECORD_FILE, Damage, Folder, build_backup_description
+from leto_adapters.archive.verification import FolderReport, verify_folder
+from leto_adapters.commands.backup_file import write_backup
+from leto_adapters.commands.subcommand import Failed
+
+POLL_INTERVAL_S = 0.2
+CATALOG_CHECK_INTERVAL_S = 10.0
+VERIFICATION_INTERVAL_S = 86_400.0
+_BACKUP_RETRY_FACTOR: Final = 10  # failed backups take at most a tenth of the time
+_VERIFICATION_PAUSE_FACTOR: Final = 4  # a verification works for at most a fifth of the time
+_DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+_TASK_NAME: Final = "backups"
+
+
+class BackupArchiver:
+    """The owner of a node's archived backups, and of what is known about damaged files."""
+
+    def __init__(self, disk: ArchiveDisk, entries: EntryArchiver) -> None:
+        self._disk = disk
+        self._entries = entries
+        self._damage: Sequence[Damage] = ()  # until the files are deleted
+        self._needs_backup_after_damage = False
+        self._backup_chunks: Iterator[bytes] | None = None  # the frozen state during a backup
+        self._backup_progress_at_s = 0.0
+
+    async def run_backups(self) -> None:
+        """Delete expired files and take backups: periodically, and at once when one is needed.
+
+        A new backup is needed after a gap in the archived entries, after damage, and after a split
+        has changed the shard's hash slots. A failed attempt is repeated after a delay.
+        """
+        disk, loop = self._disk, asyncio.get_running_loop()
+        last_checked: tuple[Folder, Index, range | None] | None = None
+        next_check_at_s = 0.0
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            folder, raft = disk.current_folder(), disk.status().raft
+            if folder is None or raft is None or not self._is_up_to_date(raft):
+                continue
+            gap_end_index, slots = self._entries.find_gap_end(folder), self._own_slots()
+            has_new_slots = last_checked is not None and last_checked[2] != slots
+            is_urgent = self._needs_backup_after_damage or last_checked != (
+                folder,
+                gap_end_index,
+                slots,
+            )
+            if loop.time() < next_check_at_s and (not is_urgent or disk.error_of(_TASK_NAME)):
+                continue
+            started_at_s = loop.time()
+            try:
+                await self._check_catalog(
+                    folder, raft.last_applied if has_new_slots else gap_end_index
+                )
+            except (OSError, Failed) as error:
+                reason = error.strerror if isinstance(error, OSError) else None
+                disk.set_error(_TASK_NAME, reason or str(error))
+                retry_delay_s = _BACKUP_RETRY_FACTOR * (loop.time() - started_at_s)
+                next_check_at_s = loop.time() + max(disk.retry_interval_s, retry_delay_s)
+            else:
+                disk.set_error(_TASK_NAME, None)
+                last_checked = folder, gap_end_index, slots
+                next_check_at_s = loop.time() + CATALOG_CHECK_INTERVAL_S
+
+    async def run_verifications(self) -> None:
+        """Verify the node's folder when the node starts, and then once a day."""
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            folder = self._disk.current_folder()
+            if folder is None:
+                continue
+            try:
+                report = await run_in_thread(partial(_verify_slowly, folder))
+            except OSError as error:
+                self._set_damage([Damage(folder.path, f"it cannot be read: {error.strerror}")])
+            else:
+                self._on_verified(report)
+            await asyncio.sleep(VERIFICATION_INTERVAL_S)
+
+    def _on_verified(self, report: FolderReport) -> None:
+        """Report the damaged files, and request a backup if the latest state depends on them."""
+        # The record is rewritten every second.
+        damage = [each for each in report.damage if each.path.name != RECORD_FILE]
+        self._set_damage(damage)
+        # A folder without any period and without damage still waits for its first backup.
+        if report.is_newest_backup_damaged or (report.has_lost_end and (report.periods or damage)):
+            self._needs_backup_after_damage = True
+
+    def _set_damage(self, damage: Sequence[Damage]) -> None:
+        self._damage = damage
+        self._disk.status().archive_damage = str(damage[0]) if damage else None
+
+    def _is_up_to_date(self, raft: Status) -> bool:
+        """Return whether the node has a leader, and has replayed its log after a restart.
+
+        Otherwise a backup would be old, but look new.
+        """
+        log_end = self._entries.log_end
+        archived_index = 1 if log_end is None else log_end.last_index
+        return raft.leader is not None and raft.last_applied >= archived_index
+
+    def _own_slots(self) -> range | None:
+        """Return the hash slots of the node's shard, or None if the cluster has only one."""
+        store = self._disk.status().store
+        return None if store is None or store.shard_map is None else store.shard_map.own_slots
+
+    async def _check_catalog(self, folder: Folder, gap_end_index: Index) -> None:
+        """Delete the expired files, and take a backup if one is due."""
+        status, retention_ms = self._disk.status(), self._disk.settings.retention_ms
+        unix_ms = status.log_clock.unix_time_ms()
+        await run_in_thread(lambda: self._disk.create_folder(folder))
+        await self._delete_expired(folder, unix_ms)
+        catalog = await run_in_thread(folder.read_catalog)
+        if catalog.backups:
+            status.record_backup(catalog.backups[-1].unix_ms)
+        if not self._needs_backup_after_damage and not catalog.is_backup_due(
+            gap_end_index=gap_end_index, unix_ms=unix_ms, retention_ms=retention_ms
+        ):
+            return
+        try:
+            await self._take_backup(folder)
+        except OSError as error:
+            if error.errno not in _DISK_FULL_ERRNOS:
+                raise
+            if not await self._replace_old_log_by_backup(folder, unix_ms - retention_ms):
+                raise
+
+    async def _delete_expired(self, folder: Folder, unix_ms: int) -> None:
+        """Delete and log the expired files and folders, and forget the damage in deleted files."""
+        retention_ms, damage = self._disk.settings.retention_ms, self._damage
+        damaged_names = {each.path.name for each in damage}
+        file_names = await run_in_thread(
+            lambda: retention.delete_expired_files(folder, unix_ms - retention_ms, damaged_names)
+        )
+        self._log_deletion("expired files deleted from the archive", folder, file_names)
+        for former in await run_in_thread(
+            lambda: retention.delete_former_folders(folder, unix_ms, retention_ms)
+        ):
+            fields = (("folder", str(former.path)),)
+            logs.write(LogLine(LogLevel.INFO, "expired folder deleted from the archive", fields))
+        deleted = await run_in_thread(lambda: [each for each in damage if not each.path.exists()])
+        self._set_damage([each for each in self._damage if each not in deleted])
+
+    async def _replace_old_log_by_backup(self, folder: Folder, oldest_needed_ms: int) -> bool:
+        """Free a full disk for a backup, if the whole log is too old to keep; return if it was."""
+        reserve_bytes = self._disk.reserve_bytes()
+        file_names = await run_in_thread(
+            lambda: folder.read_catalog().logs_to_replace_by_backup(
+                oldest_needed_ms, self._disk.usable_bytes(reserve_bytes)
+            )
+        )
+        if not file_names:
+            return False
+        with self._entries.replaced_by_backup():
+            await run_in_thread(
+                lambda: retention.delete_files([folder.path / name for name in file_names])
+            )
+            self._log_deletion("old log deleted from the full archive", folder, file_names)
+            await self._take_backup(folder)
+        return True
+
+    def _log_deletion(self, message: str, folder: Folder, file_names: Sequence[str]) -> None:
+        if file_names:
+            fields = (
+                ("folder", str(folder.path)),
+                ("files", len(file_names)),
+                ("first", file_names[0]),
+                ("last", file_names[-1]),
+                ("retention", self._disk.settings.retention_text),
+            )
+            logs.write(LogLine(LogLevel.INFO, message, fields))
+
+    async def _take_backup(self, folder: Folder) -> None:
+        """Freeze the state between two entries, and write it to a backup file in `folder`."""
+        while (status := self._disk.status()).is_loading or status.applier.is_mid_entry:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        if folder is not self._disk.current_folder():
+            return
+        assert status.member is not None, "a node with a folder has booted"
+        assert status.store is not None, "only a key-value server has an archive"
+        index, unix_ms = status.member.raft_driver.applied_index, status.log_clock.unix_time_ms()
+        description = build_backup_description(
+            status.store, folder.cluster_id, status.settings.name, index, unix_ms
+        )
+        path, loop = folder.backup_path(index, unix_ms), asyncio.get_running_loop()
+        self._backup_chunks = status.machine.snapshot(status.settings.limits.snapshot_chunk_bytes)
+        self._backup_progress_at_s = loop.time()
+        self._entries.begin_new_file()
+        follows_damage = self._needs_backup_after_damage
+        chunks = self._fetch_chunks_from_loop(loop, self._disk.reserve_bytes())
+        write_future = run_in_thread(lambda: write_backup(path, [description], chunks))
+        try:
+            while not (await asyncio.wait([write_future], timeout=STALL_S))[0]:
+                is_stalled = loop.time() - self._backup_progress_at_s > STALL_S
+                if is_stalled and self._backup_chunks is not None:
+                    self._backup_chunks = None  # it would keep every overwritten value in memory
+                    self._disk.set_error(_TASK_NAME, "the disk does not respond")
+            await write_future
+        finally:
+            self._backup_chunks = None
+            write_future.cancel()
+        if follows_damage:
+            self._needs_backup_after_damage = False
+        status.record_backup(unix_ms)
+        logs.write(LogLine(LogLevel.INFO, "backup archived", (("file", str(path)),)))
+
+    def _fetch_chunks_from_loop(
+        self, loop: asyncio.AbstractEventLoop, reserve_bytes: int
+    ) -> Iterator[tuple[int, bytes]]:
+        """Yield the backup's chunks to the writing thread, while `loop` produces them.
+
+        Each chunk is paired with the number of its shard within the backup file, which is always 0.
+        """
+        # The pause before each chunk lets the node work.
+        pause_s = self._disk.status().settings.limits.snapshot_chunk_interval_us / 1e6
+
+        def produce_chunk(result: Future[bytes | None]) -> None:
+            if self._backup_chunks is None:
+                result.set_exception(Failed("the backup was abandoned"))
+                return
+            self._backup_progress_at_s = loop.time()
+            chunk = next(self._backup_chunks, None)
+            if chunk is None:
+                self._backup_chunks = None
+            result.set_result(chunk)
+
+        while True:
+            self._disk.check_shared_disk(reserve_bytes)
+            result: Future[bytes | None] = Future()
+            loop.call_soon_threadsafe(loop.call_later, pause_s, produce_chunk, result)
+            chunk = result.result()
+            if chunk is None:
+                return
+            yield 0, chunk
+
+
+def _verify_slowly(folder: Folder) -> FolderReport:
+    """Verify a folder, and sleep after each file to leave the disk and processor to the node."""
+    resumed_at_s = time.monotonic()
+
+    def pause() -> None:
+        nonlocal resumed_at_s
+        time.sleep(_VERIFICATION_PAUSE_FACTOR * (time.monotonic() - resumed_at_s))
+        resumed_at_s = time.monotonic()
+
+    return verify_folder(folder, pause)

@@ -1,0 +1,88 @@
+"""The settings of an archive, and which folders a node may delete."""
+
+import os
+
+import pytest
+
+from leto.archive.folder_record import FolderRecord
+from leto_adapters.archive.folders import Folder, find_folders
+from leto_adapters.archive.retention import delete_former_folders
+from leto_adapters.archive.settings import archive_settings_from
+from leto_adapters.option_values import WrongOption, parse_duration_us
+from leto_adapters.options import read_options
+
+HOUR_MS = 3_600_000
+
+
+def settings_from(tmp_path, text):
+    (tmp_path / "settings.toml").write_text(text)
+    return archive_settings_from(read_options([f"-config={tmp_path}/settings.toml"], {}).values)
+
+
+@pytest.mark.parametrize(
+    "value, words, is_ambiguous",
+    [
+        ("6M", "186 days", True),
+        ("6 M", "186 days", True),
+        ("6mo", "186 days", False),
+        ("6m", "6 minutes", False),
+        ("6MIN", "6 minutes", False),
+        ("2w", "14 days", False),
+        ("1y", "366 days", False),
+        ("36H", "1 day 12 hours", False),
+    ],
+)
+def test_the_retention_period_is_never_shorter_than_was_meant(tmp_path, value, words, is_ambiguous):
+    settings = settings_from(tmp_path, f'archive = "a"\narchive-keep = "{value}"')
+
+    assert (words, is_ambiguous) == (settings.retention_text, settings.has_ambiguous_unit)
+
+
+def test_m_stays_minutes_in_other_durations():
+    assert 120_000_000 == parse_duration_us("2M")
+
+
+def test_a_boolean_is_not_the_name_of_a_directory(tmp_path):
+    assert settings_from(tmp_path, "archive = false") is None
+    with pytest.raises(WrongOption, match="give its path"):
+        settings_from(tmp_path, "archive = true")
+
+
+def make_folder(archive, name, cluster_id, record, node_id=1):
+    """Create a folder whose files were last written at the time 0."""
+    folder = Folder.for_node(archive, name, cluster_id, node_id)
+    folder.create()
+    folder.backup_path(1, 0).touch()
+    if record is not None:
+        folder.write_record(record, is_durable=False)
+    for path in folder.path.iterdir():
+        os.utime(path, (0, 0))
+    return folder
+
+
+def test_a_folder_is_kept_for_its_own_retention_period(tmp_path):
+    staging = make_folder(tmp_path, "a", 1, FolderRecord(retention_ms=HOUR_MS))
+    production = make_folder(tmp_path, "a", 2, FolderRecord(retention_ms=720 * HOUR_MS))
+
+    assert [] == delete_former_folders(staging, 720 * HOUR_MS, HOUR_MS)
+    assert [production] == delete_former_folders(staging, 721 * HOUR_MS, HOUR_MS)
+    assert [staging] == find_folders(tmp_path)
+
+
+def test_a_folder_without_a_record_is_deleted_only_by_its_own_cluster_or_a_successor(tmp_path):
+    own = make_folder(tmp_path, "a", 3, FolderRecord(retention_ms=HOUR_MS, predecessor_id=2))
+    unrelated, restored = make_folder(tmp_path, "a", 1, None), make_folder(tmp_path, "a", 2, None)
+    replaced = make_folder(tmp_path, "a", 3, None, node_id=2)
+    other_node = make_folder(tmp_path, "b", 3, FolderRecord(retention_ms=HOUR_MS))
+
+    assert [] == delete_former_folders(own, HOUR_MS, HOUR_MS)
+    assert [restored, replaced] == delete_former_folders(own, 2 * HOUR_MS, HOUR_MS)
+    assert [unrelated, own, other_node] == find_folders(tmp_path)
+
+
+def test_a_node_without_a_backup_deletes_no_folder(tmp_path):
+    make_folder(tmp_path, "a", 1, FolderRecord(retention_ms=HOUR_MS))
+    own = Folder.for_node(tmp_path, "a", 2, 1)
+    own.create()
+
+    assert [] == delete_former_folders(own, 2 * HOUR_MS, HOUR_MS)
