@@ -10,7 +10,7 @@ import attrs
 
 from leto.archive.catalog import ArchivedBackup
 from leto.archive.folder_record import FolderRecord
-from leto.raft.types import Index
+from leto.raft.types import Index, Term
 
 
 @attrs.frozen(kw_only=True)
@@ -19,17 +19,22 @@ class Run:
 
     first_index: Index
     last_index: Index
+    last_term: Term
     end_ms: int
 
 
 @attrs.frozen(kw_only=True)
 class Period:
-    """The states after the entries `first_index` to `last_index`, and their Unix times."""
+    """The states after the entries `first_index` to `last_index`, and their Unix times.
+
+    `last_term` is the term of the last entry, or 0 if only a backup has that entry.
+    """
 
     first_index: Index
     last_index: Index
     start_ms: int
     end_ms: int
+    last_term: Term = 0
 
 
 @attrs.frozen(kw_only=True)
@@ -65,10 +70,11 @@ def find_periods(
     """Return the periods of a folder, from its intact backups and runs, both sorted by index."""
     periods: list[Period] = []
     for backup in backups:
-        last_index, end_ms = backup.index, backup.unix_ms
+        last_index, last_term, end_ms = backup.index, 0, backup.unix_ms
         for run in runs:
             if run.first_index <= last_index + 1 <= run.last_index:
-                last_index, end_ms = run.last_index, max(end_ms, run.end_ms)
+                last_index, last_term = run.last_index, run.last_term
+                end_ms = max(end_ms, run.end_ms)
         if record is not None and record.complete_index <= last_index:
             end_ms = max(end_ms, record.complete_until_ms)
         if periods and backup.index <= periods[-1].last_index:
@@ -80,6 +86,7 @@ def find_periods(
                     last_index=last_index,
                     start_ms=backup.unix_ms,
                     end_ms=end_ms,
+                    last_term=last_term,
                 )
             )
     return tuple(periods)

@@ -120,6 +120,7 @@ def _split_into_runs(batches: Sequence[StoredBatch]) -> Iterator[Run]:
             yield Run(
                 first_index=batches[start].first_index,
                 last_index=batch.last_index,
+                last_term=batch.decode().entries[-1].id.term,
                 end_ms=end_time_ms(batches[start:end]),
             )
             start = end
