@@ -137,6 +137,12 @@ Such a call also finds the planner's statistics as they are in the file, may tur
 and reports the rowid 0. The nodes of a `Sqlite` compare their data.
 """
 
+PARTIAL_COPIES_LEVEL: Final = 8
+"""A command encodes only the new parts of a large value (`leto.replicated`)."""
+
+ORDERED_SET_OPERATIONS_LEVEL: Final = 8
+"""In a command, `&` and `-` between a set field and a builtin set do not depend on hashes."""
+
 PROGRAMS_LEVEL: Final = 8
 """The last level that affects application state machines. Their logs need no higher level."""
 

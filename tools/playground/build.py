@@ -30,6 +30,7 @@ PACKAGES: Final = (
     "attrs",
     "attr",
     "cattrs",
+    "sortedcontainers",
     "typing_extensions",
 )
 VIEW: Final = ROOT / "sim" / "leto_sim" / "reports" / "view"
