@@ -530,14 +530,6 @@ class Users:
             self._fingerprint = int.from_bytes(blake2b(text, digest_size=8).digest(), "big")
         return self._fingerprint
 
-    def copy(self) -> Users:
-        """Return an independent copy of the table."""
-        copy = Users(Databases())
-        users = self._databases.get_if_used(USERS_DB) or ()
-        for username in users:
-            copy._databases[USERS_DB].put(username, bytes(self[username] or User()))
-        return copy
-
     def on_restored(self) -> None:
         """Drop the cached fingerprint, because a snapshot has replaced the users."""
         self._fingerprint = None

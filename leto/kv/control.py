@@ -12,7 +12,17 @@ from typing import Final, TypeAlias
 from leto.control_commands import CLOCK, LEVEL
 from leto.kv.requests.envelope import CHANGE_SETTINGS, CHANGE_USERS, COMPARE, EVICT, RELAYED
 from leto.kv.sharding.changes import CHANGE_SHARD_MAP
-from leto.kv.sharding.shared_state import CHANGE_SHARED_STATE, STAMP, decode_shared_state
+from leto.kv.sharding.shared_state import (
+    ADOPT,
+    CHANGE_SHARED_STATE,
+    MERGE,
+    OVERRIDE,
+    RECORD,
+    RELEASE,
+    RESET,
+    STAMP,
+    decode_stored_state,
+)
 from leto.kv.state import KeyValueState
 from leto.resp import OK, Reply, Request
 from leto.steps import Incremental, Steps
@@ -24,6 +34,7 @@ ControlHandler: TypeAlias = Callable[[KeyValueState, Request], Reply | Increment
 def _raise_level(state: KeyValueState, args: Request) -> Reply:
     """Raise the cluster's command level (its feature version) to `args[0]`; never lower it."""
     state.set_command_level(max(int(args[0]), state.command_level))
+    state.track_deviations()
     return OK
 
 
@@ -45,17 +56,28 @@ def _change_shard_map(state: KeyValueState, args: Request) -> Reply:
 
 
 def _change_shared_state(state: KeyValueState, args: Request) -> Reply:
-    """Execute a control command on the users, functions and settings that all shards share.
-
-    `STAMP` gives this shard's copy a new version, and returns the encoded copy. Otherwise the
-    command is `ADOPT`, which replaces the copy with the one in `args[1]` if that is newer.
-    """
-    if args[0] == STAMP:
+    """Execute one of the requests that `leto.kv.sharding.shared_state` lists."""
+    subcommand, stored = args[0], state.stored_shared_state
+    if subcommand == STAMP:
         state.stamp_shared_state()
-        return state.stored_shared_state.load().encode()
-    shared_state = decode_shared_state(args[1])
-    assert shared_state is not None, "the shared state in the log must be well formed"
-    state.adopt_shared_state(shared_state)
+        return stored.load().encode()
+    if subcommand == RECORD:
+        stored.store(stored.load())
+        return stored.load().encode()
+    if subcommand == ADOPT:
+        state.adopt_shared_state(decode_stored_state(args[1]))
+        return OK
+    if subcommand == OVERRIDE:
+        return state.override_shared_state(args[1:])
+    if subcommand == MERGE:
+        stored.merge(decode_stored_state(args[1]).deviations)
+        state.stamp_shared_state()
+    elif subcommand == RELEASE:
+        stored.release(zip(map(bytes.decode, args[1::2]), args[2::2], strict=True))
+    else:
+        assert subcommand == RESET, "only nodes write these requests"
+        stored.reset_overrides()
+    state.on_shared_state_replaced(state.unix_ms)
     return OK
 
 

@@ -16,8 +16,10 @@ from leto.kv.acl import Users
 from leto.kv.eviction import EvictionRules, parse_eviction_rules
 from leto.kv.generic import commands as keys
 from leto.kv.rdb import RdbDialect, write_dump
+from leto.kv.requests.envelope import CHANGE_USERS
 from leto.kv.requests.transactions import watch_token_of
 from leto.kv.sharding.changes import BEGIN, SPLIT, StoredShardMap
+from leto.kv.sharding.local_changes import LOCAL_CHANGES_LEVEL, SETTING, USER
 from leto.kv.sharding.shared_state import SharedState, StoredSharedState
 from leto.kv.sharding.slots import first_session_id
 from leto.kv.storage.databases import (
@@ -34,7 +36,7 @@ from leto.kv.storage.snapshot import SnapshotReader
 from leto.kv.types.streams.value import Stream
 from leto.levels import SHARED_STATE_LEVEL
 from leto.machine import SnapshotUnreadable
-from leto.resp import Reply, Request, Simple
+from leto.resp import OK, Reply, Request, Simple
 from leto.sessions import SessionTable
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
 
@@ -147,7 +149,14 @@ class KeyValueState:
         return reply
 
     def shared_digests(self) -> tuple[int, ...]:
-        """Return digests of the users, the functions and the settings, for shards to compare."""
+        """Return digests of the users, the functions and the settings, for shards to compare.
+
+        Overrides are left out, because they are meant to differ.
+        """
+        if self.stored_shared_state.deviations.overrides:
+            without_overrides = self.copy_shared_state()
+            without_overrides.stored_shared_state.reset_overrides()
+            return without_overrides.shared_digests()
         functions_checksum = settings_checksum = 0
         libraries = self._databases.get_if_used(LIBRARIES_DB)
         for library_name in sorted(libraries or ()):
@@ -161,24 +170,63 @@ class KeyValueState:
     @property
     def stored_shared_state(self) -> StoredSharedState:
         """The users, functions and settings as one value, with the version that shards compare."""
-        return StoredSharedState(self._databases)
+        is_owner = self.shard_map is not None and 0 in self.shard_map.own_slots
+        return StoredSharedState(self._databases, is_owner=is_owner)
+
+    def copy_shared_state(self) -> "KeyValueState":
+        """Return an independent state that has only these users, functions and settings."""
+        copy = KeyValueState()
+        copy.shard_map = self.shard_map
+        copy.set_command_level(self.command_level)
+        copy.stored_shared_state.store(self.stored_shared_state.load())
+        return copy
+
+    def track_deviations(self) -> None:
+        """Start to track this shard's local changes and overrides, as soon as it can have any."""
+        stored, shard_map = self.stored_shared_state, self.shard_map
+        if (
+            self.command_level >= LOCAL_CHANGES_LEVEL
+            and shard_map is not None
+            and stored.version.number
+        ):
+            stored.track_deviations(shard_map.own_shard_id)
 
     def stamp_shared_state(self) -> None:
         """Give the shared state a new version, in the name of the shard that owns slot 0."""
         if self.shard_map is not None:
             self.stored_shared_state.stamp(self.shard_map.owner_of(0).shard_id, self.unix_ms)
+            self.track_deviations()
 
     def adopt_shared_state(self, state: SharedState) -> None:
-        """Replace the users, functions and settings with another shard's, if `state` is newer.
-
-        Also call the hooks for changed users and settings.
-        """
+        """Replace the users, functions and settings with another shard's, if `state` is newer."""
         stored = self.stored_shared_state
         if state.version.number > stored.version.number:
-            stored.replace(state)
-            self.users.on_restored()
-            self._on_users_changed(state.version.number)  # the time of the original change
-            self.change_settings({})  # reloads what is derived from the settings
+            if self.command_level >= LOCAL_CHANGES_LEVEL and self.shard_map is not None:
+                stored.track_deviations(self.shard_map.own_shard_id)
+            stored.adopt(state)
+            self.on_shared_state_replaced(state.version.number)  # the time of the original change
+
+    def override_shared_state(self, args: Request) -> Reply:
+        """Apply a `CHANGE_USERS` or `CHANGE_SETTINGS` request to this shard only."""
+        stored, (command_name, *change) = self.stored_shared_state, args
+        state = stored.load()
+        if command_name == CHANGE_USERS:
+            # Not `self.users`, which a fork shares with its original.
+            reply = Users(self._databases).change(tuple(change))
+            items = [(USER, name) for name in change[1 : None if change[0] == b"DELUSER" else 2]]
+        else:
+            reply, items = OK, [(SETTING, name) for name in change[::2]]
+            self.change_settings(dict(zip(change[::2], change[1::2], strict=True)))
+        if state.deviations.shard_id:
+            stored.override(state, items)
+        self.on_shared_state_replaced(self.unix_ms)
+        return reply
+
+    def on_shared_state_replaced(self, changed_at_ms: int) -> None:
+        """Reload what is derived from the users and the settings, and call their hooks."""
+        self.users.on_restored()
+        self._on_users_changed(changed_at_ms)
+        self.change_settings({})
 
     @property
     def stored_shard_map(self) -> StoredShardMap:
@@ -198,6 +246,7 @@ class KeyValueState:
             self.session_table().number_from(first_session_id(shard_map.own_slots.start))
         if is_first_split and self.command_level >= SHARED_STATE_LEVEL:
             self.stamp_shared_state()
+        self.track_deviations()
         self.on_shard_map_changed(args)
 
     @property

@@ -8,5 +8,6 @@ Reading order:
 
 `leto.server.sharding` decides when to write these requests.
 
-`shared_state` stores the users, functions and settings that all shards share.
+`shared_state` stores the users, functions and settings that all shards share, and
+`local_changes` the ways in which one shard may deviate from them.
 """

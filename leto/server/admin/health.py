@@ -343,12 +343,17 @@ def _check_upgrade(server: ServerStatus, cluster_view: ClusterView) -> Iterator[
     `COMMAND_LEVEL` is the version of the log's features that this release supports.
     """
     if is_half_upgraded(server) and not cluster_view.members_below_level(COMMAND_LEVEL):
+        is_sharded = len(server.shard_fields()) > 1
+        nodes, group = (
+            ("all nodes of this shard", "shard") if is_sharded else ("all nodes", "cluster")
+        )
+        when = " once the nodes of all shards run it" if is_sharded else ""
         yield Condition(
             "half_upgraded",
             Severity.WARNING,
-            "all nodes run the new release, but the cluster still uses the log format of the"
-            " previous one: send RAFT UPGRADE to enable all new features. After that, no node can"
-            " be downgraded",
+            f"{nodes} run the new release, but the {group} still uses the log format of the"
+            f" previous one: send RAFT UPGRADE{when} to enable all new features. After that, no"
+            " node can be downgraded",
         )
 
 

@@ -67,18 +67,33 @@ command(
     "Turn these learners into a new shard, which owns the slots from first-slot upwards; `leto"
     " split` does this for you. If all those nodes are lost before the new shard starts, use"
     " CANCEL to return the slots to this shard",
+    known_level=5,  # by its former name, which the log stores
 )
 command(
     "RAFT DIVIDE (CANCEL | first-slot name ...)",
     "0.3.0",
     "Run RAFT SPLIT (DIVIDE is its former name)",
+    known_level=5,
 )
-command("RAFT WEIGH", "0.3.0", "Find the slot that splits the data of this shard into two halves")
+command(
+    "RAFT WEIGH",
+    "0.3.0",
+    "Find the slot that splits the data of this shard into two halves",
+    known_level=5,
+)
 command(
     "RAFT MEET address [REPLACE slots] [INTO store-id]",
     "0.3.0",
     "Add this restored shard to the cluster at the given address, in place of a lost shard. Add"
     " REPLACE or INTO only if an error asks for it",
+    known_level=5,
+)
+command(
+    "RAFT OVERRIDE (RESET | command ...)",
+    "0.4.0",
+    "Run CONFIG SET, ACL SETUSER or ACL DELUSER in this shard only, even while other shards are"
+    " down. RESET returns this shard to the users and settings of the cluster",
+    known_level=8,
 )
 command(
     "RAFT SERVE",

@@ -10,7 +10,7 @@ Reading order:
 - `interceptors` implements CLIENT PAUSE and MONITOR, and `client_command` adds subcommands to
   CLIENT. `slowlog`, `latencies` and `slowlog_command` implement SLOWLOG and LATENCY.
 - `acl_command` serves ACL, `boot_acl` provides the users until a leader is known, and
-  `cluster_config` replicates CONFIG SET.
+  `cluster_config` replicates CONFIG SET. `overrides` limits such changes to one shard.
 - `eviction` evicts keys when memory runs short, which `victims` chooses by the statistics of
   `usage_tracker` and `read_reports`. `lazy_free` frees deleted values and expired keys.
 - `consistency_check` compares the data of all nodes, and `memory_limit` derives `maxmemory`.

@@ -73,7 +73,7 @@ class AclCommands:
         self._upgrade = upgrade
         self._access_control = status.access_control
         self._secure_random = secure_random
-        self.handlers: Final[dict[str, CommandHandler]] = {"acl": self._serve_acl}
+        self.handlers: Final[dict[str, CommandHandler]] = {"acl": self.serve_acl}
 
     def bootstrap_default_password(self) -> None:
         """Write `-requirepass` into a new cluster's log, retrying until any user has changed.
@@ -101,11 +101,14 @@ class AclCommands:
                 remedy=remedy,
             )
 
-    def _serve_acl(self, connection: ClientConnection, request: Request) -> None:
+    def serve_acl(
+        self, connection: ClientConnection, request: Request, prefix: Request = ()
+    ) -> None:
         """Serve ACL: replicate SETUSER and DELUSER, and reply to the other subcommands locally.
 
         SETUSER's rules are first made safe for the log: passwords are hashed, and the rules are
-        adapted so that nodes of older releases can apply them.
+        adapted so that nodes of older releases can apply them. In the log, `prefix` precedes the
+        change; see `overrides`.
         """
         match request[1].upper(), request[2:]:
             case b"SETUSER", (_, *rules) if _count_rules(rules) > RULES_MAX:
@@ -113,11 +116,11 @@ class AclCommands:
             case b"SETUSER", (name, *rules):
                 supported_rules = drop_unsupported_rules(rules, self._upgrade.effective_level)
                 hashed_rules = hash_passwords_in_rules(supported_rules)
-                self._set_user(connection, name, use_former_names_in_rules(hashed_rules))
+                self._set_user(connection, name, use_former_names_in_rules(hashed_rules), prefix)
             case b"DELUSER", (_, *_) as names if DEFAULT_USER in names:
                 connection.reply(ErrorReply("ERR The 'default' user cannot be removed"))
             case b"DELUSER", (_, *_) as names:
-                self._submit_change(connection, (b"DELUSER", *names))
+                self._submit_change(connection, (b"DELUSER", *names), prefix)
             case _:
                 connection.reply(self._read_only_reply(connection, request))
 
@@ -126,7 +129,9 @@ class AclCommands:
         rule = b">" + password if password else b"nopass"
         self._set_user(connection, DEFAULT_USER, hash_passwords_in_rules([b"resetpass", rule]))
 
-    def _set_user(self, connection: ClientConnection, name: bytes, rules: Request) -> None:
+    def _set_user(
+        self, connection: ClientConnection, name: bytes, rules: Request, prefix: Request = ()
+    ) -> None:
         """Validate a user's new rules against this node's copy of the user, and replicate them.
 
         The change is rejected if the name or a rule is invalid, if a key or channel pattern is too
@@ -147,19 +152,30 @@ class AclCommands:
             connection.reply(_TOO_MANY_RULES)
         else:
             self._submit_change(
-                connection, (b"SETUSER", name, *rules), command_level_of_rules(rules)
+                connection, (b"SETUSER", name, *rules), prefix, command_level_of_rules(rules)
             )
 
     def _submit_change(
-        self, connection: ClientConnection, change: Request, level: int = CONTROL_COMMANDS_LEVEL
+        self,
+        connection: ClientConnection,
+        change: Request,
+        prefix: Request,
+        level: int = CONTROL_COMMANDS_LEVEL,
     ) -> None:
         """Replicate a change of users through the log.
 
         `level` is the command level (the version of the log's features) that the change needs. The
         client's later requests wait for the reply, so that the new rules apply to them.
         """
-        request = control_command(CHANGE_USERS, *change)
-        self._submitter.submit_write(connection, request, unchanged, level=level, is_exclusive=True)
+        request = control_command(*prefix, CHANGE_USERS, *change)
+        self._submitter.submit_write(
+            connection,
+            request,
+            unchanged,
+            level=level,
+            force_forward=bool(prefix),
+            is_exclusive=True,
+        )
 
     def _read_only_reply(self, connection: ClientConnection, request: Request) -> Reply:
         """Build the reply to an ACL subcommand that changes no user."""

@@ -1,5 +1,4 @@
 """The provisional ACL users of a restarted node, which apply until it knows a leader.
-A *turn* is one iteration of the event loop.
 
 After a restart, a node does not know how much of its log is committed, and without a quorum it
 never finds out. The users in its snapshot may be stale, because later changes are in the log. So
@@ -17,9 +16,11 @@ the fingerprint of the provisional users, so the leader rejects them unless it h
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from leto.kv import CHANGE_USERS, unwrap_envelope
-from leto.kv.acl import Users
-from leto.kv.sharding.shared_state import ADOPT, CHANGE_SHARED_STATE, decode_shared_state
+from leto.control_commands import LEVEL
+from leto.kv import CHANGE_USERS, KeyValueMachine, unwrap_envelope
+from leto.kv.control import CONTROL_HANDLERS
+from leto.kv.sharding.changes import CHANGE_SHARD_MAP
+from leto.kv.sharding.shared_state import CHANGE_SHARED_STATE
 from leto.raft.entries import Command, Entry, Restored
 from leto.resp import Request
 from leto.server.clients.auth import AccessControl
@@ -34,8 +35,10 @@ if TYPE_CHECKING:
     from leto.raft.types import Index
 
 _POLL_INTERVAL_US: Final = 10_000
-_CHANGE_USERS_MARKER: Final = b"\r\n" + CHANGE_USERS + b"\r\n"
-_ADOPT_MARKER: Final = b"\r\n" + ADOPT + b"\r\n"
+_USER_CHANGES: Final = (CHANGE_USERS, CHANGE_SHARED_STATE)
+# The other two decide whether a shard's overrides survive the adoption of other users.
+_REPLAYED_COMMANDS: Final = (*_USER_CHANGES, CHANGE_SHARD_MAP, LEVEL)
+_MARKERS: Final = [b"\r\n%b\r\n" % name for name in _REPLAYED_COMMANDS]
 _BYTES_PER_STEP: Final = 4 << 20  # scanning this much takes about a millisecond
 
 
@@ -47,16 +50,16 @@ class BootAcl:
         host: Host,
         log: ReplicatedLog,
         access_control: AccessControl,
-        users: Users,
+        machine: KeyValueMachine,
         cluster_view: ClusterView,
         restored: Restored,
     ) -> None:
-        """Prepare to derive users from `users` and the log that was `restored` from disk."""
+        """Prepare to derive users from the machine's and the log that was `restored` from disk."""
         self._access_control = access_control
         self._reads = log.reads
         self._batches = log.batches
         self._raft = cluster_view.raft
-        self._users = users  # the state machine's users
+        self._machine = machine
         snapshot = restored.snapshot
         self._snapshot_index: Index = 0 if snapshot is None else snapshot.last_included.index
         self._changes: list[tuple[Index, Request]] = []  # found by `scan_log`, not yet used
@@ -72,7 +75,7 @@ class BootAcl:
         for entry in entries:
             if isinstance(entry.payload, Command):
                 entry_data = entry.payload.data
-                if _CHANGE_USERS_MARKER in entry_data or _ADOPT_MARKER in entry_data:
+                if any(marker in entry_data for marker in _MARKERS):
                     self._changes += [
                         (entry.id.index, change) for change in _user_changes_in(entry_data)
                     ]
@@ -106,12 +109,14 @@ class BootAcl:
         self._has_admitted = True
         indexed_changes, self._changes = self._changes, []
         unapplied_changes = [change for index, change in indexed_changes if index > last_applied]
-        self._last_change_index = indexed_changes[-1][0] if indexed_changes else 0
-        if unapplied_changes and not self._is_caught_up:
-            users = self._users.copy()
+        self._last_change_index = max(
+            [index for index, change in indexed_changes if change[0] in _USER_CHANGES], default=0
+        )
+        if self._last_change_index > last_applied and not self._is_caught_up:
+            provisional = self._machine.copy_shared_state()
             for change in unapplied_changes:
-                _apply_change(users, change)
-            self._access_control.use_users(users, is_boot_acl=True)
+                CONTROL_HANDLERS[change[0]](provisional, change[1:])
+            self._access_control.use_users(provisional.users, is_boot_acl=True)
             self._poll_timer.set_in(_POLL_INTERVAL_US)
             self._reads.before_next_reads = self._switch_and_recheck
         self._access_control.start_admitting_clients()
@@ -128,7 +133,7 @@ class BootAcl:
         """Use the state machine's users from now on."""
         self._poll_timer.set(None)
         self._reads.before_next_reads = None
-        self._access_control.use_users(self._users)
+        self._access_control.use_users(self._machine.users)
 
     def _switch_and_recheck(self) -> None:
         """Switch to the state machine's users, and recheck all connections and queued writes."""
@@ -145,7 +150,7 @@ class BootAcl:
 
 
 def _user_changes_in(data: bytes) -> Iterator[Request]:
-    """Yield the user changes in a log entry's data, for `_apply_change`.
+    """Yield the control commands in a log entry's data that may affect the users.
 
     An entry holds batches of encoded requests. A user change is an internal command, so it counts
     only if it had an *envelope*, the prefix that only the server can add.
@@ -153,21 +158,5 @@ def _user_changes_in(data: bytes) -> Iterator[Request]:
     for _incarnation, _batch_id, start, end, _partial_count in batch_spans(data):
         for request in decode_requests(data, start, end):
             command = unwrap_envelope(request)
-            is_change = command[0] == CHANGE_USERS or command[:2] == (CHANGE_SHARED_STATE, ADOPT)
-            if request is not command and is_change:
-                yield command[1:]
-
-
-def _apply_change(users: Users, change: Request) -> None:
-    """Apply one user change from the log to `users`.
-
-    The change is an ACL subcommand such as SETUSER, or `ADOPT state`, which replaces all users with
-    those copied from another shard.
-    """
-    adopted_state = decode_shared_state(change[1]) if change[0] == ADOPT else None
-    if adopted_state is None:
-        users.change(change)
-        return
-    users.change((b"DELUSER", *[user_name for user_name, _ in users]))
-    for user_name, rules in adopted_state.users.items():
-        users.change((b"SETUSER", user_name, b"reset", *rules.split(b" ")))
+            if request is not command and command[0] in _REPLAYED_COMMANDS:
+                yield command

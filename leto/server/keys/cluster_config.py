@@ -19,7 +19,7 @@ from leto.kv.eviction import EVICTION_DEFAULTS
 from leto.levels import EVICTION_LEVEL, SETTINGS_LEVEL
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto.server.admin.config_command import config_reply
-from leto.server.admin.parameters import ConfigChanges, parse_config_changes
+from leto.server.admin.parameters import TUNING_DEFAULTS, ConfigChanges, parse_config_changes
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.connection_state import CheckedRequest
 from leto.server.clients.connections import ClientConnection
@@ -28,10 +28,15 @@ from leto.server.keys.acl_command import AclCommands
 from leto.server.keys.admission import is_config_set
 from leto.server.keys.submission import Submitter
 from leto.server.log.admission import AdmissionControl
+from leto.server.log.pending import unchanged
 from leto.server.log.upgrade import Upgrade
 from leto.server.sharding.shared_changes import SharedChanges
 
 _REQUIREPASS: Final = b"requirepass"
+_NOT_OVERRIDABLE: Final = ErrorReply(
+    "ERR only parameters of the cluster can be overridden: use CONFIG SET for those of a node, and"
+    " ACL SETUSER for a password"
+)
 
 
 @attrs.define(eq=False)
@@ -46,14 +51,33 @@ class ClusterConfig:
     _submitter: Submitter
     _acl: AclCommands
     _shared_changes: SharedChanges
+    # The value of each cluster-wide parameter while the cluster stores none.
+    _startup_values: dict[bytes, bytes] = attrs.field(init=False)
+    _stored_names: list[bytes] = attrs.field(init=False, factory=list)  # as last applied
+
+    def __attrs_post_init__(self) -> None:
+        runtime_config = self._status.runtime_config
+        maxmemory = b"%d" % runtime_config.memory_max_bytes
+        self._startup_values = {
+            b"maxmemory": b"auto" if runtime_config.derives_memory_max else maxmemory,
+            b"notify-keyspace-events": runtime_config.keyspace_events.encode(),
+            **TUNING_DEFAULTS,
+        }
 
     def on_settings_changed(self) -> None:
         """Schedule applying the replicated settings, which have changed in the state machine."""
         self._timers.call_in(0, self._apply_stored_settings)  # not while an entry is being applied
 
     def _apply_stored_settings(self) -> None:
-        """Apply every replicated setting to this node's runtime configuration."""
-        for setting in self._machine.settings.items():
+        """Apply every replicated setting to this node's runtime configuration.
+
+        A setting that is no longer stored, as after an override, returns to its value at startup.
+        """
+        stored, startup = self._machine.settings, self._startup_values
+        settings = {name: startup[name] for name in self._stored_names if name in startup} | stored
+        self._stored_names = list(stored)
+        self._status.on_config_change()  # a removed parameter of eviction has no value to apply
+        for setting in settings.items():
             changes = parse_config_changes(self._status, setting)
             if not isinstance(changes, ErrorReply):  # skip settings from a later release
                 changes.apply(self._status)
@@ -112,6 +136,23 @@ class ClusterConfig:
             self._change_all_shards(connection, changes, passwords)
         else:
             self._change_this_shard(connection, changes, passwords)
+
+    def override(self, connection: ClientConnection, args: Request, prefix: Request) -> None:
+        """Serve CONFIG SET for this shard only. In the log, `prefix` precedes the change."""
+        changes = parse_config_changes(self._status, args)
+        if isinstance(changes, ErrorReply):
+            connection.reply(changes)
+        elif 2 * len(changes.cluster_wide) < len(args):
+            connection.reply(_NOT_OVERRIDABLE)
+        else:
+            self._submitter.submit_write(
+                connection,
+                _to_control_command(changes, prefix),
+                unchanged,
+                level=_required_level(changes),
+                force_forward=True,
+                is_exclusive=True,
+            )
 
     def _change_all_shards(
         self, connection: ClientConnection, changes: ConfigChanges, passwords: list[bytes]
@@ -192,8 +233,10 @@ def _required_level(changes: ConfigChanges) -> int:
     return EVICTION_LEVEL if changes_eviction else SETTINGS_LEVEL
 
 
-def _to_control_command(changes: ConfigChanges) -> Request:
+def _to_control_command(changes: ConfigChanges, prefix: Request = ()) -> Request:
     """Build the control command that replicates the cluster-wide part of the changes."""
     return control_command(
-        CHANGE_SETTINGS, *[arg for setting in changes.cluster_wide.items() for arg in setting]
+        *prefix,
+        CHANGE_SETTINGS,
+        *[arg for setting in changes.cluster_wide.items() for arg in setting],
     )

@@ -30,6 +30,7 @@ from leto.server.keys.keyspace_stats import KeyspaceStats
 from leto.server.keys.lazy_free import LazyFree
 from leto.server.keys.leader_proxy import PROXIED_REQUEST, LeaderProxy
 from leto.server.keys.memory_limit import MemoryLimit
+from leto.server.keys.overrides import Overrides
 from leto.server.keys.routing import Router
 from leto.server.keys.slowlog import SlowLog
 from leto.server.keys.slowlog_command import diagnostics_reply
@@ -117,6 +118,7 @@ class KeyValueFrontend(AdminFrontend):
         )
         super().__init__(host, log, runtime_config, clients, access_control, process_usage)
         self._register_status_hooks(machine)
+        self._register_shard_hooks()
         self._memory_limit = MemoryLimit(turn, self.status, machine.sandbox)
         self._eviction = Eviction(host, log, machine, self.status)
         self.status.can_evict = self._eviction.can_free_memory
@@ -139,9 +141,12 @@ class KeyValueFrontend(AdminFrontend):
         router.handlers.update(self._acl.handlers)
         router.handlers["config"] = cluster_config.serve_config
         router.handlers["join"] = shard_manager.wrap_join_handler(router.handlers["join"])
-        router.handlers["raft"] = shard_manager.wrap_raft_handler(router.handlers["raft"])
-        shard_manager.set_clients_paused = self._interceptors.set_split_pause
-        shard_manager.on_slots_changed = self._on_slots_changed
+        overrides = Overrides(
+            log.upgrade, submitter, self._acl, cluster_config, shard_manager.shared_changes
+        )
+        router.handlers["raft"] = overrides.wrap_raft_handler(
+            shard_manager.wrap_raft_handler(router.handlers["raft"])
+        )
         router.handlers["monitor"] = self._interceptors.start_monitor
         router.immediate_handlers["client"] = lambda connection, request: client(
             clients, access_control, connection, request
@@ -159,6 +164,11 @@ class KeyValueFrontend(AdminFrontend):
         machine.set_client_hooks(
             pubsub.publish, self._on_users_changed, cluster_config.on_settings_changed
         )
+
+    def _register_shard_hooks(self) -> None:
+        """Let a split pause the clients, and tell them that keys have moved."""
+        self._shard_manager.set_clients_paused = self._interceptors.set_split_pause
+        self._shard_manager.on_slots_changed = self._on_slots_changed
 
     def _register_status_hooks(self, machine: KeyValueMachine) -> None:
         """Connect the keyspace and the shards to the node's status, INFO and topology."""
@@ -214,9 +224,8 @@ class KeyValueFrontend(AdminFrontend):
         member.start_consistency_check = self._consistency_check.start
         self._shard_manager.router.clients = self.clients.connected.values()
         self._shard_manager.on_boot(member, restored.entries)
-        users = self._machine.users
         self._boot_acl = BootAcl(
-            host, log, self.access_control, users, member.cluster_view, restored
+            host, log, self.access_control, self._machine, member.cluster_view, restored
         )
         host.background.add(self._boot_acl.scan_log(restored.entries))
         self._acl.bootstrap_default_password()

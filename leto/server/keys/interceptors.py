@@ -251,6 +251,12 @@ def _redact_passwords(request: Request) -> list[bytes]:
     """Return the request's arguments, with any that may be a password replaced by `(redacted)`."""
     name = request[0].decode("latin-1").lower()
     visible_count = _FIRST_SECRET_ARG.get(name, len(request))
+    if (
+        name == "raft"
+        and len(request) > len(("RAFT", "OVERRIDE"))
+        and request[1].upper() == b"OVERRIDE"
+    ):
+        return [*request[:2], *_redact_passwords(request[2:])]
     if name == "config" and any(arg.lower() == b"requirepass" for arg in request):
         visible_count = 2
     return [*request[:visible_count], *[b"(redacted)"] * (len(request) - visible_count)]

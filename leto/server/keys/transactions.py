@@ -50,7 +50,6 @@ from leto.server.log.admission import AdmissionControl
 from leto.server.log.pending import PendingReply, ReplyTransform, unchanged
 from leto.server.sharding.manager import ShardManager
 from leto.server.sharding.shared_changes import (
-    NOT_WITH_DATA,
     changes_functions,
     is_function_command,
 )
@@ -222,22 +221,21 @@ class Transactions:
         """Return whether a transaction changes functions or settings that the shards share."""
         shared_changes = self._shared_changes
         if not (
-            shared_changes.must_reach_all_shards(connection)
-            and shared_changes.would_undo_local_changes
+            shared_changes.must_reach_all_shards(connection) and shared_changes.is_state_shared
         ):
             return False
         config_changes = self._cluster_config.cluster_wide_changes_in(plan.commands)
         return any(changes.must_persist for changes in config_changes) or any(
             changes_functions(unwrap_envelope(request))
             for command, request in plan.commands
-            if isinstance(command, Command) and command.name == "function"
+            if isinstance(command, Command) and command.name in {"function", "session"}
         )
 
     def _submit_to_all_shards(self, connection: ClientConnection, plan: ExecPlan) -> None:
-        """Apply a transaction to all shards, or reject it if it also uses one shard's data."""
+        """Apply a transaction's changes of functions and settings to all shards."""
         commands = list(map(unwrap_envelope, plan.requests))
         if plan.watched or not all(map(is_function_command, commands)):
-            connection.reply(errors.exec_aborted(NOT_WITH_DATA))
+            self._submit_with_data(connection, plan)
             return
         commands += [
             (b"CONFIG", b"SET", *chain.from_iterable(changes.cluster_wide.items()))
@@ -246,6 +244,22 @@ class Transactions:
         execute_locally = partial(self._router.execute_immediate, connection)
         self._shared_changes.submit_transaction(
             connection, commands, lambda reply: plan.merge(reply, execute_locally)
+        )
+
+    def _submit_with_data(self, connection: ClientConnection, plan: ExecPlan) -> None:
+        """Run a transaction in the shard of its data, and spread its changes from there."""
+        outcome = self._shard_router.route_transaction(
+            connection, plan.watched, plan.requests, has_local_commands=plan.has_local_replies
+        )
+        if isinstance(outcome, ErrorReply):
+            connection.reply(outcome)
+            return
+        arguments = encode_transaction(plan.watched, plan.requests + plan.config_commands)
+        self._shared_changes.submit_with_data(
+            connection,
+            control_command(TRANSACTION, *arguments),
+            partial(self._merge_local_replies, connection, plan),
+            is_proxied=outcome is not None,
         )
 
     def _plan_exec(

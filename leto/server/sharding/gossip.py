@@ -38,6 +38,7 @@ _RESPONSE_TIMEOUT_US: Final = 2_000_000
 _SILENCE_TIMEOUT_US: Final = 10_000_000  # without a response, a shard counts as silent
 _MESSAGES_MAX: Final = 10_000  # queued per shard; the oldest are dropped
 _MESSAGE_TTL_US: Final = 4_000_000
+_LOGIN_ERROR_PREFIXES: Final = ("NOAUTH ", "NOPERM ")
 
 WRONG_SHARD: Final = ErrorReply("CLUSTERDOWN this node does not serve that shard")
 
@@ -92,11 +93,13 @@ class RemoteShard:
         self.likely_leader = shard.nodes[0]  # the node to contact next
         self.report: GossipReport | None = None  # the latest report
         self.last_error = ""  # why the last request failed; empty if it succeeded
+        self.needs_login = False  # the shard's last answer was that this node may not log in
         self.last_seen_at = host.turn.now  # the last response, or the start of gossip
         # The node that last failed, and when.
         self.last_failure: tuple[ShardNode, Micros] | None = None
         self.foreign_nodes = ForeignNodes(host, identity)
         self._leader_seen_at = host.turn.now  # the last report that named a leader
+        self._denied_at = host.turn.now  # the last answer that has set `needs_login`
         self._failure_count = 0  # failed requests since the last report
         self._host = host
         self._gossip = gossip
@@ -114,8 +117,17 @@ class RemoteShard:
 
     @property
     def is_down(self) -> bool:
-        """True if no node of the shard has named a leader for `_SILENCE_TIMEOUT_US`."""
-        return self._host.turn.now - self._leader_seen_at > _SILENCE_TIMEOUT_US
+        """True if no node of the shard has named a leader for `_SILENCE_TIMEOUT_US`.
+
+        A shard that rejects the login may well serve its own clients, so it does not count as down.
+        """
+        has_no_leader = self._host.turn.now - self._leader_seen_at > _SILENCE_TIMEOUT_US
+        return has_no_leader and not self.is_locked_out
+
+    @property
+    def is_locked_out(self) -> bool:
+        """True if the shard answers, but only to say that this node needs a login."""
+        return self.needs_login and self._host.turn.now - self._denied_at <= _SILENCE_TIMEOUT_US
 
     @property
     def has_been_polled(self) -> bool:
@@ -214,6 +226,7 @@ class RemoteShard:
         """
         now = self._host.turn.now
         self.report, self.last_error, self.last_seen_at, self._failure_count = report, "", now, 0
+        self.needs_login = False
         if report.leader_id:
             self._leader_seen_at = now
         self.foreign_nodes.forget_except(
@@ -229,6 +242,8 @@ class RemoteShard:
         self.last_failure = node, self._host.turn.now
         self.last_error = reason
         self._failure_count += 1
+        if reason.startswith(_LOGIN_ERROR_PREFIXES) and not self._host.cluster_secret.is_set:
+            self.needs_login, self._denied_at = True, self._host.turn.now
         shard_map, join_addresses = self._gossip.shard_map, self._host.settings.join_addresses
         if reason == WRONG_SHARD.message and shard_map is not None:
             self.foreign_nodes.investigate(self.shard, shard_map.slots_of(self.shard), node)

@@ -11,15 +11,18 @@ import attrs
 
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.changes import HeldSlots
+from leto.kv.sharding.local_changes import USER, Item
 from leto.kv.sharding.shard_map import Shard, ShardMap
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.kv.storage.keyspace import BUCKET_COUNT
 from leto.raft.configuration import MemberRole
 from leto.raft.types import NodeId
+from leto.resp.quoting import quote_arg
 from leto.server.addresses import parse_address
 from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.status import InfoFields, ServerStatus
 from leto.server.admin.topology import ShardView, TopologyNode
+from leto.server.host.secret import SECRET_REMEDY
 from leto.server.sharding.fence import Fence
 from leto.server.sharding.gossip import RemoteShard, ShardGossip
 from leto.server.sharding.gossip_report import SHARED_STATE_NAMES
@@ -160,6 +163,14 @@ class ShardInfo:
                 f"a restored shard has replaced the shard of {self._status.settings.name}, which"
                 " owns no slots any more: stop its nodes",
             )
+        if overrides := self._machine.stored_shared_state.load().deviations.overrides:
+            slots_text = format_slot_range(shard_map.own_slots)
+            descriptions = ", ".join([_describe_override(*each) for each in overrides.items()])
+            text = (
+                f"the shard of the slots {slots_text} has overrides ({descriptions}): make the same"
+                " change for all shards, or send RAFT OVERRIDE RESET to that shard"
+            )
+            yield Condition("shard_has_overrides", Severity.WARNING, text, slots_text)
         for shard in shard_map.shards:
             if shard.shard_id != shard_map.own_shard_id:
                 yield from self._check_shard(shard, format_slot_range(shard_map.slots_of(shard)))
@@ -223,6 +234,12 @@ class ShardInfo:
                 f" that node. If the shard's data is lost, {restore_remedy}",
                 slots_text,
             )
+        elif remote.is_locked_out:
+            text = (
+                f"the shard of the slots {slots_text} needs a login, so no request is proxied to it,"
+                f" and it keeps its own users, functions and settings: {SECRET_REMEDY}"
+            )
+            yield Condition("shard_needs_secret", Severity.WARNING, text, slots_text)
         elif remote.is_silent:
             yield Condition(
                 "shard_unresponsive",
@@ -260,6 +277,14 @@ class ShardInfo:
             for remote in self._gossip.remote_shards.values()
         ]
         return [view for view in views if view.nodes]
+
+
+def _describe_override(item: Item, value: bytes | None) -> str:
+    """Describe an overridden user or setting. A user's rules contain hashes, and are left out."""
+    kind, name = item
+    if kind == USER:
+        return f"user {quote_arg(name)} is {'deleted' if value is None else 'changed'}"
+    return f"{name.decode()} is {quote_arg(value or b'')}"
 
 
 def _node_views(remote: RemoteShard) -> list[TopologyNode]:

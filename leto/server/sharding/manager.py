@@ -280,7 +280,7 @@ class ShardManager:
         usual error would make the sender continue as the default user.
         """
         is_unknown_user = len(args) == 1 and self._machine.users[args[0]] is None
-        are_users_shared = self.shared_changes.would_undo_local_changes
+        are_users_shared = self.shared_changes.is_state_shared
         return is_unknown_user and are_users_shared and connection.identity.is_node
 
     def _redirect_to_shard_of(self, node_ids_hex: Request) -> ErrorReply | None:

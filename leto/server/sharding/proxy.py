@@ -351,6 +351,18 @@ class ShardProxy:
 
         self._send(client, pending, requests, db_index, on_replies)
 
+    def send_one(
+        self, pending: PendingProxied, request: Request, on_reply: Callable[[Reply], None]
+    ) -> None:
+        """Send one request in its log form, on behalf of `pending`, and pass on its reply."""
+        self._send(
+            pending.client,
+            pending,
+            [self._to_proxy_request(pending.client, request)],
+            database_of(request),
+            lambda replies: on_reply(decode_reply(replies[0])),
+        )
+
     def _send(
         self,
         client: ClientConnection,

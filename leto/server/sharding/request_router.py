@@ -20,11 +20,11 @@ from leto.kv import (
     CHANGE_USERS,
     Command,
     KeyValueMachine,
+    in_database,
     unwrap_envelope,
 )
 from leto.kv.acl import DEFAULT_USER
 from leto.kv.errors import too_many_arguments
-from leto.kv.requests.classify import session_inner_request
 from leto.kv.sharding.shard_map import CROSS_SLOT, is_moved
 from leto.kv.sharding.slots import slot_of_request
 from leto.resp import ErrorReply, Request
@@ -32,7 +32,7 @@ from leto.server.admin.parameters import CROSS_SHARD_COMMANDS
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.log import errors
-from leto.server.log.pending import PendingRead, PendingWrite
+from leto.server.log.pending import PendingRead, PendingWrite, unchanged
 from leto.server.sharding.log_requests import (
     WHOLE_CLUSTER_COMMANDS,
     command_name_of,
@@ -43,7 +43,6 @@ from leto.server.sharding.proxy import ShardProxy
 from leto.server.sharding.redirect import Redirector
 from leto.server.sharding.scatter import MULTI_KEY_COMMANDS, Scatter
 from leto.server.sharding.shared_changes import (
-    NOT_IN_SESSION,
     SHARED_SUBCOMMANDS,
     SharedChanges,
     changes_functions,
@@ -168,19 +167,20 @@ class ShardRouter:
         Inside MULTI, a command for another shard is queued, because EXEC is routed as a whole.
         """
         inner_request = unwrap_envelope(request)
-        if self._has_several_shards:
-            if command.name in _KEYLESS_COMMANDS and (
-                outcome := self._route_keyless(client, command.name, inner_request)
-            ):
-                return outcome
-            if command.name == "session" and (error := self._check_session_perform(inner_request)):
-                return error
+        if (
+            self._has_several_shards
+            and command.name in _KEYLESS_COMMANDS
+            and (outcome := self._route_keyless(client, command.name, inner_request))
+        ):
+            return outcome
         if command.name not in self._redirector.checked_commands:
             return None
         rejection = self._redirector.check_request(command.name, request)
         if rejection is CROSS_SLOT and command.name in MULTI_KEY_COMMANDS:
             return self._route_multi_key(client, command.name, inner_request)
         outcome = self._route_keys(client, rejection, [request])
+        if command.name == "session" and self._changes_functions_in_session(client, inner_request):
+            return outcome if isinstance(outcome, ErrorReply) else Destination.SEVERAL_SHARDS
         is_queued = outcome is Destination.ONE_SHARD and client.transaction is not None
         return None if is_queued else outcome
 
@@ -303,21 +303,26 @@ class ShardRouter:
             return shared_changes.check_default_user(request[3:]) or Destination.SEVERAL_SHARDS
         return Destination.SEVERAL_SHARDS
 
-    def _check_session_perform(self, request: Request) -> ErrorReply | None:
-        """Reject a change of functions inside SESSION PERFORM, which only one shard would get."""
-        inner_request = session_inner_request(request)
-        would_be_undone = (
-            bool(inner_request)
-            and changes_functions(inner_request)
-            and self._shared_changes.would_undo_local_changes
+    def _changes_functions_in_session(self, client: ClientConnection, request: Request) -> bool:
+        """Return whether a SESSION request makes a change that must then reach the other shards."""
+        shared_changes = self._shared_changes
+        return (
+            changes_functions(request)
+            and client.transaction is None
+            and shared_changes.must_reach_all_shards(client)
+            and shared_changes.is_state_shared
         )
-        return NOT_IN_SESSION if would_be_undone else None
 
     def submit_to_several_shards(self, client: ClientConnection, request: Request) -> None:
-        """Execute a request whose destination is `SEVERAL_SHARDS`, and suspend the client."""
+        """Execute a request whose destination is `SEVERAL_SHARDS`; later requests wait for it."""
         command = unwrap_envelope(request)
         if _is_shared_change(command):
             self._shared_changes.submit(client, command)
+        elif command_name_of(command) == "session":
+            is_proxied = is_moved(self._redirector.check_slot(slot_of_request(command)))
+            self._shared_changes.submit_with_data(
+                client, in_database(client.db_index, request), unchanged, is_proxied=is_proxied
+            )
         elif command_name_of(command) in MULTI_KEY_COMMANDS:
             self._scatter.submit_by_slot(client, command)
         else:

@@ -6,7 +6,11 @@ as the shards do not share their state, because one runs an older release or bec
 each of them executes the command itself.
 
 The owner also executes a transaction with such changes, which is therefore atomic in every shard.
-It must not use data, because that may belong to another shard.
+But a transaction that also uses keys, or a change in a session, must run in the shard of its data.
+It makes a local change there (`leto.kv.sharding.local_changes`), which the owner then merges.
+
+Shards without a secret cannot log in to each other if the default user needs a password. Releases
+before 0.3 allowed that, so each of these shards keeps executing its own clients' changes alone.
 
 The script cache has no versions, because clients expect to lose scripts. Each shard executes SCRIPT
 LOAD and SCRIPT FLUSH itself.
@@ -14,27 +18,35 @@ LOAD and SCRIPT FLUSH itself.
 Invariant: a change of users, functions or settings is acknowledged only if every shard has it.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
-from leto.kv import KeyValueMachine
+from leto.kv import KeyValueMachine, may_grow
 from leto.kv.acl import DEFAULT_USER, User, hash_passwords_in_rules
 from leto.kv.generic.dumps import decode_library_dump
+from leto.kv.requests.classify import session_inner_request
+from leto.kv.script_effects import has_script
+from leto.kv.sharding.local_changes import LIBRARY, LOCAL_CHANGES_LEVEL, SETTING, USER, Item
 from leto.kv.sharding.shard_map import SLOT_NOT_SERVED
 from leto.kv.sharding.shared_state import SharedState
 from leto.kv.sharding.slots import format_slot_range
-from leto.resp import OK, ErrorReply, Reply, Request, encode_reply
+from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request, encode_reply, encode_request
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.secret import SECRET_REMEDY
+from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import ReplyTransform, unchanged
+from leto.server.log.preconditions import Preconditions
+from leto.server.sharding.log_requests import commands_in, slot_of_log_request
 from leto.server.sharding.proxy import PendingProxied, ShardProxy
 from leto.server.sharding.shared_state import (
     OWNER_SLOT,
     Broadcast,
     Plan,
     SharedStateSync,
+    Survey,
 )
 
 SHARED_SUBCOMMANDS: Final[Mapping[str, frozenset[bytes]]] = {
@@ -44,12 +56,9 @@ SHARED_SUBCOMMANDS: Final[Mapping[str, frozenset[bytes]]] = {
 }
 """The subcommands that apply to all shards. `leto.server.keys.cluster_config` adds CONFIG SET."""
 
-NOT_IN_SESSION: Final = ErrorReply(
-    "ERR this change applies to all shards, so it cannot be part of a session: send it on its own"
-)
-NOT_WITH_DATA: Final = ErrorReply(
-    "ERR a transaction that changes functions or cluster-wide parameters applies to all shards, so"
-    " it cannot also use keys, scripts, PUBLISH or WATCH: send these changes separately"
+NEEDS_UPGRADE: Final = ErrorReply(
+    "ERR a change of functions or cluster-wide parameters that shares a transaction with keys, or is"
+    " part of a session, needs RAFT UPGRADE in every shard: send that, or send the change on its own"
 )
 NEEDS_SECRET: Final = ErrorReply(
     "ERR without a -secret, the shards connect to each other as the default user. That user must"
@@ -60,6 +69,22 @@ _LIBRARY_NOT_FOUND: Final = ErrorReply("ERR Library not found")
 _OUTAGE_PREFIXES: Final = ("CLUSTERDOWN ", "LOADING ", "UNKNOWN ")
 
 
+def _items_changed_by(command: Request) -> list[Item]:
+    """Return the users and settings that ACL SETUSER, ACL DELUSER or CONFIG SET names."""
+    match command[0].upper(), command[1].upper():
+        case b"ACL", b"SETUSER":
+            return [(USER, name) for name in command[2:3]]
+        case b"ACL", b"DELUSER":
+            return [(USER, name) for name in command[2:]]
+        case b"CONFIG", b"SET":
+            return [
+                (USER, DEFAULT_USER) if name == b"requirepass" else (SETTING, name)
+                for name in command[2::2]
+            ]
+        case _:
+            return []
+
+
 def is_function_command(command: Request) -> bool:
     """Return whether a request without a prefix is a subcommand of FUNCTION."""
     return command[0].upper() == b"FUNCTION"
@@ -67,6 +92,8 @@ def is_function_command(command: Request) -> bool:
 
 def changes_functions(command: Request) -> bool:
     """Return whether a request without a prefix loads or deletes libraries of functions."""
+    if command[0].upper() == b"SESSION" and (inner_command := session_inner_request(command)):
+        return changes_functions(inner_command)
     return (
         is_function_command(command)
         and len(command) > 1
@@ -91,15 +118,28 @@ class SharedChanges:
         """Return whether a client's changes must go to all shards.
 
         Another node's changes do not, because it sends them to each shard itself. Nor do those at a
-        restored shard that knows no others.
+        restored shard that knows no others, or at shards that cannot log in to each other.
         """
         is_node = client.client_mode in (ClientMode.SHARD, ClientMode.NODE)
         is_moving = self._gossip.shard_map is None and self._machine.shard_map is not None
-        return (is_moving or bool(self._gossip.remote_shards)) and not is_node
+        has_other_shards = is_moving or bool(self._gossip.remote_shards)
+        return has_other_shards and not is_node and not self._are_shards_locked_out
 
     @property
-    def would_undo_local_changes(self) -> bool:
-        """True if the shards share their state, so that a change of one shard would not last."""
+    def _are_shards_locked_out(self) -> bool:
+        """True if the shards have never shared their state, and lack a secret that they need."""
+        if self._host.cluster_secret.is_set or self._machine.stored_shared_state.version.number:
+            return False
+        default_user = self._machine.users[DEFAULT_USER] or User()
+        return (
+            not default_user.allows_anonymous
+            or default_user.check((b"RAFT", b"SHARED")) is not None
+            or any(remote.needs_login for remote in self._gossip.remote_shards.values())
+        )
+
+    @property
+    def is_state_shared(self) -> bool:
+        """True if this shard keeps its users, functions and settings equal to other shards'."""
         has_version = self._machine.stored_shared_state.version.number > 0
         return has_version and bool(self._gossip.remote_shards)
 
@@ -138,6 +178,90 @@ class SharedChanges:
         plan = self._execute_transaction(execution)
         self._run_for_client(client, execution.command, plan, transform)
 
+    def submit_with_data(
+        self,
+        client: ClientConnection,
+        request: Request,
+        transform: ReplyTransform,
+        *,
+        is_proxied: bool,
+    ) -> None:
+        """Run a transaction or a session's request in its own shard, and spread what it changes.
+
+        Args:
+            client: The client, whose later requests wait until this node has the change.
+            request: The request as the log stores it.
+            transform: Converts its result, or an error, into the client's reply.
+            is_proxied: Whether its data is in another shard.
+        """
+
+        def start(pending: PendingProxied) -> None:
+            def on_reply(reply: Reply) -> None:
+                if isinstance(reply, ErrorReply) or reply is None or reply is NULL_ARRAY:
+                    self._finish(pending, transform, reply)
+                else:
+                    merged = transform(reply)
+                    self._run_plan(pending, unchanged, self._spread_local_changes(merged))
+
+            if is_proxied:
+                check = self._sync.fetch_copy(slot_of_log_request(request))
+                self._sync.run(check, partial(self._proxy_if_tracked, pending, request, on_reply))
+            else:
+                self._submit_to_own_log(client, request, on_reply)
+
+        self._proxy.suspend_for(client, [request], start, is_read=False)
+
+    def _proxy_if_tracked(
+        self,
+        pending: PendingProxied,
+        request: Request,
+        on_reply: Callable[[Reply], None],
+        copy: SharedState | Reply,
+    ) -> None:
+        """Proxy a request if its shard, which has sent this copy, would keep the local changes."""
+        if isinstance(copy, SharedState) and copy.deviations.shard_id:
+            self._proxy.send_one(pending, request, on_reply)
+        else:
+            on_reply(copy if isinstance(copy, ErrorReply) else NEEDS_UPGRADE)
+
+    def _submit_to_own_log(
+        self, client: ClientConnection, request: Request, on_reply: Callable[[Reply], None]
+    ) -> None:
+        """Submit a client's write, but pass its reply to `on_reply` instead of sending it."""
+        log, bytes_max = self._log, self._host.settings.limits.write_bytes_max
+
+        def on_result(reply: Reply) -> None:
+            if self._proxy.should_proxy(client, reply):  # the shard has split meanwhile
+                reply = errors.SLOTS_CHANGED
+            elif isinstance(reply, ErrorReply):
+                reply = client.translate_error(reply, request)
+            self._host.timers.call_in(0, partial(on_reply, reply))  # not while applying an entry
+
+        rejection = log.admission.check_write()
+        if rejection is None and self._machine.command_level < LOCAL_CHANGES_LEVEL:
+            rejection = NEEDS_UPGRADE
+        if rejection is None and (size_bytes := len(encode_request(request))) > bytes_max:
+            rejection = errors.too_large(size_bytes, bytes_max)
+        if rejection is not None:
+            on_result(rejection)
+            return
+        adds_data = any(map(may_grow, commands_in(request)))
+        write = log.batches.submit(
+            [request],
+            on_result,
+            may_grow=adds_data,
+            has_scripts=has_script(request),
+            needs_trial=True,
+            preconditions=Preconditions(
+                deadline=None,
+                users_fingerprint=log.admission.users_fingerprint(),
+                slots_end=None,
+                may_grow=adds_data,
+                level=LOCAL_CHANGES_LEVEL,
+            ),
+        )
+        log.deadlines.add_pending(write)
+
     def _run_for_client(
         self,
         client: ClientConnection,
@@ -145,23 +269,62 @@ class SharedChanges:
         plan: Plan[Reply],
         transform: ReplyTransform,
     ) -> None:
-        """Run the plan for a client's `command`, and reply once this node has the change."""
+        """Run the plan for a client's `command`, once its earlier requests have their replies."""
 
         def start(pending: PendingProxied) -> None:
-            def finish(reply: Reply) -> None:
-                pending.finish([encode_reply(transform(reply), pending.protocol)])
-
-            def on_result(reply: Reply) -> None:
-                self._log.reads.after_read_barrier(
-                    lambda: self._host.timers.call_in(0, lambda: finish(reply))
-                )
-
             if self._gossip.shard_map is None:  # this node is moving to a new shard
-                finish(SLOT_NOT_SERVED)
+                self._finish(pending, transform, SLOT_NOT_SERVED)
             else:
-                self._sync.run(plan, on_result)
+                self._run_plan(pending, transform, plan)
 
         self._proxy.suspend_for(client, [command], start, is_read=False)
+
+    def _run_plan(
+        self, pending: PendingProxied, transform: ReplyTransform, plan: Plan[Reply]
+    ) -> None:
+        """Run a plan, and reply with its result once this node has the change."""
+
+        def on_result(reply: Reply) -> None:
+            finish = partial(self._finish, pending, transform, reply)
+            self._log.reads.after_read_barrier(partial(self._host.timers.call_in, 0, finish))
+
+        self._sync.run(plan, on_result)
+
+    def _finish(self, pending: PendingProxied, transform: ReplyTransform, reply: Reply) -> None:
+        pending.finish([encode_reply(transform(reply), pending.protocol)])
+
+    def _spread_local_changes(self, reply: Reply) -> Plan[Reply]:
+        """Bring every shard's local changes to all shards; return `reply` if that succeeds."""
+        if self._gossip.shard_map is None:  # this node is moving to a new shard
+            return errors.UNKNOWN
+        survey = yield from self._sync.spread_newest_version()
+        failures = survey.blocking_failures or (yield from self._sync.merge_local_changes(survey))
+        if not failures:
+            _, failures = yield from self._sync.publish()
+        failures = survey.failures | failures
+        return self._not_spread_error(failures) if failures else reply
+
+    def _prepare_change(self, survey: Survey) -> Plan[ErrorReply | None]:
+        """Have the owner merge earlier local changes; return an error if it must not go on."""
+        if failures := survey.blocking_failures:
+            return self._not_applied_error(failures)
+        # An owner at an older command level cannot merge yet, but can make its own changes.
+        yield from self._sync.merge_local_changes(survey)
+        return None
+
+    def _publish(
+        self, survey: Survey, commands: Sequence[Request]
+    ) -> Plan[tuple[SharedState | None, dict[int, Reply]]]:
+        """Publish the owner's state, and end all overrides of what these commands have changed."""
+        sync = self._sync
+        items = [item for command in commands for item in _items_changed_by(command)]
+        if failures := (yield from sync.release_overrides(survey, items, [OWNER_SLOT])):
+            return None, failures
+        state, failures = yield from sync.publish()
+        if state is not None:
+            adopting_slots = [slot for slot in sync.first_slots[1:] if slot not in failures]
+            failures |= yield from sync.release_overrides(survey, items, adopting_slots)
+        return state, failures
 
     def _change_shared_state(self, command: Request) -> Plan[Reply]:
         """Apply a change of users, functions or settings to all shards; return the client's reply.
@@ -173,13 +336,13 @@ class SharedChanges:
         survey = yield from self._sync.spread_newest_version()
         if not survey.can_synchronize:
             return (yield from self._execute_at_each_shard(command))
-        if failures := survey.blocking_failures:
-            return self._not_applied_error(failures)
+        if rejection := (yield from self._prepare_change(survey)):
+            return rejection
         replies = yield Broadcast(command, [OWNER_SLOT], is_idempotent=False)
         reply = replies[OWNER_SLOT]
         if isinstance(reply, ErrorReply) and not self._may_be_repetition(command):
             return reply
-        state, failures = yield from self._sync.publish()
+        state, failures = yield from self._publish(survey, [command])
         if isinstance(reply, ErrorReply):
             reply = self._reply_to_repetition(command, reply, state)
         if failures and not isinstance(reply, ErrorReply):
@@ -189,12 +352,12 @@ class SharedChanges:
     def _execute_transaction(self, execution: Broadcast) -> Plan[Reply]:
         """Have the owner execute a transaction, and copy its new state to the other shards."""
         survey = yield from self._sync.spread_newest_version()
-        if failures := survey.blocking_failures:
-            return self._not_applied_error(failures)
+        if rejection := (yield from self._prepare_change(survey)):
+            return rejection
         exec_reply = (yield execution)[OWNER_SLOT]
         if not isinstance(exec_reply, tuple):
             return exec_reply
-        state, failures = yield from self._sync.publish()
+        state, failures = yield from self._publish(survey, execution.preceded_by[1:])
         if failures:
             return self._not_spread_error(failures)
         replies = list(exec_reply)
@@ -210,7 +373,7 @@ class SharedChanges:
         return ErrorReply(f"CLUSTERDOWN this change needs {shards}, not applied")
 
     def _not_spread_error(self, failures: Mapping[int, Reply]) -> ErrorReply:
-        """Return the error for a change that the owner has made, but the failed shards lack."""
+        """Return the error for a change that has been made, but that the failed shards lack."""
         shards = self._describe_failed_shards(failures)
         return ErrorReply(
             f"UNKNOWN the change is made, but has not reached {shards}: it takes effect there as"
@@ -238,7 +401,7 @@ class SharedChanges:
         if state is None or not error.message.endswith(" already exists"):
             return error
         library_names_by_source = {
-            source: library_name for library_name, source in state.libraries.items()
+            source: library_name for library_name, source in state.values_of(LIBRARY).items()
         }
         if command[1].upper() == b"LOAD":
             return library_names_by_source.get(command[-1], error)

@@ -8,16 +8,20 @@ that learns by gossip that the shards differ. It sends these requests:
     RAFT SHARED GET            return the shard's copy
     RAFT SHARED STAMP          to the owner: give the copy a new version, and return it
     RAFT SHARED ADOPT state    replace the shard's copy, if `state` is newer
+    RAFT SHARED MERGE state    to the owner: make the local changes of the shard that sent `state`
+    RAFT SHARED RELEASE kind name ...    end the shard's overrides of these users or settings
 
 Invariants:
     1. The owner stamps only after it has adopted the newest version of the shards that answer. An
        owner that was restored stamps only after all shards have answered, so that no deleted user
        returns.
     2. Shards that have never shared their state start to do so only when their copies are equal.
+    3. A shard reports a local change only after its log has numbered the change.
 """
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import partial
+from itertools import chain
 from typing import Final, TypeAlias, TypeVar
 
 import attrs
@@ -26,13 +30,24 @@ from leto.kv import KeyValueMachine
 from leto.kv.acl import parse_stored_user
 from leto.kv.eviction import EVICTION_DEFAULTS, parse_eviction_parameter
 from leto.kv.lua.sandbox import strip_shebang
+from leto.kv.sharding.local_changes import (
+    LIBRARY,
+    LOCAL_CHANGES_LEVEL,
+    SETTING,
+    USER,
+    Contents,
+    Deviations,
+    Item,
+)
 from leto.kv.sharding.shared_state import (
     ADOPT,
+    MERGE,
+    RECORD,
+    RELEASE,
     STAMP,
     SharedState,
-    adopt_command,
     decode_shared_state,
-    stamp_command,
+    shared_command,
 )
 from leto.levels import SHARED_STATE_LEVEL
 from leto.resp import OK, RESP2, ErrorReply, Protocol, Reply, Request, Simple, decode_reply
@@ -105,6 +120,11 @@ class Survey:
         return newest is None or all(map(newest.has_same_contents, self.copies.values()))
 
     @property
+    def copies_to_merge(self) -> list[SharedState]:
+        """The copies of the shards that have local changes."""
+        return [copy for copy in self.copies.values() if copy.deviations.changes]
+
+    @property
     def can_synchronize(self) -> bool:
         """True if the shards share their state, or can start to do so now."""
         has_version = self.newest is not None and self.newest.version.number > 0
@@ -132,9 +152,14 @@ def _adopt_broadcast(
     state: SharedState, first_slots: Iterable[int], *, has_short_timeout: bool = False
 ) -> Broadcast:
     """Build the broadcast that makes these shards adopt `state`, if it is newer than theirs."""
+    encoded_state = attrs.evolve(state, deviations=Deviations()).encode()
     return Broadcast(
-        (*_RAFT_SHARED, ADOPT, state.encode()), first_slots, has_short_timeout=has_short_timeout
+        (*_RAFT_SHARED, ADOPT, encoded_state), first_slots, has_short_timeout=has_short_timeout
     )
+
+
+def _failures_among(replies: dict[int, Reply]) -> dict[int, Reply]:
+    return {slot: reply for slot, reply in replies.items() if reply != OK}
 
 
 class SharedStateSync:
@@ -222,15 +247,45 @@ class SharedStateSync:
         replies = yield _adopt_broadcast(newest, outdated_slots, has_short_timeout=True)
         for slot, reply in replies.items():
             if reply == OK:
-                survey.copies[slot] = newest
+                survey.copies[slot] = attrs.evolve(
+                    newest, deviations=survey.copies[slot].deviations
+                )
             else:
                 del survey.copies[slot]
                 survey.failures[slot] = reply
         return survey
 
+    def fetch_copy(self, slot: int) -> Plan[SharedState | Reply]:
+        """Return the copy of the shard that owns `slot`, or else its error."""
+        reply = (yield Broadcast((*_RAFT_SHARED, _GET), [slot]))[slot]
+        return _parse_copy(reply) or reply
+
+    def merge_local_changes(self, survey: Survey) -> Plan[dict[int, Reply]]:
+        """Have the owner make the local changes of the surveyed shards; return its error, if any.
+
+        The other shards get these changes with the next `publish`.
+        """
+        for copy in survey.copies_to_merge:
+            replies = yield Broadcast((*_RAFT_SHARED, MERGE, copy.encode()), [OWNER_SLOT])
+            if failures := _failures_among(replies):
+                return failures
+        return {}
+
+    def release_overrides(
+        self, survey: Survey, items: Sequence[Item], first_slots: Iterable[int]
+    ) -> Plan[dict[int, Reply]]:
+        """End any overrides of `items` in these shards, and return the errors by first slot."""
+        overriding_slots = [
+            slot
+            for slot in first_slots
+            if slot in survey.copies and survey.copies[slot].deviations.overrides.keys() & items
+        ]
+        args = chain.from_iterable([(kind.encode(), name) for kind, name in items])
+        replies = yield Broadcast((*_RAFT_SHARED, RELEASE, *args), overriding_slots)
+        return _failures_among(replies)
+
     def publish(self) -> Plan[tuple[SharedState | None, dict[int, Reply]]]:
-        """Give the state of the owner (the shard of slot 0) a new version, and copy it to all
-        others.
+        """Give the owner's state a new version, and copy it to all other shards.
 
         Return that state, or None if the owner has not answered, and the errors by first slot.
         """
@@ -239,7 +294,7 @@ class SharedStateSync:
         if state is None:
             return None, replies
         replies = yield _adopt_broadcast(state, self.first_slots[1:])
-        return state, {slot: reply for slot, reply in replies.items() if reply != OK}
+        return state, _failures_among(replies)
 
     # --- repairs in the background ---
 
@@ -250,9 +305,9 @@ class SharedStateSync:
     def _poll(self) -> None:
         """On the leader, start a repair if the shards' users, functions or settings may differ.
 
-        That is so if a gossiped digest differs from ours, a shard has not reported yet, or the
-        current version was not assigned by the present owner (the shard of slot 0). While nothing
-        changes, repairs are repeated with exponential backoff.
+        That is so if a gossiped digest differs from ours, a shard has not reported yet, this shard
+        has local changes, or the current version was not assigned by the present owner. While
+        nothing changes, repairs are repeated with exponential backoff.
         """
         shard_map, remotes = self._gossip.shard_map, self._gossip.remote_shards.values()
         if shard_map is None or shard_map.own_shard is None or not remotes:
@@ -274,6 +329,7 @@ class SharedStateSync:
         if (
             is_owner_confirmed
             and not has_new_shard
+            and not machine.stored_shared_state.deviations.changes
             and remote_digests.count(own_digests) == len(remote_digests)
         ):
             return
@@ -288,13 +344,16 @@ class SharedStateSync:
     def _repair(self) -> Plan[None]:
         """Bring all reachable shards to the same users, functions and settings.
 
-        First spread the newest version. If they still differ, or the owner (the shard of slot 0)
-        has not assigned that version, publish the owner's state, unless a required shard is
+        First spread the newest version. If they still differ, or the owner has not assigned that
+        version, publish the owner's state with all local changes, unless a required shard is
         unreachable.
         """
         survey = yield from self.spread_newest_version()
-        is_settled = survey.is_owner_confirmed and survey.are_all_equal
+        is_settled = (
+            survey.is_owner_confirmed and survey.are_all_equal and not survey.copies_to_merge
+        )
         if survey.can_synchronize and not is_settled and not survey.blocking_failures:
+            yield from self.merge_local_changes(survey)
             yield from self.publish()
 
     def _on_repaired(self, _result: None) -> None:
@@ -306,12 +365,12 @@ class SharedStateSync:
     # --- RAFT SHARED ---
 
     def serve(self, connection: ClientConnection, request: Request) -> None:
-        """Serve another shard's request to read (GET), version (STAMP) or replace (ADOPT) our copy.
+        """Serve one of the RAFT SHARED requests that the module's docstring lists.
 
         The request waits for a read barrier, so that it sees every earlier change.
         """
         log = self._log
-        # STAMP and ADOPT append to the log, through the leader if this node is a follower.
+        # Most of them append to the log, through the leader if this node is a follower.
         rejection = log.admission.check_read() or log.admission.check_write(force_forward=True)
         if rejection is not None:
             connection.reply(rejection)
@@ -331,10 +390,9 @@ class SharedStateSync:
             pending.reply(outcome)
 
     def _log_request_or_reply(self, args: Request) -> _Outcome:
-        """Decide how to serve RAFT SHARED GET, STAMP or ADOPT, given the arguments after SHARED.
+        """Return the request (a tuple) to append to the log for RAFT SHARED, or else the reply.
 
-        Return a request (a tuple) to append to the log, or else the immediate reply. GET returns
-        this shard's copy of the shared state, STAMP gives it a new version, and ADOPT replaces it.
+        `args` are the arguments after SHARED.
         """
         admission, shard_map = self._log.admission, self._machine.shard_map
         cluster_view, stored = admission.cluster_view, self._machine.stored_shared_state
@@ -344,42 +402,65 @@ class SharedStateSync:
             return errors.NO_LEADER
         if self._machine.command_level < SHARED_STATE_LEVEL:
             return _NEEDS_UPGRADE
+        is_owner, own_state = OWNER_SLOT in shard_map.own_slots, stored.load()
         if args == (_GET,):
-            return stored.load().encode()
-        if args == (STAMP,) and OWNER_SLOT in shard_map.own_slots:
-            return stamp_command()
-        return self._plan_adoption(args[1]) if args[:-1] == (ADOPT,) else _MALFORMED
+            is_recorded = own_state.deviations.changes == stored.deviations.changes
+            return own_state.encode() if is_recorded else shared_command(RECORD)
+        if args == (STAMP,) and is_owner:
+            return shared_command(STAMP)
+        if args[:-1] == (ADOPT,):
+            return self._plan_adoption(args[1], own_state)
+        if self._machine.command_level < LOCAL_CHANGES_LEVEL:
+            return _NEEDS_UPGRADE
+        if args[:-1] == (MERGE,) and is_owner:
+            return self._plan_merge(args[1], own_state)
+        has_items = len(args) % 2 == 1 and {*args[1::2]} <= {USER.encode(), SETTING.encode()}
+        return shared_command(*args) if args[:1] == (RELEASE,) and has_items else _MALFORMED
 
-    def _plan_adoption(self, encoded_state: bytes) -> _Outcome:
+    def _plan_adoption(self, encoded_state: bytes, own_state: SharedState) -> _Outcome:
         """Return the log request that adopts a copy, or the reply if it is outdated or invalid."""
-        state, own_state = (
-            decode_shared_state(encoded_state),
-            self._machine.stored_shared_state.load(),
-        )
-        if state is not None and state.version.number <= own_state.version.number:
+        state = decode_shared_state(encoded_state)
+        if state is None:
+            return _MALFORMED
+        if state.version.number <= own_state.version.number:
             return OK
+        return self._check_and_log(ADOPT, state, state.contents, own_state)
+
+    def _plan_merge(self, encoded_state: bytes, own_state: SharedState) -> _Outcome:
+        """Return the log request that merges a copy's local changes, or the reply if invalid."""
+        state = decode_shared_state(encoded_state)
+        if state is None or not own_state.deviations.shard_id:
+            return _MALFORMED
+        deviations = attrs.evolve(state.deviations, overrides={})
+        if any(kind == USER for kind, _ in deviations.changes):
+            return _MALFORMED
+        only_changes = SharedState(state.version, {}, deviations=deviations)
+        return self._check_and_log(MERGE, only_changes, deviations.apply_to({}), own_state)
+
+    def _check_and_log(
+        self, subcommand: bytes, state: SharedState, contents: Contents, own_state: SharedState
+    ) -> _Outcome:
+        """Return the log request with `state`, unless it is too large or `contents` are invalid."""
+        encoded_state = state.encode()
         bytes_max = self._routes.host.settings.limits.write_bytes_max
         if len(encoded_state) > bytes_max:
             return errors.too_large(len(encoded_state), bytes_max)
-        is_valid = state is not None and self._has_valid_changes(state, own_state)
-        return adopt_command(state) if state is not None and is_valid else _MALFORMED
+        for item, value in contents.items():
+            if own_state.contents.get(item) != value and not self._is_loadable(item, value):
+                return _MALFORMED
+        return shared_command(subcommand, encoded_state)
 
-    def _has_valid_changes(self, state: SharedState, own_state: SharedState) -> bool:
-        """Return whether the users, libraries and settings in `state` can be loaded."""
-        load_library = partial(self._machine.sandbox.load_library, is_limited=True)
-        parse_results: list[object] = [
-            parse_stored_user(rules)
-            for name, rules in state.users.items()
-            if own_state.users.get(name) != rules
-        ]
-        parse_results += [
-            load_library(strip_shebang(source)) if b"\n" in source else _MALFORMED
-            for name, source in state.libraries.items()
-            if own_state.libraries.get(name) != source
-        ]
-        parse_results += [
-            parse_eviction_parameter(name, value)  # a `str` is the reason for rejecting it
-            for name, value in state.settings.items()
-            if name in EVICTION_DEFAULTS
-        ]
-        return not any(isinstance(result, ErrorReply | str) for result in parse_results)
+    def _is_loadable(self, item: Item, value: bytes) -> bool:
+        """Return whether this node could load a user, a library or a setting with this value."""
+        kind, name = item
+        if kind == USER:
+            return not isinstance(parse_stored_user(value), ErrorReply)
+        if kind == LIBRARY:
+            return b"\n" in value and not isinstance(
+                self._machine.sandbox.load_library(strip_shebang(value), is_limited=True),
+                ErrorReply,
+            )
+        # A `str` is the reason for rejecting the value.
+        return name not in EVICTION_DEFAULTS or not isinstance(
+            parse_eviction_parameter(name, value), str
+        )

@@ -8,11 +8,11 @@ import pytest
 
 from leto.kv.sharding.shard_map import CROSS_SLOT
 from leto.kv.storage.databases import SHARD_MAP_DB
+from leto.levels import SHARED_STATE_LEVEL
 from leto.resp import OK, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
-from leto.server.log import errors
 from leto.server.log.errors import SLOTS_CHANGED
-from leto.server.sharding.shared_changes import NEEDS_SECRET, NOT_WITH_DATA
+from leto.server.sharding.shared_changes import NEEDS_SECRET, NEEDS_UPGRADE
 from leto.server.world import DiskSpaceMeasured
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
@@ -478,15 +478,189 @@ def test_such_a_transaction_changes_nothing_while_the_owner_is_down(store, lower
     assert "1073741824" != store.info(upper, "maxmemory")
 
 
-@not_standalone
-def test_a_change_for_all_shards_cannot_share_a_transaction_with_keys(store, lower, upper):
-    for commands in [
-        ("MULTI", "FUNCTION FLUSH", "SET a 1"),
-        ("MULTI", "FUNCTION FLUSH", "FLUSHALL"),
-        ("MULTI", "CONFIG SET maxmemory 1gb", "GET a"),
-        ("WATCH a", "MULTI", "FUNCTION FLUSH"),
-    ]:
-        assert errors.exec_aborted(NOT_WITH_DATA) == store.send(upper, *commands, "EXEC")
+LOAD = (b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY)
+
+
+@pytest.mark.parametrize("key", ["a", "b"])
+@pytest.mark.parametrize("at_owner", [True, False])
+def test_a_transaction_with_keys_changes_the_functions_of_all_shards(
+    store, lower, upper, key, at_owner
+):
+    commands = f"WATCH {key}", "MULTI", LOAD, f"FCALL seven 1 {key}", f"INCR {key}", "EXEC"
+
+    assert (b"lib", 7, 1) == store.send(lower if at_owner else upper, *commands)
+
+    assert [7, 7] == [store.send(machine, "FCALL seven 0") for machine in (lower, upper)]
+    assert not upper.node.status.store.stored_shared_state.deviations.changes
+
+
+def test_a_transaction_with_keys_changes_the_settings_of_all_shards(store, lower, upper):
+    assert (OK, OK) == store.send(upper, "MULTI", "CONFIG SET maxmemory 1gb", "SET a 1", "EXEC")
+
+    assert ["1073741824"] * 2 == [store.info(machine, "maxmemory") for machine in (lower, upper)]
+
+
+def test_an_aborted_transaction_changes_no_shard(store, lower, upper, world):
+    client = world.client(upper)
+    assert OK == client.execute("WATCH a")
+    assert OK == store.send(upper, "SET a other")
+
+    assert store.pipeline(client, "MULTI", LOAD, "SET a 1", "EXEC")[-1] is None
+
+    assert [(), ()] == [store.send(machine, "FUNCTION LIST") for machine in (lower, upper)]
+
+
+@pytest.mark.parametrize("key", ["a", "b"])
+def test_a_session_changes_the_functions_of_all_shards_once(store, lower, upper, key):
+    session = b"%d" % store.send(upper, f"SESSION REGISTER FOR {key}")
+    perform = (b"SESSION", b"PERFORM", session, b"1", b"1", *LOAD)
+    machine = upper if key == "a" else lower
+
+    assert b"lib" == store.send(machine, perform)
+    assert [7, 7] == [store.send(machine, "FCALL seven 0") for machine in (lower, upper)]
+
+    assert OK == store.send(lower, "FUNCTION FLUSH")
+    assert b"lib" == store.send(machine, perform)
+    assert [(), ()] == [store.send(machine, "FUNCTION LIST") for machine in (lower, upper)]
+
+
+def test_a_local_change_survives_a_newer_version_until_it_is_merged(store, lower, upper, world):
+    upper.kill()
+    assert store.send(lower, "ACL SETUSER eve on").message.startswith("UNKNOWN")
+    lower.kill()
+    upper.start()
+    world.run(3_000)
+
+    error = store.send(upper, "MULTI", LOAD, "SET a 1", "EXEC").message
+    lower.start()
+    world.run(5_000)
+
+    assert error.startswith("UNKNOWN the change is made, but has not reached the shard of slots 0-")
+    for machine in lower, upper:
+        assert 7 == store.send(machine, "FCALL seven 0")
+        assert (b"default", b"eve") == store.send(machine, "ACL USERS")
+
+
+def test_a_late_repetition_of_a_merge_does_not_undo_a_later_change(store, lower, upper, world):
+    lower.kill()
+    assert isinstance(store.send(upper, "MULTI", LOAD, "SET a 1", "EXEC"), ErrorReply)
+    copy = store.send(upper, "RAFT SHARED GET")
+    lower.start()
+    world.run(3_000)
+    assert OK == store.send(upper, "FUNCTION DELETE lib")
+
+    assert OK == store.send(lower, (b"RAFT", b"SHARED", b"MERGE", copy))
+    world.run(3_000)
+
+    assert [(), ()] == [store.send(machine, "FUNCTION LIST") for machine in (lower, upper)]
+
+
+@pytest.mark.parametrize("at_owner", [True, False])
+def test_a_shard_that_would_lose_a_local_change_rejects_it(store, lower, upper, at_owner):
+    upper.node.status.store.set_command_level(SHARED_STATE_LEVEL)
+    upper.node.status.store.keyspace(SHARD_MAP_DB).remove(b"deviations")
+
+    reply = store.send(lower if at_owner else upper, "MULTI", LOAD, "SET a 1", "EXEC")
+
+    assert NEEDS_UPGRADE == reply
+    assert "RAFT UPGRADE" in store.send(upper, "RAFT OVERRIDE CONFIG SET maxmemory 1gb").message
+
+
+# --- overrides ---
+
+
+def test_a_shard_deletes_a_user_and_raises_its_limit_without_the_owner(store, lower, upper, world):
+    assert OK == store.send(lower, "ACL SETUSER eve on >pw")
+    lower.kill()
+
+    assert 1 == store.send(upper, "RAFT OVERRIDE ACL DELUSER eve")
+    assert OK == store.send(upper, "RAFT OVERRIDE CONFIG SET maxmemory 1gb")
+    lower.start()
+    world.run(3_000)
+    assert OK == store.send(lower, "ACL SETUSER new on")
+
+    assert (b"default", b"new") == store.send(upper, "ACL USERS")
+    assert (b"default", b"eve", b"new") == store.send(lower, "ACL USERS")
+    assert ["0", "1073741824"] == [store.info(machine, "maxmemory") for machine in (lower, upper)]
+    world.run(1_100)
+    health = store.send(upper, "INFO health")
+    assert b"has overrides (maxmemory is 1gb, user eve is deleted)" in health
+    assert b"differ" not in health
+
+
+@pytest.mark.parametrize("at_owner", [True, False])
+@pytest.mark.parametrize("value", ["1000000000", "2000000000", "3000000000"])
+def test_a_change_for_all_shards_ends_an_override(store, lower, upper, at_owner, value):
+    machine, other = (lower, upper) if at_owner else (upper, lower)
+    assert OK == store.send(upper, "CONFIG SET maxmemory 1000000000")
+    assert OK == store.send(machine, "RAFT OVERRIDE CONFIG SET maxmemory 2000000000")
+    assert OK == store.send(upper, "ACL SETUSER unrelated on")
+    assert "1000000000" == store.info(other, "maxmemory")
+
+    assert OK == store.send(upper, f"CONFIG SET maxmemory {value}")
+
+    assert [value] * 2 == [store.info(each, "maxmemory") for each in (lower, upper)]
+    assert b"overrides" not in store.send(machine, "INFO health")
+
+
+@pytest.mark.parametrize("at_owner", [True, False])
+def test_a_reset_returns_to_the_shared_users_and_settings(store, lower, upper, at_owner):
+    machine = lower if at_owner else upper
+    assert OK == store.send(lower, "ACL SETUSER eve on >pw")
+    assert OK == store.send(machine, "RAFT OVERRIDE ACL SETUSER eve off")
+    assert OK == store.send(machine, "RAFT OVERRIDE CONFIG SET maxmemory 1gb")
+    assert "WRONGPASS" in store.send(machine, "AUTH eve pw").message
+
+    assert OK == store.send(machine, "RAFT OVERRIDE RESET")
+
+    assert OK == store.send(machine, "AUTH eve pw")
+    assert "0" == store.info(machine, "maxmemory")
+
+
+def test_a_user_whom_an_override_has_deleted_does_not_return(store, lower, upper, world):
+    assert OK == store.send(lower, "ACL SETUSER eve on >pw")
+    upper.kill()
+    assert store.send(lower, "ACL SETUSER eve >other").message.startswith("UNKNOWN")
+    lower.kill()
+    upper.start()
+    world.run(3_000)
+    assert 1 == store.send(upper, "RAFT OVERRIDE ACL DELUSER eve")
+    lower.start()
+    world.run(3_000)
+    assert (b"default",) == store.send(upper, "ACL USERS")
+
+    store.add_node(join=2).kill()
+    upper.kill()
+    upper.start()  # without a quorum, it derives the users from its log
+    world.run(100)
+
+    assert "WRONGPASS" in store.send(upper, "AUTH eve other").message
+
+
+def test_an_override_needs_the_permission_for_its_command(store, lower, upper):
+    assert OK == store.send(lower, "ACL SETUSER ops on >pw +raft")
+
+    reply = store.send(upper, "AUTH ops pw", "RAFT OVERRIDE ACL SETUSER ops +@all")
+
+    assert reply.message.startswith("NOPERM")
+
+
+@pytest.mark.parametrize(
+    "change", ["", "FLUSHALL", "NOSUCH", "ACL", "ACL SETUSER", "CONFIG SET timeout 5", "RESET now"]
+)
+def test_only_users_and_parameters_of_the_cluster_can_be_overridden(store, lower, change):
+    assert store.send(lower, f"RAFT OVERRIDE {change}").message.startswith("ERR")
+
+
+def test_the_slow_log_shows_no_password_of_an_override(store, lower):
+    assert OK == store.send(lower, "CONFIG SET slowlog-log-slower-than 0")
+
+    assert OK == store.send(lower, "RAFT OVERRIDE ACL SETUSER eve >hidden")
+
+    assert "hidden" not in repr(store.send(lower, "SLOWLOG GET"))
+
+
+# --- shards that do not share their state ---
 
 
 def test_a_malformed_copy_is_not_adopted(store, lower, upper):
@@ -499,7 +673,8 @@ def test_a_malformed_copy_is_not_adopted(store, lower, upper):
 def differing(store, lower, upper):
     """Shards as an upgrade finds them: without versions, and each with a user of its own."""
     for machine in lower, upper:
-        machine.node.status.store.keyspace(SHARD_MAP_DB).remove(b"shared")
+        for key in b"shared", b"base", b"deviations":
+            machine.node.status.store.keyspace(SHARD_MAP_DB).remove(key)
     assert OK == store.send(lower, "RAFT PROXY 0", "ACL SETUSER admin on >pw ~* &* +@all")
     assert OK == store.send(upper, "RAFT PROXY 0", "ACL SETUSER eve on >pw ~b +@all")
     store.world.run(3_000)
@@ -518,6 +693,26 @@ def test_shards_that_differ_keep_their_users_until_the_operator_decides(store, l
 
     assert b"differ" not in store.send(lower, "INFO health")
     assert upper.node.status.store.stored_shared_state.version.number
+
+
+@pytest.mark.usefixtures("differing")
+@pytest.mark.parametrize("settings", [{}])
+def test_shards_with_a_password_and_no_secret_change_only_themselves(store, lower, upper, world):
+    for machine in lower, upper:
+        assert OK == store.send(machine, "RAFT PROXY 0", "CONFIG SET requirepass pw")
+    upper.cut_off()  # connections that have logged in would stay
+    upper.unreachable = False
+    world.run(11_000)
+    commands = "ACL SETUSER app on", "CONFIG SET maxmemory 1gb", "CONFIG SET requirepass pw", LOAD
+
+    replies = store.pipeline(world.client(upper), "AUTH pw", *commands, "SCRIPT LOAD return(8)")
+
+    assert not any(isinstance(reply, ErrorReply) for reply in replies)
+    assert () == store.send(lower, "AUTH pw", "FUNCTION LIST")
+    health = store.send(upper, "AUTH pw", "INFO health")
+    assert b"needs a login" in health
+    assert b"-secret" in health
+    assert b"problem" not in health
 
 
 @pytest.mark.usefixtures("differing")

@@ -1,0 +1,88 @@
+"""RAFT OVERRIDE, with which an operator changes a user or a setting in one shard only.
+
+It needs no other shard, so it also works while the shard of slot 0 is down.
+`leto.kv.sharding.local_changes` explains how long an override lasts.
+"""
+
+from typing import Final
+
+import attrs
+
+from leto.kv import Command, command_for
+from leto.kv.acl import DEFAULT_USER
+from leto.kv.sharding.local_changes import LOCAL_CHANGES_LEVEL
+from leto.kv.sharding.shared_state import CHANGE_SHARED_STATE, OVERRIDE, RESET, shared_command
+from leto.resp import OK, ErrorReply, Request
+from leto.server.clients.connections import ClientConnection, CommandHandler
+from leto.server.keys.acl_command import AclCommands
+from leto.server.keys.cluster_config import ClusterConfig
+from leto.server.keys.submission import Submitter
+from leto.server.log.pending import unchanged
+from leto.server.log.upgrade import Upgrade
+from leto.server.sharding.shared_changes import SharedChanges
+
+_USAGE: Final = ErrorReply(
+    "ERR RAFT OVERRIDE must be followed by CONFIG SET, ACL SETUSER or ACL DELUSER with their"
+    " arguments, or by RESET"
+)
+_OVERRIDABLE: Final = frozenset({"acl|deluser", "acl|setuser", "config|set"})
+
+
+@attrs.define(eq=False)
+class Overrides:
+    """The handler of RAFT OVERRIDE."""
+
+    _upgrade: Upgrade
+    _submitter: Submitter
+    _acl: AclCommands
+    _cluster_config: ClusterConfig
+    _shared_changes: SharedChanges
+
+    def wrap_raft_handler(self, serve_raft: CommandHandler) -> CommandHandler:
+        """Wrap the RAFT handler so that it also serves OVERRIDE."""
+
+        def serve(connection: ClientConnection, request: Request) -> None:
+            if request[1].upper() == b"OVERRIDE":
+                self._serve(connection, request[2:])
+            else:
+                serve_raft(connection, request)
+
+        return serve
+
+    def _serve(self, connection: ClientConnection, change: Request) -> None:
+        """Serve RAFT OVERRIDE, given the arguments after the subcommand."""
+        is_reset = [arg.upper() for arg in change] == [RESET]
+        # As long as the shards share nothing, an ordinary change of this shard lasts.
+        prefix = (CHANGE_SHARED_STATE, OVERRIDE) if self._shared_changes.is_state_shared else ()
+        rejection = None if is_reset else self._check(connection, change)
+        if rejection is None and prefix:
+            rejection = self._upgrade.check(
+                LOCAL_CHANGES_LEVEL, "raft override", force_forward=True
+            )
+        if rejection is not None:
+            connection.reply(rejection)
+        elif is_reset and not prefix:
+            connection.reply(OK)
+        elif is_reset:
+            self._submitter.submit_write(
+                connection, shared_command(RESET), unchanged, force_forward=True, is_exclusive=True
+            )
+        elif change[0].upper() == b"ACL":
+            self._acl.serve_acl(connection, change, prefix)
+        else:
+            self._cluster_config.override(connection, change[2:], prefix)
+
+    def _check(self, connection: ClientConnection, change: Request) -> ErrorReply | None:
+        """Return an error unless `change` is a valid command that the client could also send."""
+        command = command_for(change) if change else _USAGE
+        if not isinstance(command, Command):
+            return command
+        name = command.subcommand_of(change).name
+        if name not in _OVERRIDABLE:
+            return _USAGE
+        verdict = command if connection.guard is None else connection.guard(command, change)[0]
+        if isinstance(verdict, ErrorReply):
+            return verdict
+        if name == "acl|setuser" and change[2:3] == (DEFAULT_USER,):
+            return self._shared_changes.check_default_user(change[3:])
+        return None
