@@ -142,6 +142,7 @@ class ChangeAddress:
 ConfigurationChange: TypeAlias = (
     AddMember | ChangeRole | ChangePriority | ChangeAddress | RemoveMember | ChangeLease
 )
+"""One of the changes in a `ChangeRequested` event."""
 
 
 def _sorted_by_id(members: Iterable[Member]) -> tuple[Member, ...]:

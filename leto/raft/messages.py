@@ -237,3 +237,4 @@ Message: TypeAlias = (
     | ReadIndex
     | ReadIndexResponse
 )
+"""Any message between nodes. A driver passes it on unchanged; `leto.wire` can encode it."""

@@ -17,10 +17,16 @@ from leto.raft.types import EntryId, Micros, RequestId
 from leto_adapters.driving.disk import Content, DiskAction, Done
 
 NodeT = TypeVar("NodeT")
-Request: TypeAlias = Callable[[RequestId], Event]  # `ReadRequested`, or from `proposal`
+"""A driver's own class for a node."""
+
+Request: TypeAlias = Callable[[RequestId], Event]
+"""A function from a request id to the request: `ReadRequested`, or the result of `proposal`."""
 
 RETRY_S = 0.05
+"""The pause before a refused request is tried again, in seconds."""
+
 IDLE_S = 3_600.0
+"""How long to wait for an event if the node has no deadline, in seconds."""
 
 
 class NotDone(Exception):

@@ -37,7 +37,12 @@ from leto_adapters.disk import Files
 
 @attrs.frozen
 class Content:
-    """A serialized state machine, to be saved as a snapshot or just loaded from one."""
+    """A serialized state machine, to be saved as a snapshot or just loaded from one.
+
+    Attributes:
+        last_included: The last entry that the state machine had applied.
+        data: The result of the machine's `snapshot` method.
+    """
 
     last_included: EntryId
     data: bytes
@@ -46,7 +51,10 @@ class Content:
 DiskAction: TypeAlias = (
     Write | Content | RestoreSnapshot | ReadSnapshotChunk | ReadEntries | Compact
 )
+"""The work that `Disk.perform` does."""
+
 Done: TypeAlias = Written | WriteFailed | SnapshotTaken | Content | SnapshotChunkRead | EntriesRead
+"""The results that `Disk.perform` reports."""
 
 
 def bootstrap(root: Path, addresses: Mapping[str, str]) -> None:
