@@ -2,12 +2,13 @@
 
 import re
 import zlib
+from os import fsync
 
 import attrs
 import pytest
 
 from examples.sqlite_log import SCHEMA, SqliteLog
-from leto.raft.actions import RestoreSnapshot
+from leto.raft.actions import RestoreSnapshot, Write
 from leto.raft.entries import Entry, HardState, Noop, SnapshotPart
 from leto.raft.events import WriteFailed
 from leto.raft.types import EntryId
@@ -131,6 +132,34 @@ class CommitsOnlyOnClose(SqliteLog):
         super().close()
 
 
+class TruncatesInAnotherTransaction(SqliteLog):
+    def write(self, action):
+        if action.truncate_from is not None:
+            super().write(Write(seq=action.seq, truncate_from=action.truncate_from))
+        super().write(action)
+
+
+class RewritesAFileInPlace(SqliteLog):
+    """It keeps the hard state in a file, and syncs that file when it is empty."""
+
+    def __init__(self, directory):
+        super().__init__(directory)
+        self.path = directory / "hard_state"
+
+    def write(self, action):
+        if action.hard_state is not None and not action.entries and not action.truncate_from:
+            with self.path.open("wb") as file:
+                fsync(file)
+                file.write(encode_stored(action.hard_state))
+        else:
+            super().write(action)
+
+    def recover(self):
+        restored = super().recover()
+        content = self.path.read_bytes() if self.path.exists() else b""
+        return attrs.evolve(restored, hard_state=decode_stored(content)) if content else restored
+
+
 @pytest.mark.parametrize(
     "store,report",
     [
@@ -144,6 +173,11 @@ class CommitsOnlyOnClose(SqliteLog):
         (KeepsOnlyTheFirstChunk, "(?s)the store raised.*bytes at 1000 of snapshot"),
         (IgnoresTheOffset, r"(?s)the result is wrong.*read_snapshot_chunk\("),
         (ReadsNoEntries, r"(?s)no entries.*read_entries\("),
+        (
+            TruncatesInAnotherTransaction,
+            "(?s)not atomic.*Restored.entries is wrong.*truncate_from=",
+        ),
+        (RewritesAFileInPlace, "(?s)not atomic.*Restored.hard_state is wrong"),
         (CommitsOnlyOnClose, "(?s)Restored.hard_state is wrong.*open a copy"),
     ],
 )
@@ -159,16 +193,12 @@ def test_a_transfer_resumes_behind_the_part_that_a_store_has_kept(tmp_path):
         is_first_chunk = True
 
         def write(self, action):
-            super().write(action)
             if action.chunk is not None:
                 if self.is_first_chunk:
                     resumed_offsets.append(action.chunk.offset)
                 self.is_first_chunk = False
-                with self.db:
-                    self.db.execute(
-                        "replace into state values ('receiving', ?)",
-                        [encode_stored(Entry(action.chunk.last_included, Noop()))],
-                    )
+                self._put("receiving", Entry(action.chunk.last_included, Noop()))
+            super().write(action)  # it commits both
 
         def recover(self):
             restored = super().recover()

@@ -3,6 +3,9 @@
 The store is reopened in two ways. After each change, a copy of its directory is opened: that is
 what a killed process leaves behind, and the node can go on with state that a restart may discard,
 such as a partly received snapshot. When the node restarts, the store itself is reopened.
+
+A process may also be killed during a change. So each state that the directory had at a sync within
+the change is opened as well, and must hold either the state before the change or the one after it.
 """
 
 import shutil
@@ -16,9 +19,15 @@ from typing import Any, Final, cast
 import attrs
 
 from leto.raft.actions import Compact, ReadEntries, ReadSnapshotChunk, Write
-from leto.raft.entries import Entry, Restored, SnapshotChunk, SnapshotMark, SnapshotPart
+from leto.raft.entries import Entry, HardState, Restored, SnapshotChunk, SnapshotMark, SnapshotPart
 from leto.raft.events import SnapshotTaken
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId
+from leto_sim.api.log_stores.crash_points import (
+    Files,
+    read_files,
+    recording_crash_points,
+    write_files,
+)
 from leto_sim.api.log_stores.store import LogStore, LogStoreBroken
 from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.world.durable_log import DurableState
@@ -26,6 +35,16 @@ from leto_sim.world.durable_log import DurableState
 _OPERATIONS_SHOWN_MAX: Final = 10
 _VALUE_CHARS_MAX: Final = 400
 _VALID_INCARNATIONS: Final = range(1 << 32)
+
+
+@attrs.frozen
+class _ModelState:
+    """What a store must recover, according to the model at one moment."""
+
+    hard_state: HardState
+    snapshot: SnapshotMark
+    snapshot_content: bytes
+    entries: tuple[Entry, ...]
 
 
 class CheckedStore:
@@ -43,13 +62,10 @@ class CheckedStore:
         self._directory = directory
         self._model = DurableState(initial)
         self._store: LogStore | None = None
-        self._first_restored: Restored | None = (
-            None  # the state recovered when the store was first opened
-        )
+        self._first_restored: Restored | None = None  # from when the store was first opened
         self._incarnations: list[int] = []
-        self._received_snapshot_bytes: dict[
-            EntryId, bytes
-        ] = {}  # the longest received prefix of each snapshot
+        # The longest received prefix of each snapshot.
+        self._received_snapshot_bytes: dict[EntryId, bytes] = {}
         self._operation_log: list[str] = []
         directory.mkdir()
 
@@ -68,7 +84,7 @@ class CheckedStore:
             self._store = self._open_store(self._directory)
             restored = self._store.recover()
             self._first_restored = self._first_restored or restored
-            self._check_recovered(self._store, restored)
+            self._check_recovered(self._store, restored, self._model_state())
         self._incarnations.append(restored.incarnation)
         # If the store kept a partly received snapshot, give the model the same bytes, so that the
         # transfer can resume after them.
@@ -92,6 +108,7 @@ class CheckedStore:
 
     def write(self, action: Write) -> None:
         """Apply a write to the model and the store, and check what a crash now would recover."""
+        before = self._model_state()
         self._model.apply_write(action)
         if (chunk := action.chunk) is not None:
             received_before = self._received_snapshot_bytes.get(chunk.last_included, b"")
@@ -99,9 +116,8 @@ class CheckedStore:
             self._received_snapshot_bytes[chunk.last_included] = max(
                 received_before, received_now, key=len
             )
-        with self._record_operation(_describe_write(action)):
+        with self._check_change(_describe_write(action), before):
             self._opened_store.write(action)
-        self._check_recovery_from_copy()
 
     def save_snapshot(self, last_included: EntryId, content: bytes) -> SnapshotTaken:
         """Save a snapshot in the model and the store, and check the store's result and files."""
@@ -109,24 +125,25 @@ class CheckedStore:
         expected = SnapshotTaken(
             last_included=last_included, size_bytes=len(content), checksum=zlib.crc32(content)
         )
-        with self._record_operation(f"save_snapshot({last_included}, {len(content)} bytes)"):
+        description = f"save_snapshot({last_included}, {len(content)} bytes)"
+        with self._check_change(description, self._model_state()):
             self._expect(
                 "the result", self._opened_store.save_snapshot(last_included, content), expected
             )
-        self._check_recovery_from_copy()
         return expected
 
     def compact(self, action: Compact) -> None:
         """Compact the model and the store, and check what a crash now would recover."""
         self._model.compact(action.before_log, action.last_included)
-        with self._record_operation(f"compact({action})"):
+        with self._check_change(f"compact({action})", self._model_state()):
             self._opened_store.compact(action)
-        self._check_recovery_from_copy()
 
     def load_snapshot(self, snapshot: SnapshotMark) -> None:
         """Load a snapshot from the store, and check its content against the model."""
         with self._record_operation(f"load_snapshot({snapshot.last_included})"):
-            self._check_content(self._opened_store, snapshot)
+            self._check_content(
+                self._opened_store, snapshot, self._model.snapshot_content(snapshot)
+            )
 
     def read_snapshot_chunk(self, action: ReadSnapshotChunk) -> bytes:
         """Read a snapshot chunk from the store, check it against the model, and return it."""
@@ -152,28 +169,61 @@ class CheckedStore:
         assert self._store is not None, "the store must be opened before it is used"
         return self._store
 
-    def _check_recovery_from_copy(self) -> None:
-        """Check the state that a store recovers from a copy of the directory."""
-        copy = self._directory.with_name(f"{self._directory.name}-copy")
-        shutil.copytree(self._directory, copy)
-        with (
-            self._record_operation("open a copy of the directory"),
-            closing(self._open_store(copy)) as store,
-        ):
-            self._check_recovered(store, store.recover())
-        self._operation_log.pop()  # omit this frequent check from failure reports
-        shutil.rmtree(copy)
+    def _model_state(self) -> _ModelState:
+        model, snapshot = self._model, self._model.snapshot
+        assert snapshot is not None, "the model starts with a snapshot"
+        entries = model.log.entries_between(snapshot.before_log.index, model.log.last_index)
+        return _ModelState(
+            model.hard_state, snapshot, model.snapshot_content(snapshot), tuple(entries)
+        )
 
-    def _check_recovered(self, store: LogStore, restored: Restored) -> None:
-        """Compare the state of a store that was just opened with the model.
+    @contextmanager
+    def _check_change(self, description: str, before: _ModelState) -> Generator[None]:
+        """Check what a process that is killed after the block, or within it, would recover.
+
+        The model must already have made the change.
+        """
+        with (
+            self._record_operation(description),
+            recording_crash_points(self._directory) as crash_points,
+        ):
+            yield
+        after = self._model_state()
+        self._check_copy("open a copy of the directory", read_files(self._directory), after)
+        for files in crash_points:
+            interrupted = "open a copy from a sync in the middle of that operation"
+            try:
+                self._check_copy(interrupted, files, after)
+            except LogStoreBroken:
+                self._operation_log.pop()
+                try:
+                    self._check_copy(interrupted, files, before)
+                except LogStoreBroken as error:
+                    raise LogStoreBroken(
+                        "the last operation is not atomic: a crash within it leaves neither the new"
+                        f" state nor the old one. Compared with the old state, {error}"
+                    ) from error.__cause__
+
+    def _check_copy(self, description: str, files: Files, expected: _ModelState) -> None:
+        """Check the state that a store recovers from a new directory with these files."""
+        copy = self._directory.with_name(f"{self._directory.name}-copy")
+        write_files(copy, files)
+        try:
+            with self._record_operation(description), closing(self._open_store(copy)) as store:
+                self._check_recovered(store, store.recover(), expected)
+        finally:
+            shutil.rmtree(copy)
+        self._operation_log.pop()  # omit this frequent check from failure reports
+
+    def _check_recovered(self, store: LogStore, restored: Restored, expected: _ModelState) -> None:
+        """Compare the state of a store that was just opened with a state of the model.
 
         Raise `LogStoreBroken` on a difference. Until a real snapshot exists, the store must report
         the initial one that it reported when it was first opened. A partly received snapshot
         (`restored.part`) is optional, but must be a prefix of the bytes that were written.
         """
-        first_restored, model, snapshot = self._first_restored, self._model, self._model.snapshot
+        first_restored, snapshot = self._first_restored, expected.snapshot
         assert first_restored is not None, "the store must be opened before it is checked"
-        assert snapshot is not None, "the model starts with a snapshot"
         self._expect("Restored.node_id", restored.node_id, first_restored.node_id)
         if (
             restored.incarnation in self._incarnations
@@ -183,15 +233,14 @@ class CheckedStore:
                 f"Restored.incarnation is {restored.incarnation}, but must fit in 32 bits, and"
                 f" must differ from the incarnations of the earlier starts: {self._incarnations}"
             )
-        self._expect("Restored.hard_state", restored.hard_state, model.hard_state)
+        self._expect("Restored.hard_state", restored.hard_state, expected.hard_state)
         is_initial = snapshot.last_included == BEFORE_LOG
         self._expect(
             "Restored.snapshot",
             restored.snapshot,
             first_restored.snapshot if is_initial else snapshot,
         )
-        entries = model.log.entries_between(snapshot.before_log.index, model.log.last_index)
-        self._expect_entries("Restored.entries", restored.entries, entries)
+        self._expect_entries("Restored.entries", restored.entries, expected.entries)
         if restored.part is not None:
             last_included = restored.part.last_included
             kept_bytes = self._received_snapshot_bytes.get(last_included, b"")[
@@ -204,12 +253,11 @@ class CheckedStore:
             )
             self._expect("Restored.part", restored.part, expected_partial)
             self._received_snapshot_bytes.setdefault(last_included, b"")
-        self._check_content(store, snapshot)
+        self._check_content(store, snapshot, expected.snapshot_content)
 
-    def _check_content(self, store: LogStore, snapshot: SnapshotMark) -> None:
+    def _check_content(self, store: LogStore, snapshot: SnapshotMark, content: bytes) -> None:
         """Check that the store loads the same snapshot content as the model holds."""
         if snapshot.last_included != BEFORE_LOG:  # the initial snapshot is only in the model
-            content = self._model.snapshot_content(snapshot)
             self._expect("the result of load_snapshot", store.load_snapshot(snapshot), content)
 
     def _expect_entries(

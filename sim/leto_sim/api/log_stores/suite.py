@@ -15,8 +15,9 @@ class LogStoreSuite:
 
     Subclass it under a name that starts with `Test`, and implement `open`. Three real nodes then
     use your store through elections, truncations, snapshots, snapshot transfers and restarts. After
-    each change, the suite opens a copy of the directory, and compares the recovered state with a
-    model. It does not cut the power, so it cannot find a missing `fsync`.
+    each change, and at each sync or commit within it, the suite opens a copy of the directory, and
+    compares the recovered state with a model. It does not cut the power, so it cannot find a
+    missing `fsync`.
 
     See `docs/how-to/test-your-own-log-store.md`.
     """
