@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 DEFAULT_TIMEOUT_US = 10_000 * MS
 _BOOTSTRAP_TIMEOUT_US = 60_000 * MS
+_ISOLATION_US = 5_000 * MS
 AnswerT = TypeVar("AnswerT")
 MachineT = TypeVar("MachineT")
 DefaultT = TypeVar("DefaultT")
@@ -122,7 +123,7 @@ def _report_violations_from_inherited_methods(cls: ClassT) -> ClassT:
         return call
 
     for method_name, method in vars(ClusterView).items():
-        if isfunction(method) and not method_name.startswith("_"):
+        if isfunction(method) and not method_name.startswith("_") and method_name not in vars(cls):
             setattr(cls, method_name, wrap(method))
     return cls
 
@@ -184,6 +185,8 @@ class SimulatedCluster(ClusterView):
         assert isinstance(run, TimedRun), "these levels have timed plans"
         self._run, self._system = run, run.system
         self.sent_commands: list[bytes] = []
+        self._sent: list[Pending] = []
+        self._interruptions: list[tuple[Micros, bool]] = []  # see `interrupt_calls`
         self._recording = self._system.record() if recorded else None
         super().__init__(self._system.view)
         description = "the bootstrap of the cluster"
@@ -290,8 +293,57 @@ class SimulatedCluster(ClusterView):
         """
         node_name, pending = self._resolve_target(to), Pending(command)
         self.sent_commands.append(command)
+        self._sent.append(pending)
         self._call_checked(lambda: self._system.propose(node_name, command, pending.settle))
+        if self._interruptions:
+            after_us, crashes = self._interruptions.pop()
+            self._run.scheduler.after(after_us, self._interrupt, node_name, pending, crashes)
         return pending
+
+    def interrupt_calls(
+        self, count: int = 1, *, after_us: Micros = 0, crashes: bool = True
+    ) -> None:
+        """Inject a fault during each of the next commands, so that its outcome may be unknown.
+
+        Use this to test code that retries. The fault hits the node that receives the command,
+        unless that node has answered by then. `heal` cancels the remaining faults.
+
+        Args:
+            count: The number of commands to interrupt.
+            after_us: The time between a command and its fault.
+            crashes: If true, the node crashes and restarts. If false, it is cut off from the other
+                nodes for long enough that they elect another leader.
+        """
+        self._interruptions = [(after_us, crashes)] * count
+
+    def heal(self) -> None:
+        """Repair all links, disks and clocks, resume paused nodes, and start stopped ones."""
+        self._interruptions.clear()
+        self._call_checked(super().heal)
+
+    def _interrupt(self, name: str, pending: Pending, crashes: bool) -> None:  # noqa: FBT001
+        if pending.is_settled or name not in [node.name for node in self.running]:
+            return
+        if crashes:
+            self.crash(name)
+            self.start(name)
+        else:
+            self.isolate(name)
+            healer = self._nemesis.link_healers[-1]
+            self._run.scheduler.after(_ISOLATION_US, self._end_isolation, healer)
+
+    def _end_isolation(self, healer: Callable[[], None]) -> None:
+        if healer in self._nemesis.link_healers:  # otherwise the test has healed the links
+            self._nemesis.link_healers.remove(healer)
+            healer()
+
+    @property
+    def unknown_outcomes(self) -> int:
+        """The number of commands that were answered with `MaybeApplied`, or not at all so far."""
+        return sum(
+            not pending.is_settled or isinstance(pending.error, MaybeApplied)
+            for pending in self._sent
+        )
 
     def propose(
         self, command: bytes, to: str | None = None, *, within_us: Micros = DEFAULT_TIMEOUT_US

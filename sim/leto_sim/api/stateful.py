@@ -10,10 +10,10 @@ from typing import ClassVar
 from leto_sim.dependencies import missing_dependency_error
 
 try:
-    from hypothesis import currently_in_test_context, note
+    from hypothesis import currently_in_test_context, event, note, settings
     from hypothesis import strategies as st
     from hypothesis.control import current_build_context
-    from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+    from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
     from hypothesis.strategies import DataObject, SearchStrategy
 except ModuleNotFoundError as error:
     raise missing_dependency_error(error) from error
@@ -33,6 +33,8 @@ _SNAPSHOT_WAIT_US = 200 * MS  # ample for a healthy node to catch up, or to save
 _REGISTER_WRITES = st.builds(encode_write, st.integers(0, 3), st.integers(0, 999))
 _SEEDS = st.integers(0, 2**32 - 1)
 _nodes = st.integers(0, 6)
+_call_counts = st.integers(1, 8)
+_times_in_a_call = st.integers(0, 2 * MS)  # a healthy cluster needs a little longer to answer
 
 
 class ClusterStateMachine(RuleBasedStateMachine):
@@ -60,6 +62,11 @@ class ClusterStateMachine(RuleBasedStateMachine):
     level: ClassVar[str] = "node"
     nodes: ClassVar[int] = 3
     seed: int | None = None
+
+    def __init_subclass__(cls) -> None:
+        """Report only the first failure, because one bug usually fails several checks."""
+        super().__init_subclass__()
+        cls.TestCase.settings = settings(cls.TestCase.settings, report_multiple_bugs=False)
 
     def __init__(self) -> None:
         super().__init__()
@@ -129,6 +136,16 @@ class ClusterStateMachine(RuleBasedStateMachine):
         """Kill the process of a node."""
         self.cluster.crash(self.name(node))
 
+    @rule(count=_call_counts, after_us=_times_in_a_call)
+    def crash_during_calls(self, count: int, after_us: int) -> None:
+        """Crash and restart the node that gets each of the next commands, before it answers."""
+        self.cluster.interrupt_calls(count, after_us=after_us)
+
+    @rule(count=_call_counts, after_us=_times_in_a_call)
+    def isolate_during_calls(self, count: int, after_us: int) -> None:
+        """Cut off the node that gets each of the next commands for a while, before it answers."""
+        self.cluster.interrupt_calls(count, after_us=after_us, crashes=False)
+
     @rule(node=_nodes)
     def restart(self, node: int) -> None:
         """Start a node that is down."""
@@ -194,14 +211,6 @@ class ClusterStateMachine(RuleBasedStateMachine):
         """Ask the leader to transfer leadership to a node."""
         self.cluster.transfer_leadership(self.name(node))
 
-    @invariant()
-    def at_most_one_leader_of_a_term(self) -> None:
-        """Check election safety (figure 3.2) among the running nodes."""
-        leaders = [node for node in self.cluster.running if node.role is RoleName.LEADER]
-        assert len(leaders) == len({node.current_term for node in leaders}), (
-            f"two leaders share a term: {leaders}"
-        )
-
     def teardown(self) -> None:
         """Heal the cluster, and check that all nodes converge to the same content.
 
@@ -210,11 +219,19 @@ class ClusterStateMachine(RuleBasedStateMachine):
         Hypothesis also calls this after a rule has failed. Do nothing then, because another
         exception would replace that failure in the report.
         """
+        self._report_unknown_outcomes()
         if sys.exception() is not self._earlier_error:
             return
         self.cluster.heal()
         self.cluster.settle(within_us=_SETTLE_TIMEOUT_US)
         self._check_snapshots()
+
+    def _report_unknown_outcomes(self) -> None:
+        """Add the number to the report of a failure, and to `--hypothesis-show-statistics`."""
+        if currently_in_test_context():
+            count = self.cluster.unknown_outcomes
+            event("calls with an unknown outcome", count)
+            note(f"# {count} of {len(self.cluster.sent_commands)} calls had an unknown outcome")
 
     def _check_snapshots(self) -> None:
         """Apply this example's commands twice without a cluster, with a restore at each position.
@@ -236,6 +253,13 @@ class ClusterStateMachine(RuleBasedStateMachine):
         """Return the name of the node with this number, modulo the number of nodes."""
         nodes = self.cluster.nodes
         return nodes[node % len(nodes)].name
+
+    def at_most_one_leader_of_a_term(self) -> None:
+        """Check election safety (figure 3.2) now. Leto's checkers do so after every event."""
+        leaders = [node for node in self.cluster.running if node.role is RoleName.LEADER]
+        assert len(leaders) == len({node.current_term for node in leaders}), (
+            f"two leaders share a term: {leaders}"
+        )
 
 
 def _draw_seed() -> int:

@@ -1,12 +1,14 @@
 """Clusters that Hypothesis drives, rule by rule."""
 
+import re
+
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule, run_state_machine_as_test
 
 from leto.replicated import Machine, command
-from leto_sim import MachineBroken
+from leto_sim import MachineBroken, SimulatedCluster
 from leto_sim.api.stateful import ClusterStateMachine
 from leto_sim.world.result import SimulationFailed
 from tests.support.machines import Adder
@@ -160,3 +162,54 @@ def test_without_commands_only_the_users_rules_change_the_machine():
             assert 0 == self.cluster.client().add(0).result_or(0)
 
     run_state_machine_as_test(Tallies, settings=FEW)
+
+
+class RetriedAdders(ClusterStateMachine):
+    """A client that retries after an unknown outcome, although additions are not idempotent."""
+
+    machine = Adder
+    commands = None
+    additions = 0
+
+    @rule()
+    def add_with_retry(self):
+        self.additions += 1
+        for _ in range(2):
+            if self.cluster.attempt(self.cluster.propose, b"1").is_answered:
+                break
+
+    @invariant()
+    def nothing_is_added_twice(self):
+        assert all(node.machine.total <= self.additions for node in self.cluster.running)
+
+
+def test_a_retry_that_is_applied_twice_is_found_with_the_default_number_of_examples():
+    unshrunk = settings(
+        RetriedAdders.TestCase.settings, derandomize=True, database=None, phases=[Phase.generate]
+    )
+
+    with pytest.raises(AssertionError) as failure:
+        run_state_machine_as_test(RetriedAdders, settings=unshrunk)
+
+    report = "\n".join(failure.value.__notes__)
+    assert re.search(r"# [1-9]\d* of \d+ calls had an unknown outcome", report)
+    assert "at_most_one_leader" not in report
+    assert not unshrunk.report_multiple_bugs
+
+
+@pytest.mark.parametrize("level", ["node", "server"])
+@pytest.mark.parametrize("crashes", [True, False])
+def test_an_interrupted_call_has_an_unknown_outcome_and_may_be_applied(level, crashes):
+    outcomes = set()
+    for after_us in range(0, 3_000, 500):
+        cluster = SimulatedCluster(Adder, level=level)
+        cluster.propose(b"1")
+        cluster.interrupt_calls(after_us=after_us, crashes=crashes)
+
+        attempt = cluster.attempt(cluster.propose, b"1")
+
+        cluster.heal()
+        outcomes.add((attempt.is_unknown, cluster.unknown_outcomes, cluster.propose(b"1")))
+        if (True, 1, b"3") in outcomes:
+            break
+    assert (True, 1, b"3") in outcomes
