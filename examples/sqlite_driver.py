@@ -1,7 +1,8 @@
 """A Raft driver with its own store and transport: the log is in SQLite, and messages travel by UDP.
 
 It replicates a counter on the hosts n1, n2 and n3. A client sends a number to `CLIENT_PORT`, and
-the leader replies with the new total. `docs/how-to/test-your-own-driver.md` tests it.
+the leader replies with the new total. Any node replies to `get` with the total.
+`docs/how-to/test-your-own-driver.md` tests it.
 """
 
 import itertools
@@ -131,6 +132,8 @@ class Driver:
         if self.clients in ready:
             request_id = next(self.request_ids)
             data, self.senders[request_id] = self.clients.recvfrom(100)
+            if data == b"get":
+                return ev.ReadRequested(request_id)
             return ev.CommandsProposed((ev.Proposal(request_id, data),))
         return ev.TimerFired()
 
@@ -146,8 +149,7 @@ class Driver:
                 self.results = {entry.id: self.apply(entry.payload) for entry in entries}
                 return ev.Applied(entries[-1].id.index)
             case act.Answer(request_id=request_id, outcome=outcome):
-                total = self.results.get(outcome.id) if isinstance(outcome, act.Committed) else None
-                self.clients.sendto(b"%a" % total, self.senders.pop(request_id))
+                self.clients.sendto(b"%a" % self.total_for(outcome), self.senders.pop(request_id))
             case act.TakeSnapshot(last_included=last):
                 self.store.save_snapshot(last.index, data := b"%d" % self.total)
                 size, checksum = len(data), zlib.crc32(data)
@@ -161,6 +163,12 @@ class Driver:
             case act.Compact():
                 self.store.compact(action)
         return None
+
+    def total_for(self, outcome: act.Outcome) -> int | None:
+        """Return the total to reply with, or None if the request has failed."""
+        if isinstance(outcome, act.Committed):
+            return self.results.get(outcome.id)
+        return self.total if isinstance(outcome, act.Readable) else None
 
     def apply(self, payload: object) -> int:
         """Apply an entry to the counter, and return the total."""
