@@ -2,8 +2,9 @@
 
     DATABASE 0 LEVEL number          all nodes support this command level
     DATABASE 0 CLOCK milliseconds    from here on, Unix time = log timestamp + milliseconds
+    DATABASE 0 EPOCH unix-ms         a recovery at this time may have discarded entries
 
-`leto.levels` explains command levels.
+`leto.levels` explains command levels, and `leto.sessions.epochs` explains epochs.
 """
 
 from typing import Final
@@ -11,6 +12,7 @@ from typing import Final
 DATABASE: Final = b"DATABASE"
 LEVEL: Final = b"LEVEL"
 CLOCK: Final = b"CLOCK"
+EPOCH: Final = b"EPOCH"
 
 
 def control_command(*args: bytes) -> tuple[bytes, ...]:
@@ -29,3 +31,12 @@ def level_command(level: int) -> tuple[bytes, ...]:
 def clock_command(correction_ms: int) -> tuple[bytes, ...]:
     """Build the control command that sets the offset from log timestamps to Unix time."""
     return control_command(CLOCK, b"%d" % correction_ms)
+
+
+def epoch_command(unix_ms: int) -> tuple[bytes, ...]:
+    """Build the control command that begins a new epoch, for a recovery at this time.
+
+    A key-value store ignores it below `EPOCHS_LEVEL`, and so does one of an earlier release. A
+    program's machine of an earlier release cannot apply it.
+    """
+    return control_command(EPOCH, b"%d" % unix_ms)

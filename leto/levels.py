@@ -143,6 +143,12 @@ PARTIAL_COPIES_LEVEL: Final = 8
 ORDERED_SET_OPERATIONS_LEVEL: Final = 8
 """In a command, `&` and `-` between a set field and a builtin set do not depend on hashes."""
 
+EPOCHS_LEVEL: Final = 8
+"""The control command `EPOCH`, and new shards that keep the epoch; see `leto.sessions.epochs`."""
+
+FAIR_SESSIONS_LEVEL: Final = 8
+"""A full session table evicts a session of the user who has the most."""
+
 PROGRAMS_LEVEL: Final = 8
 """The last level that affects application state machines. Their logs need no higher level."""
 

@@ -9,7 +9,7 @@ dispatches the three that contain other requests: TRANSACTION, OUTCOME and FORWA
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from leto.control_commands import CLOCK, LEVEL
+from leto.control_commands import CLOCK, EPOCH, LEVEL
 from leto.kv.requests.envelope import CHANGE_SETTINGS, CHANGE_USERS, COMPARE, EVICT, RELAYED
 from leto.kv.sharding.changes import CHANGE_SHARD_MAP
 from leto.kv.sharding.shared_state import (
@@ -24,6 +24,7 @@ from leto.kv.sharding.shared_state import (
     decode_stored_state,
 )
 from leto.kv.state import KeyValueState
+from leto.levels import EPOCHS_LEVEL
 from leto.resp import OK, Reply, Request
 from leto.steps import Incremental, Steps
 
@@ -86,6 +87,13 @@ def _correct_clock(state: KeyValueState, args: Request) -> Incremental[Reply]:
     return Incremental(_ok_after(state.correct_time(int(args[0]))))
 
 
+def _begin_epoch(state: KeyValueState, args: Request) -> Reply:
+    """End all sessions after a recovery at the time `args[0]`, unless old nodes would keep them."""
+    if state.command_level >= EPOCHS_LEVEL:
+        state.session_table().begin_epoch(int(args[0]))
+    return OK
+
+
 def _check_consistency(state: KeyValueState, args: Request) -> Incremental[Reply]:
     """Start a comparison of the replicas. `args` are the check's id and the nodes to repair."""
     check_id, *nodes_to_repair = map(int, args)
@@ -121,6 +129,7 @@ CONTROL_HANDLERS: Final[dict[bytes, ControlHandler]] = {
     CHANGE_SHARD_MAP: _change_shard_map,
     CHANGE_SHARED_STATE: _change_shared_state,
     CLOCK: _correct_clock,
+    EPOCH: _begin_epoch,
     COMPARE: _check_consistency,
     EVICT: _evict,
     RELAYED: _publish_relayed,

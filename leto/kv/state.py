@@ -34,7 +34,7 @@ from leto.kv.storage.keyspace import DirtyKeys, Keyspace
 from leto.kv.storage.meter import Headroom
 from leto.kv.storage.snapshot import SnapshotReader
 from leto.kv.types.streams.value import Stream
-from leto.levels import SHARED_STATE_LEVEL
+from leto.levels import EPOCHS_LEVEL, SHARED_STATE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.resp import OK, Reply, Request, Simple
 from leto.sessions import SessionTable
@@ -243,11 +243,19 @@ class KeyValueState:
         stored.apply(self.shard_map, args)
         self.shard_map = shard_map = stored.load()
         if args[0] == BEGIN and shard_map is not None:
-            self.session_table().number_from(first_session_id(shard_map.own_slots.start))
+            self.session_table().number_from(
+                first_session_id(shard_map.own_slots.start),
+                keeps_epoch=self.command_level >= EPOCHS_LEVEL,
+            )
         if is_first_split and self.command_level >= SHARED_STATE_LEVEL:
             self.stamp_shared_state()
         self.track_deviations()
         self.on_shard_map_changed(args)
+
+    @property
+    def is_recovered(self) -> bool:
+        """True if the data has been through a restore or recovery that began an epoch."""
+        return self._sessions.is_recovered
 
     @property
     def stamp_ms(self) -> int:

@@ -149,10 +149,13 @@ class ConfigurationForced:
     Attributes:
         request_id: An id chosen by the driver, which the `Answer` will carry.
         survivors: The remaining members, including this node. Each must vote for this node.
+        command: A command to append just before the forced configuration. It tells the state
+            machine, before any later command, that entries may have been lost.
     """
 
     request_id: RequestId
     survivors: tuple[NodeId, ...]
+    command: bytes | None = None
 
 
 @attrs.define

@@ -22,7 +22,7 @@ import attrs
 from leto.raft.actions import Answer, Refusal, Refused
 from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.raft.election import start_leading, start_recovery
-from leto.raft.entries import Entry
+from leto.raft.entries import Command, Entry, Payload
 from leto.raft.events import ConfigurationForced
 from leto.raft.log_updates import extend_log
 from leto.raft.roles import Candidate, Follower, PreCandidate, Recovery
@@ -49,7 +49,12 @@ def on_configuration_forced(state: State, event: ConfigurationForced) -> None:
         state.trace(SurvivorsAsked, survivors)
         start_recovery(
             state,
-            Recovery(request_id=request_id, survivors=survivors, leaderless_since=leaderless_since),
+            Recovery(
+                request_id=request_id,
+                survivors=survivors,
+                leaderless_since=leaderless_since,
+                command=event.command,
+            ),
         )
 
 
@@ -60,10 +65,16 @@ def force_if_all_voted(state: State, candidate: Candidate) -> None:
         return
     candidate.recovery = None
     state.trace(QuorumGivenUp, recovery.survivors)
-    entry_id = EntryId(state.current_term, state.log.last.index + 1)
+    # The command comes first, so every log that has the configuration also has the command.
+    payloads: list[Payload] = [] if recovery.command is None else [Command(recovery.command)]
+    payloads.append(_forced_configuration(state, recovery.survivors))
+    entries = tuple(
+        Entry(EntryId(state.current_term, index), payload)
+        for index, payload in enumerate(payloads, state.log.last.index + 1)
+    )
     # The configuration takes effect at once (§4.1), so the lost nodes never become followers.
-    extend_log(state, (Entry(entry_id, _forced_configuration(state, recovery.survivors)),))
-    state.proposals.append((entry_id, recovery.request_id))
+    extend_log(state, entries)
+    state.proposals.append((entries[-1].id, recovery.request_id))
     start_leading(state)
 
 

@@ -79,6 +79,7 @@ class Recovery:
     request_id: RequestId
     survivors: tuple[NodeId, ...]  # includes the candidate
     leaderless_since: Micros  # when the candidate lost its leader
+    command: bytes | None = None  # precedes the forced configuration
 
 
 @attrs.define(kw_only=True)

@@ -4,6 +4,7 @@ The modules, in reading order:
     - `table`: the sessions and their cached results.
     - `machine`: a wrapper that adds sessions to any state machine.
     - `client`: the encoding of session commands, and their sequence numbers.
+    - `epochs`: how ids stay unique when a recovery discards log entries.
     - `snapshot`: the serialization of the table.
     - `idempotency_keys`: deduplication by a key that the caller chooses, without a session.
 """

@@ -1,4 +1,5 @@
 """The table of client sessions and their cached results (§6.3).
+
 It makes retried commands execute only once. Its clock (`stamp_ms`) is the latest timestamp in the
 log. A session's `waiting_from` is the lowest sequence number whose result the client still needs.
 Snapshots share sessions by copy-on-write: a session from an older *generation* is copied before it
@@ -28,6 +29,8 @@ from operator import attrgetter
 from typing import Final
 
 import attrs
+
+from leto.sessions.epochs import follows_recovery, next_epoch, session_number
 
 SESSION_TTL_MS: Final = 3_600_000
 """The default time after which an idle session expires. §6.3 suggests about an hour."""
@@ -127,6 +130,8 @@ class SessionTable:
         self._registered_count = 0
         self._generation = 0
         self._sessions: OrderedDict[int, LiveSession] = OrderedDict()  # invariant 2
+        # The ids of each owner's sessions, in the same order; None until a full table needs them.
+        self._ids_by_owner: dict[bytes | None, OrderedDict[int, None]] | None = None
         # Tables that `restore` has replaced, which are freed gradually.
         self._pending_free: list[OrderedDict[int, LiveSession]] = []
         self._result_count = 0
@@ -137,6 +142,11 @@ class SessionTable:
     def stamp_ms(self) -> int:
         """The table's current time: the latest timestamp passed to `advance_time`."""
         return self._stamp_ms
+
+    @property
+    def is_recovered(self) -> bool:
+        """True if the table has begun an epoch; see `leto.sessions.epochs`."""
+        return follows_recovery(self._registered_count + 1)
 
     @property
     def count(self) -> int:
@@ -169,25 +179,51 @@ class SessionTable:
                 break
             self._drop_oldest()
 
-    def register(self, *, owner: bytes | None = None) -> int:
+    def register(self, *, owner: bytes | None = None, is_fair: bool = False) -> int:
         """Open a session, evicting the least recently used one if the table is full.
 
         Args:
             owner: The only user who may use the session, or None to allow all users.
+            is_fair: Whether to evict only among the sessions of the owner who has the most.
 
         Returns:
             An id that no other session has ever had.
         """
         if len(self._sessions) >= self._sessions_max:
-            self._drop_oldest()
+            if is_fair and not self._is_expired(next(iter(self._sessions.values()))):
+                self._remove(self._sessions[self._oldest_id_of_largest_owner()])
+            else:
+                self._drop_oldest()
         self._registered_count += 1
         session_id = self._registered_count
         self._add(LiveSession(session_id, self._stamp_ms, self._generation, owner=owner))
         return session_id
 
-    def number_from(self, first_id: int) -> None:
-        """Give future sessions ids of at least `first_id`, leaving lower ids to another table."""
+    def number_from(self, first_id: int, *, keeps_epoch: bool = False) -> None:
+        """Give future sessions ids of at least `first_id`, leaving lower ids to another table.
+
+        Args:
+            first_id: The start of a shard's range of ids.
+            keeps_epoch: Whether a table that has begun an epoch keeps its place in the new range.
+        """
+        if keeps_epoch and self.is_recovered:
+            first_id += session_number(self._registered_count + 1)
         self._registered_count = max(self._registered_count, first_id - 1)
+
+    def begin_epoch(self, unix_ms: int) -> int:
+        """End all sessions after a recovery, and skip the ids that discarded entries may have used.
+
+        Args:
+            unix_ms: The time of the recovery.
+
+        Returns:
+            The new epoch; see `leto.sessions.epochs`.
+        """
+        # A shard that has opened no session yet is at the last id of the range below its own.
+        next_number = session_number(self._registered_count + 1)
+        epoch = next_epoch(next_number, unix_ms)
+        self.restore(self._stamp_ms, self._registered_count + 1 - next_number + epoch)
+        return epoch
 
     def close(self, session_id: int, *, user: bytes | None = None) -> Verdict:
         """Close a session, and discard its cached results.
@@ -202,8 +238,7 @@ class SessionTable:
         session = self._sessions.get(session_id)
         if session is None or not session.allows_user(user):
             return Verdict.NO_SESSION
-        del self._sessions[session_id]
-        self._subtract_memory_use(session)
+        self._remove(session)
         return Verdict.NO_SESSION if self._is_expired(session) else Verdict.DONE
 
     def perform(
@@ -284,7 +319,7 @@ class SessionTable:
             registered: The number of sessions that were ever registered.
         """
         self._pending_free.append(self._sessions)
-        self._sessions = OrderedDict()
+        self._sessions, self._ids_by_owner = OrderedDict(), None
         self._result_count = self._result_bytes = self._owner_bytes = 0
         self._stamp_ms = stamp_ms
         self._registered_count = registered
@@ -321,6 +356,18 @@ class SessionTable:
         """Insert a session as the most recently used, and count the memory of its owner's name."""
         self._sessions[session.session_id] = session
         self._owner_bytes += len(session.owner or b"")
+        if self._ids_by_owner is not None:
+            _index_by_owner(self._ids_by_owner, session)
+
+    def _oldest_id_of_largest_owner(self) -> int:
+        """Return the least recently used session of the owner who has the most."""
+        ids_by_owner = self._ids_by_owner
+        if ids_by_owner is None:
+            ids_by_owner = self._ids_by_owner = {}
+            for session in self._sessions.values():
+                _index_by_owner(ids_by_owner, session)
+        # The order of the owners differs between nodes, so the ids decide a tie.
+        return min([(-len(ids), next(iter(ids))) for ids in ids_by_owner.values()])[1]
 
     def _is_expired(self, session: LiveSession) -> bool:
         return session.active_ms < self._stamp_ms - self._ttl_ms
@@ -335,6 +382,8 @@ class SessionTable:
             session = self._sessions[session.session_id] = session.copy(self._generation)
         session.active_ms = self._stamp_ms
         self._sessions.move_to_end(session.session_id)
+        if self._ids_by_owner is not None:
+            self._ids_by_owner[session.owner].move_to_end(session.session_id)
         return session
 
     def _drop_acknowledged_results(self, session: LiveSession, waiting_from: int) -> None:
@@ -359,11 +408,22 @@ class SessionTable:
 
     def _drop_oldest(self) -> None:
         """Remove the least recently used session."""
-        _, session = self._sessions.popitem(last=False)
-        self._subtract_memory_use(session)
+        self._remove(next(iter(self._sessions.values())))
 
-    def _subtract_memory_use(self, session: LiveSession) -> None:
-        """Subtract a removed session's results and owner from the memory counters."""
+    def _remove(self, session: LiveSession) -> None:
+        """Remove a session, and subtract its results and its owner from the memory counters."""
+        del self._sessions[session.session_id]
+        if self._ids_by_owner is not None:
+            del self._ids_by_owner[session.owner][session.session_id]
+            if not self._ids_by_owner[session.owner]:
+                del self._ids_by_owner[session.owner]
         self._owner_bytes -= len(session.owner or b"")
         self._result_count -= len(session.results)
         self._result_bytes -= sum(map(len, session.results.values()))
+
+
+def _index_by_owner(
+    ids_by_owner: dict[bytes | None, OrderedDict[int, None]], session: LiveSession
+) -> None:
+    """Add a session as the most recently used one of its owner."""
+    ids_by_owner.setdefault(session.owner, OrderedDict())[session.session_id] = None

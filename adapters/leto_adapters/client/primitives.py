@@ -16,7 +16,7 @@ from leto.replicated.codec import Codec
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.values import codec_of
 from leto_adapters.client import scripts
-from leto_adapters.client.session import Session
+from leto_adapters.client.session import TOKEN_FLOOR, Session
 from leto_adapters.leases import LeaseContext
 from leto_adapters.threads import Asynchronous
 
@@ -150,7 +150,7 @@ class LockContext(LeaseContext[int]):
         tokens. If the lock has another holder, the script returns the token 0 and that holder's
         remaining TTL.
         """
-        arguments = (self._holder_id, self._ttl_ms, self._holder)
+        arguments = (self._holder_id, self._ttl_ms, self._holder, TOKEN_FLOOR)
         keys = (self._name, f"{self._name}:tokens")
         token, self._remaining_ttl_ms = await self._session.write(
             "EVAL", scripts.ACQUIRE_LOCK, len(keys), *keys, *arguments

@@ -14,14 +14,19 @@ ACQUIRE_LOCK: Final = """
 local held = redis.call('HMGET', KEYS[1], 'key', 'token')
 if held[1] and held[1] ~= ARGV[1] then return {0, redis.call('PTTL', KEYS[1])} end
 local token = held[2] or redis.call('INCR', KEYS[2])
+if not held[2] and token < tonumber(ARGV[4]) then
+  token = ARGV[4]
+  redis.call('SET', KEYS[2], token)
+end
 redis.call('HSET', KEYS[1], 'key', ARGV[1], 'token', token, 'holder', ARGV[3])
 redis.call('PEXPIRE', KEYS[1], ARGV[2])
 return {tonumber(token), 0}
 """
 """The script that acquires or renews a lock.
 
-KEYS are the lock and its token counter. ARGV is the lease key, the TTL in milliseconds and the
-holder's name. The result is `{token, 0}`, or `{0, remaining TTL}` if the lock has another holder.
+KEYS are the lock and its token counter. ARGV is the lease key, the TTL in milliseconds, the
+holder's name, and the lowest token that a new holder may get. The result is `{token, 0}`, or
+`{0, remaining TTL}` if the lock has another holder.
 """
 
 RELEASE_LOCK: Final = """

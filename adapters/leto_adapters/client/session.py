@@ -20,9 +20,13 @@ from redis.exceptions import (
 )
 
 from leto.kv.sharding.slots import shard_first_slot_of_session, slot_of
+from leto.sessions.epochs import token_floor
 
 RETRY_S: Final = 0.05
 COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # per session
+TOKEN_FLOOR: Final = object()
+"""An argument of `Session.write` that stands for a number above all fencing tokens from before the
+last recovery. It is derived from the session's id, because no session survives a recovery."""
 
 # Errors that a retry, on this node or another, may not get. redis-py raises its own exception
 # classes for some of them and strips their prefix; the others are recognized by prefix.
@@ -44,9 +48,9 @@ class NoAnswer(Exception):
 
 
 class Unknown(Exception):
-    """The error for a retried write whose session has expired, so that its outcome is unknown.
+    """The error for a retried write whose session has ended, so that its outcome is unknown.
 
-    The cluster expires a session after an hour without activity.
+    A session ends after an hour without activity, and when the cluster is restored or recovered.
     """
 
 
@@ -83,7 +87,7 @@ class Session:
 
         Raises:
             NoAnswer: No node replied in time.
-            Unknown: The session expired after an attempt that may have been applied.
+            Unknown: The session ended after an attempt that may have been applied.
         """
         redis_key = str(command[3] if command[0] == "EVAL" else command[1]).encode()
         async with self._in_flight_limit:
@@ -96,9 +100,10 @@ class Session:
                     command_number,
                     next(iter(self._unanswered_command_numbers)),
                 )
+                args = [token_floor(session_id) if arg is TOKEN_FLOOR else arg for arg in command]
                 try:
                     reply, may_have_executed = await self._send_with_retry(
-                        ("SESSION", "PERFORM", *session_args, *command)
+                        ("SESSION", "PERFORM", *session_args, *args)
                     )
                 finally:
                     del self._unanswered_command_numbers[command_number]
@@ -130,7 +135,7 @@ class Session:
     async def _replace_session(self, rejected_id: int, key: bytes) -> None:
         """Register a session with the shard that owns `key`, after it replied NOSESSION.
 
-        The rejected session has either expired or belongs to another shard. If this client already
+        The rejected session has either ended or belongs to another shard. If this client already
         has a different session with the shard, keep that one and close the new one. A shard is
         identified by its first hash slot, which is encoded in each session id that it issues.
         """

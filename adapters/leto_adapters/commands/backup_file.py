@@ -23,7 +23,6 @@ from pathlib import Path
 from struct import Struct
 from tempfile import mkstemp
 from typing import BinaryIO, Final, TypeAlias
-from zlib import crc32
 
 import attrs
 
@@ -49,7 +48,6 @@ class Backup:
     description: Description
     shard_index: int  # its position in the header's list of shards
     size_bytes: int  # the size of the snapshot
-    checksum: int  # the snapshot's CRC-32, which a node's log records
 
     def read_chunks(self) -> Iterator[bytes]:
         """Yield the bytes of this shard's snapshot in chunks."""
@@ -123,8 +121,7 @@ def read_backup(path: Path) -> Sequence[Backup]:
     """Verify a backup file, and return the backup of each shard in it.
 
     The first pass verifies the file's SHA-256. It reads any file as if it had the single-shard
-    format, so that chunk headers are hashed too. The second pass computes each shard's size and
-    CRC-32.
+    format, so that chunk headers are hashed too. The second pass computes each shard's size.
 
     Raises:
         Failed: The file is not a backup, or is corrupt.
@@ -143,18 +140,16 @@ def read_backup(path: Path) -> Sequence[Backup]:
             raise Failed(f"{path} is damaged: its checksum does not match; use a different backup")
         header_json = json.loads(header[len(_SINGLE_SHARD_MAGIC) :])
         descriptions = [header_json] if header.startswith(_SINGLE_SHARD_MAGIC) else header_json
-        sizes, checksums = [0] * len(descriptions), [0] * len(descriptions)
+        sizes = [0] * len(descriptions)
         file.seek(len(header))
         for shard_index, chunk in _read_chunks(file, header):
             sizes[shard_index] += len(chunk)
-            checksums[shard_index] = crc32(chunk, checksums[shard_index])
     return [
         Backup(
             path=path,
             description=description,
             shard_index=shard_index,
             size_bytes=sizes[shard_index],
-            checksum=checksums[shard_index],
         )
         for shard_index, description in enumerate(descriptions)
     ]

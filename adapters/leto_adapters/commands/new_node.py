@@ -5,10 +5,17 @@ from argparse import ArgumentTypeError
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from typing import Final
 
 from leto.server.settings import InvalidSettings, Settings
 from leto_adapters.commands.subcommand import Failed, Parser
 from leto_adapters.directory import LOCK_FILE, DataDirectory, DirectoryUnusable
+
+NO_EPOCH_WARNING: Final = (
+    "warning: the data has the command level of a release before 0.4, so session ids, fencing"
+    " tokens and positions of change feeds that were in use may be handed out again. Restart all"
+    " programs that use them"
+)
 
 
 def add_new_node_flags(parser: Parser) -> None:

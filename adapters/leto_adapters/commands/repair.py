@@ -14,17 +14,19 @@ from typing import Final
 
 import attrs
 
-from leto.control_commands import control_command
+from leto.control_commands import LEVEL, control_command, epoch_command
 from leto.kv import KeyValueMachine
 from leto.kv.sharding import changes
+from leto.levels import EPOCHS_LEVEL
 from leto.raft.actions import Write
 from leto.raft.entries import Command, Entry, HardState, SnapshotMark
 from leto.raft.types import EntryId
-from leto.resp import encode_request
+from leto.resp import Request, encode_requests
 from leto.salvage.merge import MergedLog, find_missing_voters, merge_logs
 from leto.salvage.scan import CannotSalvage, LogScan
 from leto.server.log.boot import bootstrap_log
 from leto.server.log.entries import encode_entry, find_requests
+from leto.server.program.replicated_machine import SNAPSHOT_FORMATS
 from leto.server.settings import Settings
 from leto.wal import (
     DiskOperation,
@@ -40,7 +42,11 @@ from leto.wal import (
     snapshot_name,
 )
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.new_node import add_new_node_flags, create_empty_directory
+from leto_adapters.commands.new_node import (
+    NO_EPOCH_WARNING,
+    add_new_node_flags,
+    create_empty_directory,
+)
 from leto_adapters.commands.stored_node import open_stopped_directory, read_snapshot
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.disk import Files
@@ -48,6 +54,14 @@ from leto_adapters.disk import Files
 _CHUNK_BYTES: Final = 1 << 20
 _SECTOR_BYTES: Final = 4096
 _UNFINISHED_LOG_NAME: Final = "repaired-log.partial"
+
+
+@attrs.frozen(kw_only=True)
+class _Contents:
+    """What the merged log contains: whether its cluster has been split, and its command level."""
+
+    is_shard: bool
+    command_level: int
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -83,16 +97,16 @@ def _repair_and_report(options: Namespace) -> int:
             raise Failed(str(error)) from error
         _check_for_loss(merged_log, scans, is_loss_accepted=options.accept_loss)
         snapshot_directory = directory_by_snapshot.get(merged_log.snapshot, paths[0])
-        is_shard = _is_shard(merged_log, descriptors[snapshot_directory])
-        _write_new_node(
-            merged_log, snapshot_directory, options.raftdir, options.id, is_shard=is_shard
-        )
+        contents = _examine(merged_log, snapshot_directory, descriptors[snapshot_directory])
+        _write_new_node(merged_log, snapshot_directory, options.raftdir, options.id, contents)
     print(
         f"{options.raftdir}: created a new single-node cluster with the log up to entry"
         f" {merged_log.last_id.index}. Start it with: leto -id {options.id.name} -raftdir"
         f" {options.raftdir}"
     )
-    if is_shard:
+    if contents.command_level < EPOCHS_LEVEL:
+        print(NO_EPOCH_WARNING)
+    if contents.is_shard:
         print(
             "The new node holds one shard of a larger cluster. Send it RAFT MEET with the"
             " address of a node of another shard."
@@ -192,14 +206,23 @@ def _check_for_loss(
         print(f"warning: {loss}")
 
 
-def _is_shard(merged_log: MergedLog, snapshot_directory_descriptor: int) -> bool:
-    """Return whether the snapshot or the entries show that the cluster has been split."""
-    change_prefix = control_command(changes.CHANGE_SHARD_MAP)
+def _examine(merged_log: MergedLog, snapshot_directory: Path, descriptor: int) -> _Contents:
+    """Find out what the snapshot and the entries contain, without applying the entries."""
+    snapshot, is_shard, command_level = merged_log.snapshot, False, 1
+    machine = read_snapshot(descriptor, snapshot)
+    if isinstance(machine, KeyValueMachine):
+        is_shard, command_level = machine.shard_map is not None, machine.command_level
+    elif has_file(snapshot):
+        with (snapshot_directory / snapshot_name(snapshot.last_included)).open("rb") as file:
+            command_level, _ = SNAPSHOT_FORMATS.get(file.read(1), (1, 1))
     for entry in merged_log.entries:
-        if isinstance(entry.payload, Command) and find_requests(entry.payload.data, change_prefix):
-            return True
-    machine = read_snapshot(snapshot_directory_descriptor, merged_log.snapshot)
-    return isinstance(machine, KeyValueMachine) and machine.shard_map is not None
+        if isinstance(entry.payload, Command):
+            data = entry.payload.data
+            if find_requests(data, control_command(changes.CHANGE_SHARD_MAP)):
+                is_shard = True
+            for request in find_requests(data, control_command(LEVEL)):
+                command_level = max(command_level, int(request[3]))
+    return _Contents(is_shard=is_shard, command_level=command_level)
 
 
 def _write_new_node(
@@ -207,8 +230,7 @@ def _write_new_node(
     snapshot_directory: Path,
     path: Path,
     settings: Settings,
-    *,
-    is_shard: bool,
+    contents: _Contents,
 ) -> None:
     """Create a data directory with the merged log, and a copy of its snapshot.
 
@@ -218,7 +240,7 @@ def _write_new_node(
     with create_empty_directory(path) as directory, closing(Files(directory.descriptor)) as files:
         for disk_op in _snapshot_copy_operations(merged_log.snapshot, snapshot_directory):
             files.perform(disk_op)
-        for disk_op in _log_file_operations(merged_log, settings, is_shard=is_shard):
+        for disk_op in _log_file_operations(merged_log, settings, contents):
             if not isinstance(disk_op, SyncDirectory) and disk_op.file == first_segment:
                 files.perform(attrs.evolve(disk_op, file=_UNFINISHED_LOG_NAME))
             else:
@@ -242,18 +264,20 @@ def _snapshot_copy_operations(
 
 
 def _log_file_operations(
-    merged_log: MergedLog, settings: Settings, *, is_shard: bool
+    merged_log: MergedLog, settings: Settings, contents: _Contents
 ) -> Iterator[DiskOperation]:
     """Yield the file operations that bootstrap a cluster whose log has the merged entries."""
     snapshot = attrs.evolve(merged_log.snapshot, before_log=merged_log.snapshot.last_included)
     new_log = bootstrap_log(Recovered(), settings, random.SystemRandom(), snapshot)
     yield from new_log.steps
     entries, last_id = merged_log.entries_without_configurations(), merged_log.last_id
-    if is_shard:  # the shard map must learn this shard's new cluster id
-        request = changes.restored_shard_command(
-            new_log.log.cluster_id, time.time_ns() // 1_000_000
-        )
-        command = Command(encode_entry(0, [encode_request(request)]).joined())
+    unix_ms, requests = time.time_ns() // 1_000_000, list[Request]()
+    if contents.is_shard:  # the shard map must learn this shard's new cluster id
+        requests.append(changes.restored_shard_command(new_log.log.cluster_id, unix_ms))
+    if contents.command_level >= EPOCHS_LEVEL:
+        requests.append(epoch_command(unix_ms))
+    if requests:
+        command = Command(encode_entry(0, [encode_requests(requests)]).joined())
         entries.append(Entry(EntryId(last_id.term, last_id.index + 1), command))
     hard_state = HardState(current_term=last_id.term)
     for write_number, batch in enumerate(_split_into_batches(entries), 1):

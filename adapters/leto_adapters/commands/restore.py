@@ -4,7 +4,7 @@ If only some slots are restored, they are *held*: the node serves no keys until 
 SERVE, and then deletes those of other slots.
 
 The backup becomes the node's only snapshot. The cluster gets a new id, so its nodes and those of
-the old cluster reject each other's messages.
+the old cluster reject each other's messages. It also begins a new epoch, which ends all sessions.
 """
 
 import random
@@ -13,21 +13,25 @@ from argparse import ArgumentTypeError, Namespace
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
-from zlib import crc32
 
 from leto.archive.replay import Cutoff
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.changes import HeldSlots
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range, parse_slots
-from leto.levels import COMMAND_LEVEL
+from leto.kv.storage.snapshot import MAGIC_PREFIX
+from leto.levels import COMMAND_LEVEL, EPOCHS_LEVEL, HELD_SHARDS_LEVEL
+from leto.machine import SnapshotUnreadable
 from leto.server.sharding.restored_log import RestoredLog
-from leto.wal import SyncFile, WriteAt
 from leto_adapters.archive.origin import write_restored_from
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup_file import Backup
 from leto_adapters.commands.disk_backup import restore_disk_machine
 from leto_adapters.commands.histories import slots_in
-from leto_adapters.commands.new_node import add_new_node_flags, create_empty_directory
+from leto_adapters.commands.new_node import (
+    NO_EPOCH_WARNING,
+    add_new_node_flags,
+    create_empty_directory,
+)
 from leto_adapters.commands.point_in_time import Selection, add_cutoff_flags, open_backups
 from leto_adapters.commands.shards import ALL_SLOTS
 from leto_adapters.commands.subcommand import Failed
@@ -86,15 +90,9 @@ def _parse_slots_flag(text: str) -> range:
 
 def _restore_empty(options: Namespace) -> int:
     """Create a shard without keys for `--slots`, print the next steps, and return 0."""
-    snapshot, held_slots = b"".join(KeyValueMachine().snapshot()), HeldSlots(options.slots)
-    log = RestoredLog(
-        index=1,
-        size_bytes=len(snapshot),
-        checksum=crc32(snapshot),
-        command_level=1,
-        held=held_slots,
-    )
-    _write_data_directory(options, log, [snapshot])
+    held_slots = HeldSlots(options.slots)
+    log = RestoredLog(index=1, command_level=1, held=held_slots)
+    _write_data_directory(options, log, KeyValueMachine().snapshot())
     _print_held_instructions(options, held_slots, "no keys")
     return 0
 
@@ -134,14 +132,13 @@ def _restore_backup(options: Namespace, backups: Sequence[Backup]) -> int:
         held_slots = HeldSlots(slots, options.slot)
     log = RestoredLog(
         index=int(description["index"]),
-        size_bytes=backup.size_bytes,
-        checksum=backup.checksum,
         command_level=int(description["command_level"]),
         held=held_slots,
         store_id=_store_id_of(backups),
     )
     former_id = int(str(description["cluster_id"]), 16)
     _write_data_directory(options, log, backup.read_chunks(), former_id)
+    _print_level_notes(backup, held_slots)
     if held_slots is not None:
         _print_held_instructions(options, held_slots, f"a backup with {description['keys']} keys")
         return 0
@@ -225,10 +222,25 @@ def _write_data_directory(
     ):
         if former_cluster_id:
             write_restored_from(options.raftdir, former_cluster_id)
-        offset = 0
-        for chunk in chunks:
-            files.perform(WriteAt(log.snapshot_file, offset, chunk))
-            offset += len(chunk)
-        files.perform(SyncFile(log.snapshot_file))
-        for operation in log.create(options.id, random.SystemRandom(), time.time_ns() // 1_000_000):
-            files.perform(operation)
+        rng, unix_ms = random.SystemRandom(), time.time_ns() // 1_000_000
+        try:
+            for operation in log.create(chunks, options.id, rng, unix_ms):
+                files.perform(operation)
+        except SnapshotUnreadable as error:
+            raise Failed(f"the backup cannot be read: {error}") from error
+
+
+def _print_level_notes(backup: Backup, held_slots: HeldSlots | None) -> None:
+    """Print what follows from an old command level of the backup."""
+    level = int(backup.description["command_level"])
+    if held_slots is not None and level < HELD_SHARDS_LEVEL:
+        print(
+            f"note: the command level rises from {level} to {HELD_SHARDS_LEVEL}, so this shard"
+            " needs Leto 0.3 or later"
+        )
+    if level >= EPOCHS_LEVEL:
+        return
+    if not next(backup.read_chunks(), b"").startswith(MAGIC_PREFIX):
+        print(NO_EPOCH_WARNING)
+    elif held_slots is not None and held_slots.chosen_slot is not None:
+        print(f"{NO_EPOCH_WARNING}, or restore with --slots instead of --slot")

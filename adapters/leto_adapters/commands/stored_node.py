@@ -13,6 +13,7 @@ from pathlib import Path
 import attrs
 
 from leto.kv import KeyValueMachine
+from leto.kv.storage.snapshot import MAGIC_PREFIX
 from leto.machine import SnapshotUnreadable
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from leto.raft.entries import Entry, SnapshotMark
@@ -21,8 +22,6 @@ from leto.wal import Corrupt, ReadAt, Recovered, Recovery, SnapshotReader, has_f
 from leto.wal.corruption import REJOIN_REMEDY
 from leto_adapters.commands.subcommand import Failed
 from leto_adapters.directory import LOCK_FILE
-
-KV_SNAPSHOT_MAGIC = b"leto-kv"  # snapshots of other state machines start differently
 
 
 @attrs.frozen(kw_only=True)
@@ -89,8 +88,8 @@ def read_snapshot(directory: int, snapshot: SnapshotMark) -> KeyValueMachine | C
         if (corruption := verifier.feed(_perform_read(directory, read_op))) is not None:
             return corruption
     reader, machine = SnapshotReader(snapshot), KeyValueMachine()
-    magic = _perform_read(directory, ReadAt(reader.file, 0, len(KV_SNAPSHOT_MAGIC)))
-    if magic != KV_SNAPSHOT_MAGIC:
+    magic = _perform_read(directory, ReadAt(reader.file, 0, len(MAGIC_PREFIX)))
+    if magic != MAGIC_PREFIX:
         return None
     machine.begin_restore()
     try:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 import attrs
 
-from leto.server.program.change_log import END_OF_ENTRY, Position
+from leto.server.program.change_log import END_OF_ENTRY
 from leto_adapters.threads import Asynchronous
 
 if TYPE_CHECKING:
@@ -22,8 +22,8 @@ class Change:
     """A command that has been applied without an error. It is the same on all nodes.
 
     Attributes:
-        position: The log index, and the command's number within that entry. Pass it as `after` to
-            continue with the next change, on any node.
+        position: The log index, and a number that orders the commands within that entry. Pass it
+            as `after` to continue with the next change, on any node.
         time_ms: The log's time at which the command was applied.
         name: The command's name, such as `"sell"`, or `"orders.put"` in a nested machine.
         arguments: The arguments that the caller passed, by parameter name.
@@ -45,8 +45,9 @@ class Change:
 class ChangeFeed(Asynchronous):
     """An endless asynchronous iterator of `Change` objects. Get one from `changes`.
 
-    Iteration raises `ChangesLost` if the node no longer has the next change, and `NodeStopped` if
-    the node stops. A feed holds no resources, and cancelling a wait loses no change.
+    Iteration raises `ChangesLost` if the node no longer has the next change, or if the feed began
+    at a position from before a restore or recovery. It raises `NodeStopped` if the node stops. A
+    feed holds no resources, and cancelling a wait loses no change.
 
     Attributes:
         position: The position after which the next change follows.
@@ -62,9 +63,21 @@ class ChangeFeed(Asynchronous):
         self._caller = caller
         self._calls_since_yield = 0
         caller.check_log_indexes_known()
-        self.position = (
-            caller.machine.change_log.committed if after is None else _to_position(after)
-        )
+        change_log = caller.machine.change_log
+        match after:
+            case None:
+                self.position = change_log.committed
+            case int(index) if index >= 0:
+                self.position = change_log.end_of_entry(index)
+            case [int(index), int(call_number)] if index >= 0:  # perhaps a list, from JSON
+                self.position = max((index, call_number), (0, END_OF_ENTRY))
+            case _:
+                raise ValueError(
+                    f"after={after!r:.100}: it must be a log index or a Change.position"
+                )
+        # A stored position may be from a history that a recovery has discarded. Once the feed has
+        # a change from this node, it is known to follow this node's history.
+        self._is_position_foreign = after is not None and not isinstance(after, int)
 
     def __aiter__(self) -> Self:
         return self
@@ -84,11 +97,13 @@ class ChangeFeed(Asynchronous):
             if self._calls_since_yield >= _CALLS_BETWEEN_YIELDS:
                 self._calls_since_yield = 0
                 await asyncio.sleep(0)
-            record = self._caller.machine.change_log.first_after(self.position)
+            change_log, record = self._caller.machine.change_log, None
+            if not self._is_position_foreign or change_log.is_in_current_epoch(self.position):
+                record = change_log.first_after(self.position)
             if record is None:
                 await node.wait_for_change()
                 continue
-            self.position = record.position
+            self.position, self._is_position_foreign = record.position, False
             if not codec.is_failure(record.response):
                 name, arguments = codec.decode_call(record.body)
                 return Change(
@@ -98,18 +113,3 @@ class ChangeFeed(Asynchronous):
                     arguments=arguments,
                     result=codec.decode_result(name, record.response),
                 )
-
-
-def _to_position(after: object) -> Position:
-    """Convert a log index or a pair, which may have been through JSON, to a feed position.
-
-    A position is a log index and the number of a call within that entry. `END_OF_ENTRY` is a call
-    number after all real ones.
-    """
-    match after:
-        case int(index) if index >= 0:
-            return index, END_OF_ENTRY
-        case [int(index), int(call_number)] if index >= 0:
-            return max((index, call_number), (0, END_OF_ENTRY))
-        case _:
-            raise ValueError(f"after={after!r:.100}: it must be a log index or a Change.position")

@@ -15,6 +15,7 @@ Invariants:
 import asyncio
 import itertools
 import os
+import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
@@ -32,7 +33,6 @@ from leto.raft.errors import LetoError
 from leto.raft.types import EntryId
 from leto.resp import Reply, Request
 from leto.server.log.machine_files import CopyFailed, MachineFiles
-from leto.server.program.change_log import END_OF_ENTRY
 from leto.server.program.consistency_check import ResultChecksum
 from leto.server.program.notes import FIRST_LEVEL, Notes, NotesHeader, checksum_row, stored_checksum
 from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
@@ -96,7 +96,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """Forget the sessions, idempotency keys, command level, log time and result checksum."""
         self._notes = Notes()
         self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
-        self.command_level, self.stamp_ms = FIRST_LEVEL, 0
+        self.command_level, self.stamp_ms, self.epoch = FIRST_LEVEL, 0, 0
         self.result_checksum.reset()
         self.result_checksum.mark_complete()  # no command was applied, so no result is missing
 
@@ -159,12 +159,14 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """Take the log's time, level and position from the notes that have just been loaded."""
         self.stamp_ms = self._sessions.stamp_ms
         self.command_level = self._notes.header.command_level
-        self.change_log.restart_after((self.applied.index, END_OF_ENTRY))
+        self.epoch = self._notes.header.epoch
+        self.change_log.restart_after_entry(self.applied.index, self.epoch)
 
     async def _set_up(self, source: Path | None) -> None:
         """Create the machine's files from `source`, or empty, and commit the first notes.
 
-        If `source` is a copy from another cluster, its sessions, log time and level are kept.
+        If `source` is a copy from another cluster, its log time and level are kept, and it begins a
+        new epoch.
         """
         if source is not None and not source.is_file():  # noqa: ASYNC240 - once, at the start
             raise FileNotFoundError(f"initial={str(source)!r}: there is no such file")
@@ -173,8 +175,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
             rows := await asyncio.wrap_future(self._thread.submit(self._machine.install, source))
         ):
             self._notes.load(rows)
+            self.epoch = self._sessions.begin_epoch(time.time_ns() // 1_000_000)
         level = self._notes.header.command_level
-        header = NotesHeader(is_imported=source is not None, command_level=level)
+        header = NotesHeader(is_imported=source is not None, command_level=level, epoch=self.epoch)
         self._machine.commit(self._notes.take_changes(header))
         await asyncio.wrap_future(self._thread.submit(self._machine.sync))
         self._directory.finish_setup()
@@ -286,6 +289,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
             applied=applied,
             cluster_id=cluster_id,
             command_level=self.command_level,
+            epoch=self.epoch,
         )
         notes = self._notes.take_changes(header)
         notes.update(checksum_row(header, self.result_checksum.encode()))

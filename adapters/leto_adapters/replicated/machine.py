@@ -11,6 +11,7 @@ from leto.levels import LEADER_EXPIRY_LEVEL
 from leto.replicated import command
 from leto.replicated.machine import context_of
 from leto.replicated.working_copies import is_in_command
+from leto.sessions.epochs import token_floor
 from leto_adapters.replicated.locks import Lease, LockContext
 from leto_adapters.replicated.objects import ReplicatedObject
 
@@ -41,7 +42,7 @@ class Machine(core.Machine, ReplicatedObject):
 
         Returns:
             An async context manager that yields a fencing token, which is greater than all earlier
-            tokens of this lock.
+            tokens of this lock, even those from before a restore.
 
         Raises:
             ValueError: `ttl_s` is less than half a second.
@@ -89,7 +90,7 @@ class Machine(core.Machine, ReplicatedObject):
         if held is not None and held.key != key and held.until_ms > self.now_ms:
             return held
         if held is None or held.key != key:
-            self._tokens += 1
+            self._tokens = max(self._tokens, token_floor(context_of(self).epoch)) + 1
             token = self._tokens
         else:
             token = held.token

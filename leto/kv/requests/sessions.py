@@ -1,7 +1,7 @@
 """The SESSION command, which executes a write exactly once even if it is retried (§6.3).
+
 A client opens a session with REGISTER, and wraps each write in PERFORM with a sequence number and
-*waiting-from*, the lowest sequence number whose reply it still needs. The *command level* is the
-cluster-wide feature version.
+*waiting-from*, the lowest sequence number whose reply it still needs.
 
 This module parses the command and builds its replies. `leto.sessions.table` implements the
 deduplication, and the machine holds that table and executes the inner command.
@@ -27,7 +27,12 @@ from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.table import CommandGroup, Kind, command_for, help_or_error
 from leto.kv.requests.classify import session_inner_request, session_routing_key
 from leto.kv.requests.envelope import AS_USER, username_in_envelope
-from leto.levels import EXACT_SESSION_REPLIES_LEVEL, SESSION_OWNERS_LEVEL, SHARDING_LEVEL
+from leto.levels import (
+    EXACT_SESSION_REPLIES_LEVEL,
+    FAIR_SESSIONS_LEVEL,
+    SESSION_OWNERS_LEVEL,
+    SHARDING_LEVEL,
+)
 from leto.resp import (
     OK,
     RESP3,
@@ -97,7 +102,10 @@ def session_reply(
     """Execute SESSION REGISTER, PERFORM or CLOSE for this user, and return the reply."""
     match arguments[1].upper(), len(arguments):
         case b"REGISTER", 2:
-            return table.register(owner=user if command_level >= SESSION_OWNERS_LEVEL else None)
+            return table.register(
+                owner=user if command_level >= SESSION_OWNERS_LEVEL else None,
+                is_fair=command_level >= FAIR_SESSIONS_LEVEL,
+            )
         case b"PERFORM", count if count >= 6:  # noqa: PLR2004 - the minimum length of SESSION PERFORM
             reply = _perform(table, arguments, execute, user)
             return (

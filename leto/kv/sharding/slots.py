@@ -15,6 +15,7 @@ from leto.kv.requests.classify import session_inner_request, session_routing_key
 from leto.kv.requests.envelope import WATCH, unwrap_envelope
 from leto.kv.requests.transactions import TRANSACTION, decode_request_chunks, decode_requests
 from leto.resp import Request, parse_integer
+from leto.sessions.epochs import NUMBER_BITS
 from leto.steps import Steps
 
 SLOT_COUNT: Final = 16_384
@@ -24,7 +25,6 @@ NO_SLOT: Final = -1
 SEVERAL_SLOTS: Final = -2
 """The slot of a request whose keys belong to more than one slot."""
 
-_SESSION_BITS: Final = 39  # keeps session ids exact in the doubles of JavaScript and Lua
 _BRACE: Final = ord("{")
 _SORT_COMMANDS: Final = frozenset({"sort", "sort_ro"})
 _SORT_PATTERN_OPTIONS: Final = frozenset({b"BY", b"GET"})
@@ -47,12 +47,12 @@ def first_session_id(first_slot: int) -> int:
 
     The slot goes in the high bits, so that the ids of different shards never collide.
     """
-    return first_slot << _SESSION_BITS
+    return first_slot << NUMBER_BITS
 
 
 def shard_first_slot_of_session(session_id: int) -> int:
     """Return the first slot of the shard that created this session."""
-    return session_id >> _SESSION_BITS
+    return session_id >> NUMBER_BITS
 
 
 def format_slot_range(slots: range) -> str:

@@ -46,7 +46,7 @@ save.
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 import attrs
@@ -65,6 +65,9 @@ from leto.machine import SnapshotUnreadable
 from leto.sessions import SessionTable
 from leto.sessions.snapshot import SessionsReader, write_sessions
 from leto.sessions.table import FrozenSessions
+
+MAGIC_PREFIX: Final = b"leto-kv"
+"""The start of every key-value snapshot. Those of other state machines start differently."""
 
 _MAGIC_WITHOUT_SESSIONS: Final = b"leto-kv\x01"
 _MAGIC_WITH_SESSIONS: Final = b"leto-kv\x02"
@@ -143,6 +146,58 @@ def _write_parts(
         state = keyspace.state
         yield _DATABASE.pack(db_index, keyspace.key_count, state.change_count, state.prng_state)
         yield from _write_entries(keyspace)
+
+
+def change_sessions(
+    chunks: Iterator[bytes], change: Callable[[SessionTable], object]
+) -> Iterator[bytes]:
+    """Yield a snapshot whose session table `change` has modified, without loading its keys.
+
+    Raises:
+        SnapshotUnreadable: The snapshot has an unknown version, or ends too early.
+    """
+    data = _extend(b"", chunks, _HEADER.size)
+    magic, stamp_ms, header_field = _HEADER.unpack_from(data)
+    _check_magic(magic)
+    table, with_owners, data = SessionTable(), magic == _MAGIC_WITH_OWNERS, data[_HEADER.size :]
+    if magic == _MAGIC_WITHOUT_SESSIONS:
+        magic = _MAGIC_WITH_SESSIONS
+        table.advance_time(stamp_ms)
+    else:
+        reader = SessionsReader(table, with_owners=with_owners)
+        while not reader.is_done:
+            data = _extend(data, chunks, reader.wanted_bytes)
+            data = data[reader.read(data, 0) :]
+    change(table)
+    yield _HEADER.pack(magic, stamp_ms, header_field)
+    yield from write_sessions(table.freeze(), with_owners=with_owners)
+    yield data
+    yield from chunks
+
+
+def _extend(data: bytes, chunks: Iterator[bytes], size_bytes: int) -> bytes:
+    """Return `data` followed by as many chunks as it needs to have at least this size."""
+    parts, missing_bytes = [data], size_bytes - len(data)
+    while missing_bytes > 0:
+        chunk = next(chunks, None)
+        if chunk is None:
+            raise SnapshotUnreadable("the snapshot ends before its first key")
+        parts.append(chunk)
+        missing_bytes -= len(chunk)
+    return b"".join(parts)
+
+
+def _check_magic(magic: bytes) -> None:
+    """Raise `SnapshotUnreadable` unless a snapshot that begins like this has a known version."""
+    if magic not in {
+        _MAGIC_WITHOUT_SESSIONS,
+        _MAGIC_WITH_SESSIONS,
+        _MAGIC_WITH_COLLECTIONS,
+        _MAGIC_WITH_OWNERS,
+    }:
+        raise SnapshotUnreadable(
+            f"this version of Leto cannot read a snapshot that begins with {magic!r}"
+        )
 
 
 def _write_entries(keyspace: FrozenKeyspace) -> Iterator[bytes]:
@@ -281,15 +336,7 @@ class SnapshotReader:
         packs the end of the expiry pause and the command level (the cluster's feature version).
         """
         magic, self._stamp_ms, self._remaining_entries = _HEADER.unpack_from(data)
-        if magic not in {
-            _MAGIC_WITHOUT_SESSIONS,
-            _MAGIC_WITH_SESSIONS,
-            _MAGIC_WITH_COLLECTIONS,
-            _MAGIC_WITH_OWNERS,
-        }:
-            raise SnapshotUnreadable(
-                f"this version of Leto cannot read a snapshot that begins with {magic!r}"
-            )
+        _check_magic(magic)
         self._keyspace.restore_state(self._stamp_ms, KeyspaceState())
         if magic != _MAGIC_WITHOUT_SESSIONS:
             self._sessions_reader = SessionsReader(

@@ -3,6 +3,9 @@
 A log entry may hold several calls. So the *position* of a call is a pair: the entry's index, and
 the call's number within the entry, from 1. Positions are the same on all nodes.
 
+A recovery can discard entries, and their indexes are then used again. So from the first recovery
+on, the high bits of the call number hold a *tag* of the epoch (see `leto.sessions.epochs`).
+
 Invariants:
     1. The records are exactly the committed calls after `_start`, in order.
     2. Consumers keep their own positions, so a slow one costs the node neither time nor memory.
@@ -15,13 +18,16 @@ from typing import Final, NamedTuple, TypeAlias
 
 from leto.raft.errors import LetoError
 from leto.raft.types import Index
+from leto.sessions.epochs import EPOCH_STEP_MIN
 
 Position: TypeAlias = tuple[Index, int]
 
 CHANGES_MAX: Final = 10_000
 CHANGES_BYTES_MAX: Final = 16 << 20  # the newest change is kept even if it is larger
 END_OF_ENTRY: Final = (1 << 31) - 1
-"""The call number in the position that follows all calls of an entry."""
+"""The call number in the position that follows all calls of an entry, before any recovery."""
+
+_CALL_BITS: Final = 20  # below the tag; the whole number stays exact in JavaScript
 
 
 class ChangesLost(LetoError):
@@ -46,12 +52,27 @@ class ChangeLog:
     Attributes:
         committed: The position of the last call that consumers can see.
         executed: The position of the last executed call, which may not be committed yet. The call
-            number is 0 if the current entry has had no call.
+            number is 0, apart from its tag, if the current entry has had no call.
     """
+
+    committed: Position
+    executed: Position
 
     def __init__(self) -> None:
         self._records = deque[CallRecord]()
         self.restart_after((0, END_OF_ENTRY))
+
+    def end_of_entry(self, index: Index) -> Position:
+        """Return the position that follows all calls of an entry, in the current epoch."""
+        return _end_of_entry(index, _tag_of(self.executed))
+
+    def restart_after_entry(self, index: Index, epoch: int) -> None:
+        """Discard all records, because the machine's state was replaced by that after an entry."""
+        self.restart_after(_end_of_entry(index, epoch // EPOCH_STEP_MIN))
+
+    def begin_epoch(self, epoch: int) -> None:
+        """Give the positions in the current entry, and all later ones, the tag of a new epoch."""
+        self.executed = self.executed[0], epoch // EPOCH_STEP_MIN << _CALL_BITS
 
     def restart_after(self, position: Position) -> None:
         """Discard all records, because the machine's state was replaced by that at `position`."""
@@ -59,17 +80,21 @@ class ChangeLog:
         self._size_bytes = 0
         self._start = self.committed = self.executed = position
 
-    def begin_entry(self, index: Index) -> None:
+    def begin_entry(self, index: Index, epoch: int) -> None:
         """Start numbering the calls of the entry at `index`."""
         if index <= self.executed[0]:  # the log is being applied again after a repair
-            self.restart_after((index - 1, END_OF_ENTRY))
-        self.executed = index, 0
+            self.restart_after_entry(index - 1, epoch)
+        self.executed = index, epoch // EPOCH_STEP_MIN << _CALL_BITS
 
     def assign_call_position(self) -> Position:
         """Assign the next position in the current log entry to an executed call, and return it."""
         index, call_number = self.executed
         self.executed = index, call_number + 1
         return self.executed
+
+    def mark_committed(self, position: Position) -> None:
+        """Let new feeds start at `position`, which follows all committed calls."""
+        self.committed = position
 
     def append(self, record: CallRecord) -> None:
         """Add a committed call, and drop the oldest ones if the buffer is full."""
@@ -84,6 +109,22 @@ class ChangeLog:
             self._size_bytes -= len(oldest.body) + len(oldest.response)
             self._start = oldest.position
 
+    def is_in_current_epoch(self, position: Position) -> bool:
+        """Return whether a consumer's stored position belongs to the epoch that this node is in.
+
+        The result is False if the position is from a later epoch, which the node has yet to reach.
+
+        Raises:
+            ChangesLost: A recovery may have discarded the calls up to `position`.
+        """
+        tag, own_tag = _tag_of(position), _tag_of(self.executed)
+        if tag < own_tag or (tag > own_tag and position[0] < self.executed[0]):
+            raise ChangesLost(
+                "the cluster was restored or recovered after the feed's position was stored, so"
+                " changes may have been undone: read the current state, and start a new feed"
+            )
+        return tag == own_tag
+
     def first_after(self, position: Position) -> CallRecord | None:
         """Return the first call after `position`, or None if there is none yet.
 
@@ -97,3 +138,12 @@ class ChangeLog:
             )
         offset = bisect_right(self._records, position, key=attrgetter("position"))
         return self._records[offset] if offset < len(self._records) else None
+
+
+def _tag_of(position: Position) -> int:
+    """Return the tag of a position's epoch, which is 0 before the first recovery."""
+    return position[1] >> _CALL_BITS if position[1] > END_OF_ENTRY else 0
+
+
+def _end_of_entry(index: Index, tag: int) -> Position:
+    return index, ((tag + 1) << _CALL_BITS) - 1 if tag else END_OF_ENTRY

@@ -7,6 +7,7 @@ these again without executing the calls twice. The notes are rows of a key and a
     session:<id>      ordinal, last activity, lowest unanswered sequence number, cached results
     key:<key>         ordinal, time, whether the call was executed, its result
     checksum          an applied index, and the state of the comparison of results at that index
+    epoch             the epoch of the last recovery, if there was one
 
 The format implies the command level, so a release cannot open notes whose level it lacks.
 
@@ -36,6 +37,7 @@ FIRST_LEVEL: Final = 7
 _FORMAT_BY_LEVEL: Final = {FIRST_LEVEL: 1, DISK_MACHINE_LEVEL: 2}
 _LEVEL_BY_FORMAT: Final = {number: level for level, number in _FORMAT_BY_LEVEL.items()}
 _CHECKSUM_KEY: Final = b"checksum"
+_EPOCH_KEY: Final = b"epoch"
 _HEADER_KEY: Final = b"header"
 _SESSION_PREFIX: Final = b"session:"
 _KEY_PREFIX: Final = b"key:"
@@ -55,12 +57,14 @@ class NotesHeader:
         applied: The last entry that they contain.
         is_imported: Whether the data began as a copy of an existing file.
         command_level: The command level of the log at that entry.
+        epoch: The epoch of the last recovery, or 0; see `leto.sessions.epochs`.
     """
 
     cluster_id: ClusterId = NO_CLUSTER
     applied: EntryId = BEFORE_LOG
     is_imported: bool = False
     command_level: int = FIRST_LEVEL
+    epoch: int = 0
 
 
 class Notes:
@@ -92,9 +96,11 @@ class Notes:
         There is one for each changed session or idempotency key, and one for the new `header`. A
         value of None deletes its row.
         """
+        rows: dict[bytes, bytes | None] = {}
+        if header.epoch != self.header.epoch:
+            rows[_EPOCH_KEY] = b"%d" % header.epoch
         self.header = header
         session_table = self.sessions.freeze()
-        rows: dict[bytes, bytes | None] = {}
         live_sessions = {session.session_id: session for session in session_table.sessions}
         for session_id in self._stored_session_ids:
             if session_id not in live_sessions:
@@ -141,6 +147,7 @@ class Notes:
             applied=EntryId(term, index),
             is_imported=is_imported,
             command_level=_LEVEL_BY_FORMAT[header_row[0]],
+            epoch=int(rows.get(_EPOCH_KEY, 0)),
         )
         self.sessions.restore(stamp_ms, session_count)
         self.idempotency_keys.clear()

@@ -40,7 +40,6 @@ from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.machine import clone_machine, context_of, convert_to_level
 from leto.replicated.state import StateReader, UnknownField, encode_lines, freeze
 from leto.resp import Reply, Request
-from leto.server.program.change_log import END_OF_ENTRY
 from leto.server.program.session_machine import (
     CALL,
     NAMED,
@@ -67,6 +66,7 @@ SNAPSHOT_FORMATS: Final = {
 }
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"
+_EPOCH_FRAME: Final = b"E"  # only after a recovery
 
 
 class ReplicatedMachine(SessionMachine):
@@ -113,7 +113,7 @@ class ReplicatedMachine(SessionMachine):
         `DATABASE 0 LEVEL n` raises the command level, which selects how the object's values are
         encoded, so the object is converted.
         """
-        self._context.now_ms = self.stamp_ms
+        self._context.now_ms, self._context.epoch = self.stamp_ms, self.epoch
         command_name = request[0]
         if self._context.level != self.command_level and command_name != DATABASE:
             # The object is still in the encoding of another level than the log's.
@@ -180,6 +180,7 @@ class ReplicatedMachine(SessionMachine):
         )
         frames = chain(
             [(_VERSION_FRAME, b"%d" % version)],
+            [(_EPOCH_FRAME, b"%d" % self.epoch)] if self.epoch else [],
             ((_SESSIONS_FRAME, chunk) for chunk in write_sessions(sessions)),
             (
                 (_NAMED_FRAME, to_bytes([idempotency_key, at_ms, to_stored_format(result)]))
@@ -217,6 +218,7 @@ class ReplicatedMachine(SessionMachine):
             self.command_level, encoding_level = levels
             convert_to_level(self.machine, encoding_level)
             self._reader = StateReader(self.machine)
+            self.epoch = 0
             self._idempotency_keys.clear()
             self._sessions_reader = SessionsReader(self._sessions)
             self._unread_session_bytes = b""
@@ -238,14 +240,16 @@ class ReplicatedMachine(SessionMachine):
     def _restore_frame(self, kind: bytes, content: bytes) -> None:
         """Restore one snapshot frame by its kind.
 
-        V is the program version, S holds sessions, N is the result for an idempotency key, and F is
-        a field of the program's object.
+        V is the program version, E the epoch, S holds sessions, N is the result for an idempotency
+        key, and F is a field of the program's object.
         """
         assert self._reader is not None, "a frame cannot precede the snapshot's format byte"
         match kind:
             case b"V":
                 self._check_version(int(content))
                 self._context.version = int(content)
+            case b"E":
+                self.epoch = int(content)
             case b"S":
                 session_bytes = self._unread_session_bytes + content
                 self._unread_session_bytes = session_bytes[
@@ -274,7 +278,7 @@ class ReplicatedMachine(SessionMachine):
 
     def on_snapshot_restored(self, index: Index) -> None:
         """Restart the change log, because the snapshot has skipped the calls up to `index`."""
-        self.change_log.restart_after((index, END_OF_ENTRY))
+        self.change_log.restart_after_entry(index, self.epoch)
 
 
 def _frames_to_chunks(

@@ -8,6 +8,7 @@ requests in the log are:
     NAMED key call              executes a call by idempotency key; null if it was cancelled
     SETTLE key                  returns that call's result, or cancels it if it has not run
     COMPARE ..., DIFFER ...     see `consistency_check`
+    DATABASE 0 EPOCH unix-ms    ends all sessions after a recovery; see `leto.sessions.epochs`
 
 A subclass executes the calls, stores the state, and may add requests of its own.
 
@@ -22,6 +23,7 @@ from functools import partial
 from struct import Struct
 from typing import Any, Final, Protocol
 
+from leto.control_commands import EPOCH
 from leto.raft.errors import LetoError
 from leto.raft.types import Index
 from leto.replicated import Call
@@ -99,6 +101,7 @@ class SessionMachine(ProgramMachine, ABC):
         super().__init__(command_level)
         self.observers: list[MachineObserver] = []  # notified of each request and restore
         self.change_log = ChangeLog()
+        self.epoch = 0  # that of the last recovery
         self._sessions = SessionTable()
         self._idempotency_keys = NamedAnswers()
         self._requests_this_step = 0  # requests applied since the last yield
@@ -123,7 +126,7 @@ class SessionMachine(ProgramMachine, ABC):
 
     def begin_entry(self, index: Index) -> None:
         """Number the following calls as those of the entry at `index`."""
-        self.change_log.begin_entry(index)
+        self.change_log.begin_entry(index, self.epoch)
 
     def advance_time(self, stamp_ms: int) -> None:
         """Advance the log time, which commands can read and which expires idle sessions."""
@@ -180,6 +183,9 @@ class SessionMachine(ProgramMachine, ABC):
             case b"COMPARE" | b"DIFFER":
                 self.result_checksum.apply(request)
                 return b""
+            case b"DATABASE" if args[1] == EPOCH:
+                self._begin_epoch(int(args[2]))
+                return b""
             case b"OPEN":
                 return encode_reply(
                     SessionReply(Verdict.DONE, SESSION.pack(self._sessions.register()))
@@ -197,6 +203,12 @@ class SessionMachine(ProgramMachine, ABC):
                     f"the log has the unknown command {command_name[:100]!r}: it was written by a"
                     " different kind of state machine, or by a newer version of Leto"
                 )
+
+    def _begin_epoch(self, unix_ms: int) -> None:
+        """End all sessions, and tell later calls and positions apart from any discarded ones."""
+        self.epoch = self._sessions.begin_epoch(unix_ms)
+        self.change_log.begin_epoch(self.epoch)
+        self.call_when_committed(partial(self.change_log.mark_committed, self.change_log.executed))
 
     def _execute_and_record(self, body: bytes) -> bytes:
         """Execute an encoded call, and add it to the change log as soon as it is committed."""

@@ -1,9 +1,11 @@
 """The rules of sessions."""
 
+from random import Random
+
 import pytest
 
 from leto.sessions import COMMANDS_IN_FLIGHT_MAX, Reply, SessionTable, Verdict
-from leto.sessions.snapshot import write_sessions
+from leto.sessions.snapshot import SessionsReader, write_sessions
 from leto.sessions.table import SESSION_OVERHEAD_BYTES
 
 TTL_MS = 100
@@ -121,3 +123,33 @@ def test_what_a_restore_leaves_behind_is_freed_a_little_at_a_time(table):
     assert [full, full * 9 // 10] == left[:2]
     assert len(left) > 4
     assert 100 == table.count
+
+
+def test_the_user_with_the_most_sessions_loses_the_least_recently_used_one():
+    table = SessionTable(sessions_max=4)
+    other = table.register(owner=b"other")
+    first, second, third = [table.register(owner=b"shop") for _ in range(3)]
+    fourth = table.register(owner=b"shop", is_fair=True)
+    table.perform(second, 1, 1, bytes, user=b"shop")
+
+    fifth = table.register(owner=b"shop", is_fair=True)
+
+    assert (first, third) == (other + 1, other + 3)
+    assert [other, fourth, second, fifth] == [each.session_id for each in table.freeze().sessions]
+
+
+def test_a_node_that_has_loaded_a_snapshot_evicts_the_same_sessions():
+    rng, table = Random(1), SessionTable(ttl_ms=TTL_MS, sessions_max=5)
+    for stamp_ms in range(0, 6_000, 12):
+        copy = SessionTable(ttl_ms=TTL_MS, sessions_max=5)
+        snapshot = b"".join(write_sessions(table.freeze(), with_owners=True))
+        SessionsReader(copy, with_owners=True).read(snapshot, 0)
+        user, age = rng.choice([None, b"a", b"b"]), rng.randrange(6)
+
+        for each in (table, copy):
+            each.advance_time(stamp_ms)
+            each.perform(each.register(owner=user, is_fair=True) - age, 1, 1, bytes, user=user)
+
+        assert list(write_sessions(table.freeze(), with_owners=True)) == list(
+            write_sessions(copy.freeze(), with_owners=True)
+        )

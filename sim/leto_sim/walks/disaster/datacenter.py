@@ -6,7 +6,6 @@ A restored server continues no other server's log, so the Raft checkers do not o
 
 from collections.abc import Callable, Sequence
 from typing import Final
-from zlib import crc32
 
 import attrs
 
@@ -19,7 +18,6 @@ from leto.resp import ErrorReply, Reply, ReplyParser, encode_request
 from leto.server import Server, Settings, WriteMode, world
 from leto.server.log.cluster_view import ClusterView
 from leto.server.sharding.restored_log import RestoredLog
-from leto.wal import SyncFile, WriteAt
 from leto_sim.reports.trace import Journal
 from leto_sim.server_level.disk import DiskQueue, DiskTiming, SimulatedDirectory
 from leto_sim.server_level.network import Sockets, StreamConditions, StreamNetwork
@@ -178,19 +176,14 @@ class Datacenter(EventRecorder):
         machine.join = None
         log = RestoredLog(
             index=snapshot.index,
-            size_bytes=len(snapshot.content),
-            checksum=crc32(snapshot.content),
             command_level=snapshot.command_level,
             held=held_slots,
             store_id=snapshot.store_id,
         )
         self._journal.log_event(f"{machine.name} is restored: entry {snapshot.index}, {held_slots}")
         rng = stream(self._seed, "restore", self._start_count)
-        for operation in (
-            WriteAt(log.snapshot_file, 0, snapshot.content),
-            SyncFile(log.snapshot_file),
-            *log.create(machine.settings, rng, HostClock().unix_ms(self._scheduler.now)),
-        ):
+        unix_ms = HostClock().unix_ms(self._scheduler.now)
+        for operation in log.create([snapshot.content], machine.settings, rng, unix_ms):
             machine.directory.perform(operation)
         self.start(machine)
 

@@ -6,10 +6,16 @@ part of it when a production node has it in its shard map.
 
 The rule: a read returns the last acknowledged value of its key. Older values may return only by a
 forced recovery, or when a backup replaces a shard of which no node runs.
+
+Some writes come from clients with sessions. These clients outlive every disaster, and keep their
+sessions until they get `NOSESSION`.
 """
 
 from collections.abc import Mapping, Sequence
+from random import Random
 from typing import Final, TypeAlias
+
+import attrs
 
 from leto.kv.sharding.shard_map import Shard, ShardMap, is_moved
 from leto.kv.sharding.slots import slot_of
@@ -18,11 +24,20 @@ from leto_sim.walks.disaster.datacenter import Datacenter, Machine
 from leto_sim.world.result import PropertyViolated
 
 DISASTER_GETS_NO_WORSE: Final = "only the keys of a lost shard are rolled back"
+SESSION_IDS_ARE_UNIQUE: Final = "no two clients get the same session, even after a recovery"
 KEYS: Final = ("b", "c", "d", "a")  # in the slots 3300, 7365, 11298 and 15495
 _REDIRECTS_MAX: Final = 4
 
 PossibleValues: TypeAlias = Mapping[str, Sequence[bytes | None]]
 """For each key, the values that a read may return."""
+
+
+@attrs.define
+class _Session:
+    """A client's session, and the sequence number of its last write."""
+
+    session_id: int
+    last_number: int = 0
 
 
 class Production:
@@ -43,6 +58,8 @@ class Production:
         self.replaced_ids: list[int] = []
         self._datacenter = datacenter
         self._written_values: list[bytes] = []
+        self._sessions: dict[str, list[_Session]] = {key: [] for key in KEYS}
+        self._issued_session_ids: set[int] = set()
 
     @property
     def machines(self) -> Sequence[Machine]:
@@ -93,14 +110,39 @@ class Production:
 
     def write(self, machine: Machine, key: str, *, follows_redirects: bool = True) -> bool:
         """Set a key to a new value; return whether that was acknowledged."""
+        return self._set(machine, key, "", follows_redirects=follows_redirects) == OK
+
+    def write_in_session(self, machine: Machine, key: str, rng: Random) -> None:
+        """Set a key as one of its earlier clients, or as a new client that opens a session."""
+        sessions = self._sessions[key]
+        if not sessions or not rng.randrange(3):
+            reply = self._execute(machine, f"SESSION REGISTER FOR {key}", follows_redirects=True)
+            if not isinstance(reply, int):
+                return
+            if reply in self._issued_session_ids:
+                raise PropertyViolated(
+                    SESSION_IDS_ARE_UNIQUE, f"{machine.name} hands out the session {reply} again"
+                )
+            self._issued_session_ids.add(reply)
+            sessions.append(_Session(reply))
+        session = rng.choice(sessions)
+        session.last_number += 1
+        prefix = f"SESSION PERFORM {session.session_id} {session.last_number} 1 "
+        reply = self._set(machine, key, prefix, follows_redirects=True)
+        if isinstance(reply, ErrorReply) and reply.message.startswith("NOSESSION"):
+            sessions.remove(session)
+
+    def _set(self, machine: Machine, key: str, prefix: str, *, follows_redirects: bool) -> Reply:
+        """Send SET with a new value after `prefix`, update the model, and return the reply."""
         value = f"v{len(self._written_values)}"
         self._written_values.append(value.encode())
-        reply = self._execute(machine, f"SET {key} {value}", follows_redirects=follows_redirects)
+        command = f"{prefix}SET {key} {value}"
+        reply = self._execute(machine, command, follows_redirects=follows_redirects)
         if reply == OK:
             self.possible_values[key] = (value.encode(),)
         elif isinstance(reply, ErrorReply) and reply.message.startswith("UNKNOWN"):
             self.possible_values[key] = (*self.possible_values[key], value.encode())
-        return reply == OK
+        return reply
 
     def read(self, machine: Machine, key: str, *, follows_redirects: bool = True) -> bool:
         """Read a key and check its value; return whether the read was served."""

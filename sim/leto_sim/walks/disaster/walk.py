@@ -148,7 +148,10 @@ class DisasterWalk(Walk):
         ]
         for key in KEYS if entry_points else ():
             production.read(rng.choice(entry_points), key)
-            production.write(rng.choice(entry_points), key)
+            if rng.randrange(2):
+                production.write(rng.choice(entry_points), key)
+            else:
+                production.write_in_session(rng.choice(entry_points), key, rng)
 
     @action(share=0.9, weight=1.5)
     def back_up(self, _rng: Random) -> None:

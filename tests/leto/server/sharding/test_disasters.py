@@ -5,7 +5,6 @@ split at 8192 and 12288. Shards have one node where more would add nothing.
 """
 
 from random import Random
-from zlib import crc32
 
 import attrs
 import pytest
@@ -73,9 +72,8 @@ class Operator:
     def restore(self, backup, held=None, join=None):
         snapshot, log = backup[0], attrs.evolve(backup[1], held=held)
         machine = self.new_machine(join)
-        machine.files[log.snapshot_file] = bytearray(snapshot)
         rng = Random(machine.name)
-        for operation in log.create(machine.settings, rng, self.world.unix_ms):
+        for operation in log.create([snapshot], machine.settings, rng, self.world.unix_ms):
             machine._do_step(operation)
         self.start(machine)
         return machine
@@ -101,8 +99,6 @@ def backup_of(machine, index, store_id):
     snapshot = b"".join(machine.snapshot())
     return snapshot, RestoredLog(
         index=index,
-        size_bytes=len(snapshot),
-        checksum=crc32(snapshot),
         command_level=machine.command_level,
         store_id=store_id,
     )
