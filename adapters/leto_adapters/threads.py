@@ -41,13 +41,20 @@ class LoopThread:
         """Schedule a coroutine on the loop, and return a future for its result."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
+    @property
+    def is_closed(self) -> bool:
+        """True after `close`."""
+        return self._loop.is_closed()
+
     def check_open(self) -> None:
         """Raise `closed_error` if the loop has been closed."""
-        if self._loop.is_closed():
+        if self.is_closed:
             raise self._closed_error
 
     def close(self) -> None:
-        """Stop the loop and join its thread."""
+        """Stop the loop and join its thread, unless that has already happened."""
+        if self.is_closed:
+            return
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()

@@ -2,14 +2,15 @@
 
 Modules, in reading order:
 
-- `machine` is the base class. `commands` and `fields` define its commands and fields, and
-  `contents` has the dict, list and set types that track changes.
+- `machine` is the base class. `commands` and `fields` define its commands and fields.
+- `value_types`, `collection_types` and `sorted_types` have the rules for storing each kind of
+  field. `contents`, `copying_contents` and `sorted_contents` have the collections themselves.
 - `values` has the rules for supported types. `codec`, `converters` and `tagged` convert values to
   plain data (JSON types and bytes), `encoding` serializes plain data, and `exceptions` serializes
   exceptions. `pydantic_support` has what both need for pydantic.
 - `changes` rolls back a command that raises, and `side_effects` detects changes to state that is
   not replicated. `mutable_parts` finds lists and dicts inside frozen values, and `working_copies`
-  protects those.
+  protects those. `copiers` copies and validates large values quickly.
 - `state` serializes the fields for snapshots, `calls` encodes and executes calls, and
   `bytes_adapter` wraps a `Machine` as a `StateMachine`.
 """

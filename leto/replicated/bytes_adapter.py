@@ -12,7 +12,7 @@ from typing import Final
 from leto.machine import SnapshotUnreadable
 from leto.replicated.calls import CommandTable
 from leto.replicated.changes import ReadOnly
-from leto.replicated.machine import Machine, context_of
+from leto.replicated.machine import Machine, end_construction
 from leto.replicated.state import StateReader, encode_lines, freeze
 
 _SIZE: Final = Struct(">I")
@@ -25,7 +25,7 @@ class BytesAdapter:
         """Wrap `machine` and end its construction phase, after which only commands change it."""
         self.machine = machine
         self.commands = CommandTable(machine)
-        context_of(machine).undo_log.commit()
+        end_construction(machine)
 
     def apply(self, command: bytes) -> bytes:
         """Execute an encoded call, and return its encoded result or exception.

@@ -1,10 +1,8 @@
 """The dict, list and set types for the fields of a replicated machine.
-They record each change in an undo log, so that a failed command can be rolled back. They also
-*normalize* inserted values: validate them, and convert them to the form that they would have after
-a snapshot is restored.
 
-`Codec.normalize` converts inserted values. They are immutable, or else `working_copies` protects
-them.
+They record each change in an undo log, so that a failed command can be rolled back, and they
+normalize what is inserted (see `copiers`). An element is a frozen value, or another such
+collection. Another thread than the node's iterates over a clone, which no command changes.
 
 Sets keep insertion order, because the order of Python's sets differs between nodes.
 
@@ -13,42 +11,62 @@ A rollback returns a deleted element to its original position. In a dict or set 
 cost more than the command.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSet
+from collections.abc import Iterable, Iterator, KeysView, Mapping, MutableSet
 from collections.abc import Set as AbstractSet
-from typing import Any, Final, Self, SupportsIndex, TypeVar, cast
+from functools import partial
+from itertools import chain
+from operator import call, itemgetter
+from operator import index as as_index
+from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex, TypeVar, cast
 
+from leto.levels import ORDERED_SET_OPERATIONS_LEVEL
 from leto.replicated.changes import UndoLog
+from leto.replicated.copiers import MISSING
+from leto.replicated.working_copies import RUNNING_COMMAND
+
+if TYPE_CHECKING:
+    from leto.replicated.collection_types import DictType, ListType
 
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
 
-Normalize = Callable[[Any], Any]
 ORDERED_UNDO_ELEMENTS_MAX: Final = 1_000  # a copy of this size takes a few microseconds
-_MISSING: Final = object()
+
+
+def isolated(collection: Any) -> Any:  # noqa: ANN401 - any collection of a machine
+    """Return a collection itself in the node's thread, and a read-only clone in any other."""
+    guard = collection.undo_log.guard
+    if guard is None or not guard.is_other_thread():
+        return collection
+    closed_log = UndoLog()
+    closed_log.commit()
+    guard.acquire()
+    try:
+        return collection.stored_type.clone(collection, closed_log)
+    finally:
+        guard.release()
 
 
 class SharedDict(dict[K, V]):
-    """A dict field that normalizes its entries and records changes in the undo log."""
+    """A dict that normalizes its entries and records changes in the undo log."""
 
-    __slots__ = ("_normalize_key", "_normalize_value", "_undo_log")
+    __slots__ = ("stored_type", "undo_log")
 
-    def __init__(
-        self, undo_log: UndoLog, normalize_key: Normalize, normalize_value: Normalize
-    ) -> None:
-        super().__init__()
-        self._undo_log = undo_log
-        self._normalize_key = normalize_key
-        self._normalize_value = normalize_value
+    def __init__(self, stored_type: "DictType", undo_log: UndoLog) -> None:
+        self.stored_type = stored_type
+        self.undo_log = undo_log
 
     def __setitem__(self, key: K, value: V) -> None:
-        key, value = self._normalize_key(key), self._normalize_value(value)
-        old_value = dict.get(self, key, _MISSING)
-        if old_value is _MISSING:
-            self._undo_log.record(dict.__delitem__, self, key)
+        stored_type, undo_log = self.stored_type, self.undo_log
+        key = stored_type.key.codec.normalize(key)
+        old_value = dict.get(self, key, MISSING)
+        value = stored_type.element.to_element(value, undo_log, old_value)
+        if old_value is MISSING:
+            undo_log.record(self, dict.__delitem__, self, key)
         else:
-            self._undo_log.record(dict.__setitem__, self, key, old_value)
-        super().__setitem__(key, value)
+            undo_log.record(self, dict.__setitem__, self, key, old_value)
+        dict.__setitem__(self, key, value)
 
     def __delitem__(self, key: K) -> None:
         """Delete a key, and record how to undo that.
@@ -56,12 +74,21 @@ class SharedDict(dict[K, V]):
         Reinserting the key would put it last. So unless it is already last, or the dict is too
         large to copy, a copy of the whole dict is saved to restore the order.
         """
-        value = self[key]
-        if len(self) > ORDERED_UNDO_ELEMENTS_MAX or next(reversed(self)) == key:
-            self._undo_log.record(dict.__setitem__, self, key, value)
+        value = dict.__getitem__(self, key)
+        if len(self) > ORDERED_UNDO_ELEMENTS_MAX or next(dict.__reversed__(self)) == key:
+            self.undo_log.record(self, dict.__setitem__, self, self._stored_key(key), value)
         else:
-            self._undo_log.record(_restore_dict, self, self.stored_entries())
-        super().__delitem__(key)
+            self.undo_log.record(self, _restore_dict, self, *self.stored_copy())
+        dict.__delitem__(self, key)
+
+    def _stored_key(self, key: object) -> object:
+        """Return the key in this dict that equals `key`, such as 1 for 1.0."""
+        if type(key) is self.stored_type.key.codec.kind and type(key) in (int, str, bytes):
+            return key
+        if _is_command_below(ORDERED_SET_OPERATIONS_LEVEL):
+            return key
+        probe = _KeyProbe(key)
+        return probe.found if dict.__contains__(self, probe) else key
 
     def __ior__(self, other: Any) -> "SharedDict[K, V]":  # type: ignore[override, misc]  # noqa: ANN401
         self.update(other)
@@ -69,18 +96,25 @@ class SharedDict(dict[K, V]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle and copy as an ordinary dict."""
-        return dict, (dict(self),)
+        return dict, (self.copy(),)
 
-    def stored_entries(self) -> dict[K, V]:
-        """Return an ordinary dict with the stored values themselves, which must not be changed."""
-        return dict(self)
+    def copy(self) -> dict[K, V]:
+        return dict(self.items())
+
+    def stored_copy(self) -> tuple[list[K], list[V]]:
+        """Return the keys and the stored values themselves, which must not be changed."""
+        return list(dict.keys(self)), list(dict.values(self))
+
+    def fill(self, keys: Iterable[K], values: Iterable[V]) -> None:
+        """Add normalized entries without recording the change."""
+        dict.update(self, zip(keys, values, strict=True))
 
     def clear(self) -> None:
-        self._undo_log.record(dict.update, self, self.stored_entries())
-        super().clear()
+        self.undo_log.record(self, self.fill, *self.stored_copy())
+        dict.clear(self)
 
-    def pop(self, key: K, default: Any = _MISSING) -> Any:  # noqa: ANN401 - same as `dict`
-        if key not in self and default is not _MISSING:
+    def pop(self, key: K, default: Any = MISSING) -> Any:  # noqa: ANN401 - same as `dict`
+        if key not in self and default is not MISSING:
             return default
         value = self[key]
         del self[key]
@@ -89,7 +123,7 @@ class SharedDict(dict[K, V]):
     def popitem(self) -> tuple[K, V]:
         if not self:
             raise KeyError("popitem(): dictionary is empty")
-        key = next(reversed(self))
+        key = next(dict.__reversed__(self))
         return key, self.pop(key)
 
     def setdefault(self, key: K, default: Any = None) -> Any:  # noqa: ANN401 - same as `dict`
@@ -101,105 +135,221 @@ class SharedDict(dict[K, V]):
         for key, value in dict(*others, **keywords).items():
             self[key] = value
 
+    def __iter__(self) -> Iterator[K]:
+        return iter(self.keys())
+
+    def __reversed__(self) -> Iterator[K]:
+        return dict.__reversed__(isolated(self))
+
+    def keys(self) -> Any:  # noqa: ANN401 - a view like that of `dict`
+        guard = self.undo_log.guard
+        is_other_thread = guard is not None and guard.is_other_thread()
+        return _KeysInOtherThread(self) if is_other_thread else dict.keys(self)
+
+    def values(self) -> Any:  # noqa: ANN401 - a view like that of `dict`
+        return dict.values(isolated(self))
+
+    def items(self) -> Any:  # noqa: ANN401 - a view like that of `dict`
+        return dict.items(isolated(self))
+
+
+class _KeyProbe:
+    """A substitute for a key in a lookup, which remembers the stored key that it matches."""
+
+    def __init__(self, key: object) -> None:
+        self.found = key
+
+    def __hash__(self) -> int:
+        return hash(self.found)
+
+    def __eq__(self, other: object) -> bool:
+        if other != self.found:
+            return False
+        self.found = other
+        return True
+
+
+class _KeysInOtherThread(KeysView[K]):
+    """A view of a dict's keys, whose iterators copy them between two commands."""
+
+    _mapping: SharedDict[K, Any]
+
+    def __iter__(self) -> Iterator[K]:
+        """Return an iterator whose first step takes the lock, copies the keys and releases it.
+
+        `dict(mapping)` lists the keys and then looks each one up. That step is written with C
+        functions only, so that Python does not switch to the node's thread in between.
+        """
+        guard = self._mapping.undo_log.guard
+        assert guard is not None, "only a guard can tell that this is another thread"
+        steps: Any = guard.acquire, partial(list, dict.keys(self._mapping)), guard.release
+        results: Iterator[Any] = map(tuple, [map(call, steps)])
+        return chain.from_iterable(map(itemgetter(1), results))
+
+    def __reversed__(self) -> Iterator[K]:
+        return reversed(self._mapping)
+
+
+def _restore_dict(target: SharedDict[K, V], keys: list[K], values: list[V]) -> None:
+    """Reset `target` to a saved copy, including its order, without recording the change."""
+    dict.clear(target)
+    target.fill(keys, values)
+
 
 class SharedList(list[T]):
-    """A list field that normalizes its elements and records changes in the undo log."""
+    """A list that normalizes its elements and records changes in the undo log."""
 
-    __slots__ = ("_normalize", "_undo_log")
+    __slots__ = ("stored_type", "undo_log")
 
-    def __init__(self, undo_log: UndoLog, normalize: Normalize) -> None:
-        super().__init__()
-        self._undo_log = undo_log
-        self._normalize = normalize
+    def __init__(self, stored_type: "ListType", undo_log: UndoLog) -> None:
+        self.stored_type = stored_type
+        self.undo_log = undo_log
 
     def __setitem__(self, index: Any, value: Any) -> None:  # noqa: ANN401 - an index or a slice
         if isinstance(index, slice):
-            self._record_full_copy()
-            super().__setitem__(index, map(self._normalize, value))
+            values = [self._to_element(element) for element in value]
+            self._record_slice(index, len(values))
+            list.__setitem__(self, index, values)
             return
-        normalized = self._normalize(value)
-        self._undo_log.record(list.__setitem__, self, index, self[index])
-        super().__setitem__(index, normalized)
+        try:
+            old_value = list.__getitem__(self, index)
+        except (IndexError, TypeError):
+            self._to_element(value)  # an invalid value is reported before an invalid index
+            raise
+        value = self.stored_type.element.to_element(value, self.undo_log, old_value)
+        self.undo_log.record(self, list.__setitem__, self, index, old_value)
+        list.__setitem__(self, index, value)
 
     def __delitem__(self, index: SupportsIndex | slice) -> None:
-        self._record_full_copy()
-        super().__delitem__(index)
+        if isinstance(index, slice):
+            self._record_slice(index, 0)
+        else:
+            self._record_removal(index)
+        list.__delitem__(self, index)
 
     def __iadd__(self, values: Iterable[T]) -> "SharedList[T]":  # type: ignore[override, misc]
         self.extend(values)
         return self
 
     def __imul__(self, times: SupportsIndex) -> "SharedList[T]":
+        if self.stored_type.is_nested and as_index(times) > 1:
+            self.extend(list(self) * (as_index(times) - 1))  # each place needs its own collection
+            return self
         self._record_full_copy()
-        super().__imul__(times)
+        list.__imul__(self, times)
         return self
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle and copy as an ordinary list."""
         return list, (list(self),)
 
+    def __iter__(self) -> Iterator[T]:
+        return list.__iter__(isolated(self))
+
+    def __reversed__(self) -> Iterator[T]:
+        return list.__reversed__(isolated(self))
+
+    def stored_copy(self) -> list[T]:
+        """Return the stored elements themselves, which must not be changed."""
+        return list.copy(self)
+
+    def fill(self, values: Iterable[T]) -> None:
+        """Append normalized elements without recording the change."""
+        list.extend(self, values)
+
     def append(self, value: T) -> None:
-        normalized = self._normalize(value)
-        self._undo_log.record(list.pop, self)
-        super().append(normalized)
+        value = self.stored_type.element.to_element(value, self.undo_log)
+        self.undo_log.record(self, list.pop, self)
+        list.append(self, value)
 
     def extend(self, values: Iterable[T]) -> None:
         for value in list(values):
             self.append(value)
 
     def insert(self, index: SupportsIndex, value: T) -> None:
-        normalized = self._normalize(value)
-        self._record_full_copy()
-        super().insert(index, normalized)
+        value = self._to_element(value)
+        position, _, _ = slice(as_index(index), None).indices(len(self))
+        self.undo_log.prepare_change(self)
+        list.insert(self, index, value)
+        self.undo_log.record(self, list.pop, self, position)
 
     def pop(self, index: SupportsIndex = -1) -> T:
-        """Remove and return an element. Unless it is the last, a full copy is saved for undo."""
-        if index == -1 and self:
-            self._undo_log.record(list.append, self, self[-1])
-        else:
-            self._record_full_copy()
-        return super().pop(index)
+        self._record_removal(index)
+        return list.pop(self, index)
 
     def remove(self, value: T) -> None:
-        self._record_full_copy()
-        super().remove(value)
+        self.undo_log.prepare_change(self)
+        try:
+            index = self.index(value)
+        except ValueError:
+            raise ValueError("list.remove(x): x not in list") from None
+        del self[index]
 
     def clear(self) -> None:
         self._record_full_copy()
-        super().clear()
+        list.clear(self)
 
     def reverse(self) -> None:
-        self._record_full_copy()
-        super().reverse()
+        self.undo_log.record(self, list.reverse, self)
+        list.reverse(self)
 
     def sort(self, *, key: Any = None, reverse: bool = False) -> None:  # noqa: ANN401 - same as `list`
         self._record_full_copy()
         super().sort(key=key, reverse=reverse)
 
+    def _to_element(self, value: object) -> T:
+        return cast("T", self.stored_type.element.to_element(value, self.undo_log))
+
+    def _record_removal(self, index: SupportsIndex) -> None:
+        """Record how to put back the element at `index`, unless `list` will reject that index."""
+        self.undo_log.prepare_change(self)
+        try:
+            position = range(len(self))[index]
+        except (IndexError, TypeError):
+            return
+        self.undo_log.record(self, list.insert, self, position, list.__getitem__(self, position))
+
+    def _record_slice(self, index: slice, new_length: int) -> None:
+        """Record how to put back the elements of a slice, which `new_length` others replace."""
+        start, _, step = index.indices(len(self))
+        if step == 1:
+            replaced = slice(start, start + new_length), list.__getitem__(self, index)
+            self.undo_log.record(self, list.__setitem__, self, *replaced)
+        else:
+            self._record_full_copy()
+
     def _record_full_copy(self) -> None:
         """Save a copy of the whole list for rollback, before an operation that is O(n) anyway."""
-        self._undo_log.record(list.__setitem__, self, slice(None), list.copy(self))
+        self.undo_log.record(self, list.__setitem__, self, slice(None), list.copy(self))
 
 
 class SharedSet(MutableSet[T]):
     """A set that keeps insertion order. In a field, its backing `SharedDict` records changes."""
 
-    __slots__ = ("_elements",)
+    __slots__ = ("elements",)
 
     def __init__(self, elements: dict[T, None]) -> None:
-        self._elements = elements
+        self.elements = elements
 
     def __contains__(self, element: object) -> bool:
-        return element in self._elements
+        return element in self.elements
 
     def __iter__(self) -> Iterator[T]:
-        return iter(self._elements)
+        return iter(self.elements)
 
     def __len__(self) -> int:
-        return len(self._elements)
+        return len(self.elements)
 
     def __repr__(self) -> str:
         return f"{{{', '.join(map(repr, self))}}}" if self else "set()"
+
+    def stored_copy(self) -> list[T]:
+        """Return the elements in their order."""
+        return list(dict.keys(self.elements))
+
+    def fill(self, elements: Iterable[T]) -> None:
+        """Add normalized elements without recording the change."""
+        dict.update(self.elements, dict.fromkeys(elements))
 
     @classmethod
     def _from_iterable(cls, elements: Iterable[Any]) -> "SharedSet[Any]":
@@ -207,40 +357,62 @@ class SharedSet(MutableSet[T]):
         return SharedSet(dict.fromkeys(elements))
 
     def __or__(self, other: Any) -> Any:  # noqa: ANN401 - any set
-        return super().__or__(_in_deterministic_order(other))
+        return super().__or__(in_deterministic_order(other))
 
     def __xor__(self, other: Any) -> Any:  # noqa: ANN401 - any set
-        return super().__xor__(_in_deterministic_order(other))
+        return super().__xor__(in_deterministic_order(other))
 
     __ror__, __rxor__ = __or__, __xor__
 
     def __ior__(self, other: Any) -> Self:  # noqa: ANN401 - any set
-        return super().__ior__(_in_deterministic_order(other))
+        return super().__ior__(in_deterministic_order(other))
 
     def __ixor__(self, other: Any) -> Self:  # noqa: ANN401 - any set
-        return super().__ixor__(_in_deterministic_order(other))
+        return super().__ixor__(in_deterministic_order(other))
+
+    def __and__(self, other: Any) -> Any:  # noqa: ANN401 - any set
+        return super().__and__(_in_deterministic_order_if_upgraded(other))
+
+    __rand__ = __and__
+
+    def __rsub__(self, other: Any) -> Any:  # noqa: ANN401 - any set
+        if not isinstance(other, Iterable):
+            return NotImplemented
+        return self._from_iterable(_in_deterministic_order_if_upgraded(other)) - self
+
+    def __isub__(self, other: Any) -> Self:  # type: ignore[misc]  # noqa: ANN401 - any set
+        return super().__isub__(_in_deterministic_order_if_upgraded(other))
 
     def add(self, element: T) -> None:
-        if element not in self._elements:
-            self._elements[element] = None
+        if element not in self.elements:
+            self.elements[element] = None
 
     def discard(self, element: T) -> None:
-        self._elements.pop(element, None)
+        self.elements.pop(element, None)
 
     def clear(self) -> None:
-        self._elements.clear()
+        self.elements.clear()
 
     # The named methods of `set` that `MutableSet` lacks.
 
     def update(self, *others: Iterable[T]) -> None:
         for other in others:
-            for element in list(_in_deterministic_order(other)):
+            for element in list(in_deterministic_order(other)):
                 self.add(element)
 
     def difference_update(self, *others: Iterable[Any]) -> None:
         for other in others:
-            for element in list(other):
+            for element in list(_in_deterministic_order_if_upgraded(other)):
                 self.discard(element)
+
+    def intersection_update(self, *others: Iterable[Any]) -> None:
+        self.difference_update(self - self.intersection(*others))
+
+    def symmetric_difference_update(self, other: Iterable[T]) -> None:
+        self.__ixor__(other)
+
+    def symmetric_difference(self, other: Iterable[T]) -> "SharedSet[T]":
+        return cast("SharedSet[T]", self ^ other)
 
     def copy(self) -> "SharedSet[T]":
         return self._from_iterable(self)
@@ -270,22 +442,19 @@ class SharedSet(MutableSet[T]):
         return all(element in self for element in other)
 
 
-def _in_deterministic_order(elements: Any) -> Any:  # noqa: ANN401 - anything that sets take
+def in_deterministic_order(elements: Any) -> Any:  # noqa: ANN401 - anything that sets take
     """Sort a builtin set into an order that is equal on all nodes; return others unchanged."""
     is_builtin_set = isinstance(elements, set | frozenset)
     return SharedSet(dict.fromkeys(sorted(elements, key=repr))) if is_builtin_set else elements
 
 
-def _restore_dict(target: dict[K, V], saved: dict[K, V]) -> None:
-    """Reset `target` to a saved copy, including its order, without recording the change."""
-    dict.clear(target)
-    dict.update(target, saved)
+def _in_deterministic_order_if_upgraded(elements: Any) -> Any:  # noqa: ANN401 - see above
+    """Sort a builtin set in the operations for which earlier releases have not done so."""
+    is_old = _is_command_below(ORDERED_SET_OPERATIONS_LEVEL)
+    return elements if is_old else in_deterministic_order(elements)
 
 
-def shallow_copy(value: object) -> object:
-    """Copy a field's value for a snapshot. A shallow copy suffices: elements never change."""
-    if isinstance(value, SharedDict):
-        return value.stored_entries()
-    if isinstance(value, SharedSet):
-        return list(cast("SharedSet[object]", value))
-    return list.copy(value) if isinstance(value, list) else value
+def _is_command_below(level: int) -> bool:
+    """Return whether a command is running, and must behave as before that command level."""
+    running = RUNNING_COMMAND.get()
+    return running is not None and running.level < level

@@ -26,7 +26,7 @@ def has_mutable_part(value: object) -> bool:
     if isinstance(value, _ATOMS):
         return False
     value_type: Type = type(value)
-    return _is_mutable_class(value_type) or any(map(has_mutable_part, parts_of(value)))
+    return is_mutable_class(value_type) or any(map(has_mutable_part, parts_of(value)))
 
 
 def may_have_mutable_part(annotation: Type, enclosing: tuple[Type, ...] = ()) -> bool:
@@ -48,13 +48,13 @@ def may_have_mutable_part(annotation: Type, enclosing: tuple[Type, ...] = ()) ->
             return True
     else:
         inner_types = []
-    return (not is_union(annotation) and _is_mutable_class(origin)) or any(
+    return (not is_union(annotation) and is_mutable_class(origin)) or any(
         may_have_mutable_part(inner_type, (*enclosing, annotation)) for inner_type in inner_types
     )
 
 
 @cache
-def _is_mutable_class(cls: Type) -> bool:
+def is_mutable_class(cls: Type) -> bool:
     """Return whether the instances of a class can be changed, whatever they contain.
 
     That is true of a pydantic model that allows extra attributes, of a record (such as a dataclass)

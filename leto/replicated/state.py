@@ -1,8 +1,8 @@
-"""Snapshots of a machine's fields: copied at once, then serialized and restored in chunks.
-Each *line* of a snapshot holds a field's dotted path, one chunk of its value, and an optional flag
-that the value is the default.
+"""Snapshots of a machine's fields: frozen at once, then serialized and restored in chunks.
 
-The format is `[path, chunk]`, or `[path, chunk, true]` if the field has its default value.
+Each *line* of a snapshot holds a field's dotted path and one chunk of its value (see
+`collection_types`). The format is `[path, chunk]`, or `[path, chunk, true]` if the field has its
+default value.
 
 A snapshot can be restored by another version of the program. A field that is missing from the
 snapshot gets its initial value. A field that is missing from the program must have its default
@@ -12,7 +12,7 @@ value in the snapshot, because data would be lost otherwise.
 from collections.abc import Iterator
 from typing import Any
 
-from leto.replicated.contents import shallow_copy
+from leto.replicated.changes import FrozenView
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.fields import Field
 from leto.replicated.machine import Machine, context_of, restore_field, walk_fields
@@ -22,31 +22,35 @@ class UnknownField(ValueError):
     """The error for a snapshot with data for a field that the program does not define."""
 
 
-FrozenFields = list[tuple[str, Field, object]]
+FrozenFields = list[tuple[str, Field, Iterator[object]]]
 
 
 def freeze(machine: Machine) -> FrozenFields:
-    """Return a point-in-time copy of all fields. A dict of 500,000 entries takes about 5 ms."""
+    """Return the path, the definition and the future lines of each field, as it is now."""
+    view = context_of(machine).undo_log.freeze()
     return [
-        (path, field, shallow_copy(owner.__dict__[field.name]))
+        (path, field, _lines_of(path, field, stored, view, is_default=field.is_default(stored)))
         for path, owner, field in walk_fields(machine)
+        for stored in [owner.__dict__[field.name]]
     ]
 
 
-def encode_lines(fields: FrozenFields) -> Iterator[bytes]:
-    """Serialize the (path, field, value) copies that `freeze` returns lazily, one chunk per line.
+def _lines_of(
+    path: str, field: Field, stored: object, view: FrozenView, *, is_default: bool
+) -> Iterator[object]:
+    has_no_chunks = True
+    for chunk, _ in field.stored_type.encode_chunks(stored, view):
+        yield [path, chunk, True] if is_default else [path, chunk]
+        has_no_chunks = False
+    if has_no_chunks and field.default:  # record that a non-empty default was emptied
+        yield [path, []]
 
-    A line is `[path, chunk]`. A third element, True, marks a field that still has its default
-    value, so that a later version of the program may drop that field.
-    """
-    for path, field, value in fields:
-        has_no_chunks = True
-        is_default = type(value) is type(field.default) and value == field.default
-        for chunk in field.encode_chunks(value):
-            yield to_bytes([path, chunk, True] if is_default else [path, chunk]) + b"\n"
-            has_no_chunks = False
-        if has_no_chunks and field.default:  # record that a non-empty default was emptied
-            yield to_bytes([path, []]) + b"\n"
+
+def encode_lines(fields: FrozenFields) -> Iterator[bytes]:
+    """Serialize the result of `freeze` lazily, one line at a time."""
+    for _, _, lines in fields:
+        for line in lines:
+            yield to_bytes(line) + b"\n"
 
 
 class StateReader:
@@ -80,9 +84,10 @@ class StateReader:
                 " first empty it with a command"
             )
         _, field = self._fields[path]
+        undo_log = context_of(self._machine).undo_log
         if path not in self._contents:
-            self._contents[path] = field.empty_value(context_of(self._machine).undo_log)
-        self._contents[path] = field.add_chunk(self._contents[path], chunk)
+            self._contents[path] = field.stored_type.empty(undo_log)
+        self._contents[path] = field.stored_type.add_chunk(self._contents[path], chunk, undo_log)
 
     def finish(self) -> None:
         """Install the restored values, and reset the fields that the snapshot lacks."""

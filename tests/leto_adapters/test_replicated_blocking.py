@@ -1,10 +1,12 @@
 """The same machine for programs with threads, and on trio."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import trio
+from sortedcontainers import SortedDict
 
 from leto.server.settings import InvalidSettings
 from leto_adapters.replicated import (
@@ -24,6 +26,17 @@ class Site(Machine):
     flags: ReplicatedDict[str, bool]
     likes: Counter
     mails: Queue[str]
+    groups: dict[int, list[int]]
+    ranks: SortedDict[int, int]
+
+    @command
+    def rotate(self, number: int) -> None:
+        """Replace all entries, and give other threads many chances to see a part of that."""
+        for collection, value in ((self.groups, [number]), (self.ranks, number)):
+            collection.clear()
+            for key in range(number, number + 5):
+                collection[key] = value
+                time.sleep(0)
 
     @command
     def visit(self, count: int = 1) -> int:
@@ -113,3 +126,34 @@ def test_a_program_on_trio_calls_from_its_threads(site):
     trio.run(main)
 
     assert 5 == site.visits
+
+
+@pytest.mark.parametrize("iterate", ["items", "keys", "values", "__iter__"])
+def test_a_loop_does_not_see_the_changes_that_happen_meanwhile(site, iterate):
+    site.flags.update({"a": True, "b": False})
+
+    seen = [site.flags.set(repr(item), value=True) for item in getattr(site.flags, iterate)()]
+
+    assert 2 == len(seen)
+
+
+def test_another_thread_never_iterates_over_half_of_a_command(site):
+    site.rotate(0)
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(lambda: [site.rotate(number) for number in range(30)])
+
+        while not writer.done():
+            groups = [(key, list(group)) for key, group in site.groups.items()]
+            assert [(groups[0][0] + offset, [groups[0][0]]) for offset in range(5)] == groups
+            assert {5} == set(map(len, (list(site.groups), dict(site.groups))))
+            assert {5} == set(map(len, (list(site.ranks.irange()), list(site.ranks.values()))))
+        writer.result()
+
+
+def test_closing_twice_does_nothing(tmp_path):
+    with opened(tmp_path / "a") as site:
+        site.close()
+        site.close()
+
+    with pytest.raises(NodeStopped, match="it was closed"):
+        site.visit()

@@ -5,6 +5,7 @@ blocking calls, and locks and jobs into ordinary context managers.
 """
 
 import atexit
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -89,6 +90,7 @@ class Blocking(BlockingProxy[SharedT]):
         The thread runs its own event loop. After `close`, calls raise the `NodeStopped` given here.
         """
         super().__init__(machine, LoopThread(NodeStopped("it was closed")))
+        self._close_lock = threading.Lock()
         self._running = BlockingContext(running, self._loop)
         try:
             self._running.__enter__()
@@ -118,12 +120,15 @@ class Blocking(BlockingProxy[SharedT]):
         return self._loop.run(self._target.read(look, policy=policy, at_least=at_least))
 
     def close(self) -> None:
-        """Stop the node and its background thread."""
+        """Stop the node and its background thread. Further calls do nothing."""
         atexit.unregister(self.close)
-        try:
-            self._running.__exit__(None, None, None)
-        finally:
-            self._loop.close()
+        with self._close_lock:
+            if self._loop.is_closed:
+                return
+            try:
+                self._running.__exit__(None, None, None)
+            finally:
+                self._loop.close()
 
     def __enter__(self) -> Self:
         return self

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import attrs
 
-from leto.replicated.machine import context_of
 from leto.server.log.repair.state import REPLACING_FILE
 from leto.server.program import NodeStopped, NotDone, ObjectMachine
 from leto.server.program.base_machine import ProgramMachine
@@ -31,7 +30,7 @@ from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.disk_adapter import DiskAdapter
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.disk_node import BytesCodec, DiskNode
-from leto_adapters.replicated.machine import Machine
+from leto_adapters.replicated.machine import Machine, attach_caller
 from leto_adapters.replicated.node import (
     ReplicatedNode,
     cancel_when_stopped,
@@ -191,7 +190,7 @@ def _attach_caller(
         return None
     caller = Caller(server_machine, node, node.program)
     if isinstance(machine, Machine):
-        context_of(machine).caller = caller
+        attach_caller(machine, caller)
     elif isinstance(machine, DiskObject):
         machine.caller = caller
     elif isinstance(node, DiskNode):

@@ -4,7 +4,9 @@ It extends `leto.replicated.Machine` with the methods of all replicated objects,
 state of the locks is replicated together with the subclass's fields.
 """
 
+import threading
 from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING
 
 from leto import replicated as core
 from leto.levels import LEADER_EXPIRY_LEVEL
@@ -15,6 +17,9 @@ from leto.sessions.epochs import token_floor
 from leto_adapters.replicated.locks import Lease, LockContext
 from leto_adapters.replicated.objects import ReplicatedObject
 
+if TYPE_CHECKING:
+    from leto_adapters.replicated.caller import Caller
+
 
 class Machine(core.Machine, ReplicatedObject):
     """The base class of an object that is replicated on every node of a cluster.
@@ -24,7 +29,8 @@ class Machine(core.Machine, ReplicatedObject):
     stale; use `read` for a linearizable read.
 
     A field holds an immutable value (a number, string, bytes, tuple or frozen attrs instance), a
-    dict, list or set of such values, or another machine. A field without a default starts empty.
+    dict, list, set or sorted collection, or another machine. Dicts and lists may hold further
+    collections. A field without a default starts empty.
     """
 
     _leases: dict[str, Lease]
@@ -107,3 +113,21 @@ class Machine(core.Machine, ReplicatedObject):
     @property
     def _attached_caller(self) -> object:
         return context_of(self).caller
+
+
+class _CommandLock:
+    """The `leto.replicated.changes.ThreadGuard` of a machine whose node runs in this thread."""
+
+    def __init__(self) -> None:
+        lock = threading.RLock()
+        self.acquire, self.release = lock.acquire, lock.release
+        self._node_thread_id = threading.get_ident()
+
+    def is_other_thread(self) -> bool:
+        return threading.get_ident() != self._node_thread_id
+
+
+def attach_caller(machine: Machine, caller: "Caller") -> None:
+    """Route a machine's commands to `caller`. Call this in the thread that applies them."""
+    context = context_of(machine)
+    context.caller, context.undo_log.guard = caller, _CommandLock()

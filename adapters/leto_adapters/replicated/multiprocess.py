@@ -54,7 +54,7 @@ from leto.server.program.watchers import Watchers
 from leto.server.world import Stop
 from leto_adapters.directory import DirectoryInUse
 from leto_adapters.replicated.caller import Caller
-from leto_adapters.replicated.machine import Machine
+from leto_adapters.replicated.machine import Machine, attach_caller
 from leto_adapters.replicated.node import RETRY_S, NodeHandle, ReplicatedNode, cancel_when_stopped
 
 ResultT = TypeVar("ResultT")
@@ -467,7 +467,7 @@ async def shared_node(
         _follow_or_host_node(initial_machine, directory, start, lambda: remote_node)
     )
     remote_node = RemoteNode(name, shared, follow_task, timeout_s)
-    context_of(machine).caller = Caller(shared, remote_node, remote_node)
+    attach_caller(machine, Caller(shared, remote_node, remote_node))
     ready_task = asyncio.create_task(remote_node.is_ready.wait())
     try:
         await asyncio.wait((follow_task, ready_task), return_when=asyncio.FIRST_COMPLETED)

@@ -239,9 +239,9 @@ def machine_with(hint, **more):
 @pytest.mark.parametrize(
     "hint, message",
     [
-        (dict[str, list[str]], "its values must be immutable, but a list is mutable: use"),
+        (set[list[str]], "the elements of a set must be immutable, but a list is mutable"),
         (dict[str, frozenset[str]], "use a tuple"),
-        (list[dict[str, int]], "a dict is mutable"),
+        (list[dict[str, int] | None], "a dict is mutable"),
         (attrs.make_class("Loose", ["number"]), "Loose is mutable: make it frozen"),
         (dict[str, Loose], "Loose is mutable: make it frozen"),
         (deque[int], "a deque is mutable"),

@@ -2,5 +2,6 @@
 
 - `walk`: sessions around any state machine, including the user's.
 - `objects`: a replicated object, with sessions and idempotency keys.
-- `sample`: that object's class, and the same operations on plain containers.
+- `sample`: generates that object's class, and a plain object with the same fields.
+- `object_types` and `object_operations`: their random types, values and changes.
 """

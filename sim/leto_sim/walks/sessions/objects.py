@@ -4,13 +4,16 @@ Calls arrive in sessions and by idempotency key. Snapshots are written lazily wh
 are restored over the older state of another node, which then replays the log.
 """
 
+from contextlib import suppress
 from copy import deepcopy
 from random import Random
 from typing import TYPE_CHECKING, Final
 
+import attrs
+
 from leto.control_commands import level_command
-from leto.levels import PROGRAMS_LEVEL
-from leto.replicated import decode_response
+from leto.levels import NESTED_ROLLBACK_LEVEL, PROGRAMS_LEVEL
+from leto.replicated import ReadOnly
 from leto.resp import Reply as ServerReply
 from leto.resp import Request
 from leto.server.program import session_machine as requests
@@ -21,6 +24,8 @@ from leto_sim.checkers.state_machine import SAME_CONTENT
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.walks.scenario import Step, WalkScenario
 from leto_sim.walks.sessions import sample
+from leto_sim.walks.sessions.object_operations import describe
+from leto_sim.walks.sessions.object_types import draw_value
 from leto_sim.walks.sessions.walk import EXECUTED_ONCE, SessionClients, check_equal
 from leto_sim.walks.walk import action
 from leto_sim.world.randomness import stream
@@ -30,6 +35,17 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 MATCHES_PLAIN_OBJECT: Final = "a replicated object behaves like a plain one"
+
+
+@attrs.frozen(kw_only=True)
+class _Call:
+    """A call of one of the commands of a `sample.Sample`."""
+
+    name: str
+    seed: int
+    count: int
+    fails: bool
+    argument: object
 
 
 class ObjectWalk(SessionClients):
@@ -48,24 +64,23 @@ class ObjectWalk(SessionClients):
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        """Choose the operations that this run uses, and create both nodes and the plain object.
+        """Generate the class that this run uses, and create both nodes and the plain object.
 
         `_node` applies the requests. `_spare` is the node that restores the next snapshot, after
         which the two swap roles. `_reference_object` is the ordinary Python object that gives the
         expected results.
         """
         super().__init__(scenario, system, traced=traced)
-        rng, names = stream(scenario.seed, "operations"), list(sample.OPERATIONS)
-        self._operation_names = [
-            "dict set",
-            "list append",
-            "set add",
-            *rng.sample(names, rng.choice((4, 12))),
-        ]
-        self._reference_object = sample.new_plain_object()
-        self._node, self._spare = (ReplicatedMachine(sample.Sample()) for _ in range(2))
-        self._operations: dict[bytes, tuple[sample.Operation, ...]] = {}  # by encoded call
-        self._calls_with_side_effect: set[bytes] = set()
+        self._sample = sample.generate(stream(scenario.seed, "class").randrange(sample.CLASS_COUNT))
+        # Level 7 rolls back the deletion of a key with the equal one that the command has used.
+        has_distinct_equal_keys = "Ticket" in str(self._sample.fields)
+        is_old = not has_distinct_equal_keys and stream(scenario.seed, "level").randrange(2)
+        self._first_level = NESTED_ROLLBACK_LEVEL if is_old else PROGRAMS_LEVEL
+        self._reference_object = self._sample.new_plain_object()
+        self._node, self._spare = (
+            ReplicatedMachine(self._sample.machine_class()) for _ in range(2)
+        )
+        self._calls: dict[bytes, _Call] = {}  # by encoded call
         self._log: list[tuple[Request, int]] = []  # each request, with its timestamp
         # The log's length when the snapshot began, and its chunks.
         self._snapshot: tuple[int, Iterator[bytes]] | None = None
@@ -74,7 +89,8 @@ class ObjectWalk(SessionClients):
 
     def start(self) -> None:
         """Apply the entries that start every log: the behaviour version, and the initial state."""
-        self._apply(level_command(PROGRAMS_LEVEL), self._now_ms)
+        self.journal.log_event(f"the fields are {self._sample.fields}")
+        self._apply(level_command(self._first_level), self._now_ms)
         initial_request = self._node.initial_request()
         assert initial_request is not None, (
             "a new object must have a request with its initial state"
@@ -85,8 +101,8 @@ class ObjectWalk(SessionClients):
         """Perform one step, and fail unless the replicated and the plain object are still equal."""
         super().take(step, rng)
         actual, expected = (
-            sample.describe(self._node.machine),
-            sample.describe(self._reference_object),
+            self._sample.describe(self._node.machine),
+            self._sample.describe(self._reference_object),
         )
         if actual != expected:
             raise PropertyViolated(
@@ -121,10 +137,23 @@ class ObjectWalk(SessionClients):
             self._idempotent_calls.append(
                 (self._now_ms, command and self._execute_on_reference(command))
             )
-        outcome = _outcome_of(reply) if isinstance(reply, bytes) else reply
+        outcome = self._outcome_of(reply) if isinstance(reply, bytes) else reply
         if outcome != self._idempotent_calls[key_number][1]:
             explanation = f"{request!r:.150} returns {outcome!r}, not {self._idempotent_calls[key_number][1]!r}"
             raise PropertyViolated(EXECUTED_ONCE, explanation)
+
+    @action(share=0.5, weight=1)
+    def upgrade(self, _rng: Random) -> None:
+        """Raise the log to the newest command level, which converts the fields."""
+        self.journal.log_event("the command level is raised")
+        self._apply(level_command(PROGRAMS_LEVEL), self._now_ms)
+
+    @action(share=0.6, weight=2)
+    def change_outside_a_command(self, rng: Random) -> None:
+        """Try a change that must be rejected, or else must reach only the reader's own copy."""
+        self.journal.log_event("a reader tries to change the object")
+        with suppress(ReadOnly, LookupError, ValueError):
+            self._sample.change(self._node.machine, rng.getrandbits(32))
 
     @action(share=0.8, weight=3)
     def snapshot(self, rng: Random) -> None:
@@ -177,24 +206,26 @@ class ObjectWalk(SessionClients):
         header = requests.CALL_HEADER.pack(*session_header)
         reply = self._apply_session_request((requests.CALL, header, command), stamp_ms)
         is_done = reply.verdict is Verdict.DONE
-        return Reply(Verdict.DONE, _outcome_of(reply.result)) if is_done else reply
+        return Reply(Verdict.DONE, self._outcome_of(reply.result)) if is_done else reply
 
     def _draw_command(self, rng: Random) -> bytes:
-        """Draw and encode a call of a few operations, and remember them for the plain object.
+        """Draw and encode a call of a few changes, and remember it for the plain object.
 
-        An operation is (name, integer argument, value). One call in five ends with an operation
-        that raises, so that it must be rolled back. So must the few that change other variables.
+        One call in five raises at its end, so that it must be rolled back. So must the few that
+        change a variable that is not a field.
         """
-        operations = tuple(
-            (rng.choice(self._operation_names), rng.randint(-2, 4), rng.choice(sample.VALUES))
-            for _ in range(rng.randint(1, 4))
+        call = _Call(
+            name="run" if rng.randrange(15) else "run_with_side_effect",
+            seed=rng.getrandbits(32),
+            count=rng.randint(1, 4),
+            fails=not rng.randrange(5),
+            argument=draw_value(rng, self._sample.argument_type),
         )
-        operations += (("raise", 0, None),) * (not rng.randrange(5))
-        method_name = "run" if rng.randrange(15) else "run_with_side_effect"
-        body = self._node.commands.build_call(method_name, (operations,), {}).body
-        self._operations[body] = operations
-        if method_name != "run":
-            self._calls_with_side_effect.add(body)
+        arguments = call.seed, call.count, call.fails
+        body = self._node.commands.build_call(
+            call.name, arguments, {"argument": call.argument}
+        ).body
+        self._calls[body] = call
         return body
 
     def _execute_on_reference(self, command: bytes) -> bytes:
@@ -202,20 +233,20 @@ class ObjectWalk(SessionClients):
 
         The object stays unchanged if the command raises.
         """
-        changed = deepcopy(self._reference_object)
+        call, changed = self._calls[command], deepcopy(self._reference_object)
+        argument = deepcopy(call.argument)
         try:
-            result = sample.run_operations(changed, self._operations[command])
+            result = self._sample.run(changed, call.seed, call.count, argument, fails=call.fails)
         except (LookupError, ValueError, ZeroDivisionError) as error:
             return type(error).__name__.encode()
-        if command in self._calls_with_side_effect:
+        if call.name != "run":
             return b"ReadOnly"
         self._reference_object = changed
-        return result.encode()
+        return describe(result).encode()
 
-
-def _outcome_of(response: bytes) -> bytes:
-    """Return a call's result, or the name of the exception that it raised."""
-    try:
-        return str(decode_response(response)).encode()
-    except Exception as error:  # noqa: BLE001 - the plain object says which one is right
-        return type(error).__name__.encode()
+    def _outcome_of(self, response: bytes) -> bytes:
+        """Return a call's result, or the name of the exception that it raised."""
+        try:
+            return describe(self._node.commands.decode_result("run", response)).encode()
+        except Exception as error:  # noqa: BLE001 - the plain object says which one is right
+            return type(error).__name__.encode()

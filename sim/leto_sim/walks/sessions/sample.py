@@ -1,121 +1,143 @@
-"""A replicated object with a field of each kind, and a plain Python object that behaves the same.
+"""A replicated class with random fields, and a plain Python object that behaves the same.
 
-Both run the same operations. If one raises, the replicated object must roll the whole command back;
+Both run the same changes. If one raises, the replicated object must roll the whole command back;
 the plain one is replaced with a copy that was made before.
 """
 
-import operator
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 from copy import deepcopy
-from types import SimpleNamespace
-from typing import Any, Final, TypeAlias
+from functools import lru_cache, partial
+from random import Random
+from types import GenericAlias, SimpleNamespace
+from typing import Any, Final
+
+import attrs
+from sortedcontainers import SortedDict, SortedList
 
 from leto.replicated import Machine, command
+from leto.replicated.codec import Type
+from leto_sim.walks.sessions.object_operations import change, describe
+from leto_sim.walks.sessions.object_types import draw_field_type, draw_value, draw_value_type
 
-Value: TypeAlias = int | float | str | bytes | tuple[int, str] | None
-Operation: TypeAlias = tuple[str, int, Value]  # a name in `OPERATIONS`, and its two arguments
-VALUES: Final[Sequence[Value]] = (
-    *(0, -1, 1 << 70, 0.1, -0.0, 1e300, float("inf"), None),
-    *("", "a", "\0é\U0001f600", "x" * 50, b"", b"a", b"\xff\0", (1, "a")),
-)
+# ruff: noqa: ANN401 - a target is either kind of object
 
+CLASS_COUNT: Final = 2_000
+"""How many different classes a process generates. The library caches the codecs of each."""
 
-def _replace(field_name: str) -> Callable[[Any, int, Value], None]:
-    """Return an operation that assigns a field a new container with the same elements."""
-    return lambda target, _n, _value: setattr(
-        target, field_name, deepcopy(getattr(target, field_name))
-    )
-
-
-OPERATIONS: Final[Mapping[str, Callable[[Any, int, Value], object]]] = {
-    "assign": lambda target, _n, value: setattr(target, "value", value),
-    "assign nested": lambda target, _n, value: setattr(target.inner, "value", value),
-    "append nested": lambda target, _n, value: target.inner.items.append(value),
-    "dict set": lambda target, n, value: operator.setitem(target.mapping, n, value),
-    "dict delete": lambda target, n, _value: operator.delitem(target.mapping, n),
-    "dict pop": lambda target, n, value: target.mapping.pop(n, value),
-    "dict popitem": lambda target, _n, _value: target.mapping.popitem(),
-    "dict setdefault": lambda target, n, value: target.mapping.setdefault(n, value),
-    "dict update": lambda target, n, value: target.mapping.update({n: value, n + 1: n}),
-    "dict or": lambda target, n, value: target.mapping.__ior__({n: value}) and None,
-    "dict clear": lambda target, _n, _value: target.mapping.clear(),
-    "dict replace": _replace("mapping"),
-    "list append": lambda target, _n, value: target.items.append(value),
-    "list extend": lambda target, n, value: target.items.extend([value, n]),
-    "list add": lambda target, _n, value: len(target.items.__iadd__([value])),
-    "list repeat": lambda target, n, _value: len(target.items.__imul__(n % 3)),
-    "list insert": lambda target, n, value: target.items.insert(n, value),
-    "list set": lambda target, n, value: operator.setitem(target.items, n, value),
-    "list splice": lambda target, n, value: operator.setitem(target.items, slice(n, 2), [value]),
-    "list delete": lambda target, n, _value: operator.delitem(target.items, n),
-    "list cut": lambda target, n, _value: operator.delitem(target.items, slice(n, None)),
-    "list pop": lambda target, n, _value: target.items.pop(n),
-    "list remove": lambda target, _n, value: target.items.remove(value),
-    "list reverse": lambda target, _n, _value: target.items.reverse(),
-    "list sort": lambda target, n, _value: target.items.sort(key=repr, reverse=n < 0),
-    "list clear": lambda target, _n, _value: target.items.clear(),
-    "list replace": _replace("items"),
-    "set add": lambda target, n, _value: target.members.add(n),
-    "set remove": lambda target, n, _value: target.members.remove(n),
-    "set discard": lambda target, n, _value: target.members.discard(n),
-    "set update": lambda target, n, _value: target.members.update({n, n + 2}, [1]),
-    "set subtract": lambda target, n, _value: target.members.difference_update([n, 1]),
-    "set and": lambda target, n, _value: len(target.members.__iand__({n, 0, 1})),
-    "set xor": lambda target, n, _value: len(target.members.__ixor__({n, 0})),
-    "set union": lambda target, n, _value: setattr(target, "members", target.members | {n}),
-    "set query": lambda target, n, _value: sorted(target.members.intersection([n, 1])),
-    "set clear": lambda target, _n, _value: target.members.clear(),
-    "raise": lambda _target, _n, _value: 1 // 0,
+_KEYED_FIELDS: Final[Mapping[Type, Any]] = {
+    SortedList[str]: partial(SortedList, key=len),
+    SortedDict[int, list[int]]: partial(SortedDict, abs),
 }
 
 
-class Inner(Machine):
-    """A machine that is a field of another one."""
+@attrs.frozen
+class Sample:
+    """A generated class.
 
-    value: Value = None
-    items: list[Value]
+    Attributes:
+        machine_class: The replicated class. Its commands `run` and `run_with_side_effect` take a
+            seed, the number of changes, whether to raise at the end, and an argument.
+        fields: The type of each field by its path, such as `inner.field0`.
+        defaults: The default of each field by its path.
+        argument_type: The type of that argument, and of the field `passed`, which stores it.
+    """
+
+    machine_class: type[Machine]
+    fields: Mapping[str, Type]
+    defaults: Mapping[str, object]
+    argument_type: Type
+
+    def new_plain_object(self) -> SimpleNamespace:
+        """Return an ordinary Python object with the same fields as a new replicated one."""
+        target = SimpleNamespace(inner=SimpleNamespace())
+        for path, default in self.defaults.items():
+            setattr(*_place_of(target, path), deepcopy(default))
+        return target
+
+    def run(self, target: Any, seed: int, count: int, argument: Any, *, fails: bool) -> Any:
+        """Do to either kind of object what the command `run` does, and return its result."""
+        return _run(self.fields, target, seed, count, argument, fails=fails)
+
+    def change(self, target: Any, seed: int) -> str:
+        """Make one random change to either kind of object, or to a copy of one of its values."""
+        return _change_field(self.fields, target, Random(seed))
+
+    def describe(self, target: Any) -> str:
+        """Return all fields of either kind of object as text."""
+        return describe({path: getattr(*_place_of(target, path)) for path in self.fields})
 
 
-class Sample(Machine):
-    """The replicated object."""
+@lru_cache(CLASS_COUNT)
+def generate(number: int) -> Sample:
+    """Generate the class with this number."""
+    rng = Random(number)
+    paths = [f"field{index}" for index in range(rng.randint(1, 3))] + ["inner.field0"]
+    fields = {path: draw_field_type(rng) for path in paths}
+    fields["passed"] = argument_type = draw_value_type(rng)
+    if rng.randrange(3) == 0:  # an argument may also be a list or dict
+        origin, key_types = rng.choice(((list, ()), (dict, (str,))))
+        fields["passed"] = argument_type = GenericAlias(origin, (*key_types, argument_type))
+    defaults = {path: draw_value(rng, annotation) for path, annotation in fields.items()}
+    if rng.randrange(4) == 0:
+        fields["keyed"] = rng.choice(list(_KEYED_FIELDS))
+        defaults["keyed"] = _KEYED_FIELDS[fields["keyed"]]()
 
-    value: Value = None
-    mapping: dict[int, Value]
-    items: list[Value]
-    members: set[int]
-    inner: Inner
-    not_a_field = []  # type: ignore[var-annotated]  # noqa: RUF012 - a program's mistake
+    def run(self: Any, seed: int, count: int, fails: bool, argument: Any) -> Any:  # noqa: FBT001
+        return _run(dict(field_items), self, seed, count, argument, fails=fails)
 
-    @command
-    def run(self, operations: tuple[Operation, ...]) -> str:
-        """Run the operations on this object as one replicated command; return their results."""
-        return run_operations(self, operations)
+    def run_with_side_effect(self: Any, seed: int, count: int, fails: bool, argument: Any) -> Any:  # noqa: FBT001
+        self.not_a_field.append(seed)  # a program's mistake, for which the command must fail
+        return run(self, seed, count, fails, argument)
 
-    @command
-    def run_with_side_effect(self, operations: tuple[Operation, ...]) -> str:
-        """Like `run`, but also change a variable that is not replicated, so that it must fail."""
-        results = run_operations(self, operations)
-        self.not_a_field.append(results)
-        return results
-
-
-def new_plain_object() -> SimpleNamespace:
-    """Return an ordinary Python object with the same fields as a new replicated `Sample`."""
-    inner = SimpleNamespace(value=None, items=[])
-    return SimpleNamespace(value=None, mapping={}, items=[], members=set(), inner=inner)
-
-
-def run_operations(target: object, operations: Sequence[Operation]) -> str:
-    """Run operations on either kind of object, and return their results as text."""
-    return repr(
-        [
-            OPERATIONS[operation_name](target, integer_argument, value)
-            for operation_name, integer_argument, value in operations
-        ]
+    field_items = tuple(fields.items())
+    for method in (run, run_with_side_effect):
+        method.__annotations__ |= {"argument": argument_type, "return": tuple[str, argument_type]}  # type: ignore[valid-type]
+    inner_class = _machine_class(
+        {"field0": fields["inner.field0"]}, {"field0": defaults["inner.field0"]}
     )
+    machine_class = _machine_class(
+        {**{path: fields[path] for path in fields if "." not in path}, "inner": inner_class},
+        {
+            **{path: defaults[path] for path in fields if "." not in path},
+            "not_a_field": [],
+            "run": command(run),
+            "run_with_side_effect": command(run_with_side_effect),
+        },
+    )
+    return Sample(machine_class, fields, defaults, argument_type)
 
 
-def describe(target: Any) -> str:  # noqa: ANN401 - either kind of object
-    """Return all fields as text, which also distinguishes 0 from -0.0, and shows the order."""
-    containers = dict(target.mapping), list(target.items), sorted(target.members)
-    return repr((target.value, *containers, target.inner.value, list(target.inner.items)))
+def _machine_class(fields: Mapping[str, Type], members: Mapping[str, object]) -> type[Machine]:
+    return type("Generated", (Machine,), {"__annotations__": fields, **members})
+
+
+def _run(
+    fields: Mapping[str, Type], target: Any, seed: int, count: int, argument: Any, *, fails: bool
+) -> tuple[str, object]:
+    """Make `count` changes and store `argument`; return their results and the last argument."""
+    rng = Random(seed)
+    results = [_change_field(fields, target, rng) for _ in range(count)]
+    last_argument, target.passed = target.passed, argument
+    if fails:
+        raise ZeroDivisionError
+    return "; ".join(results), last_argument
+
+
+def _change_field(fields: Mapping[str, Type], target: Any, rng: Random) -> str:
+    path = rng.choice(list(fields))
+    owner, name = _place_of(target, path)
+    return change(rng, fields[path], getattr(owner, name), partial(_assign, owner, name))
+
+
+def _assign(owner: Any, name: str, value: Any) -> None:
+    """Assign a field. As in a machine, a sorted collection keeps the key function of its field."""
+    old = getattr(owner, name)
+    key = getattr(old, "key", None)
+    if isinstance(owner, SimpleNamespace) and key is not None and value is not old:
+        value = SortedDict(key, value) if isinstance(old, dict) else SortedList(value, key)
+    setattr(owner, name, value)
+
+
+def _place_of(target: Any, path: str) -> tuple[Any, str]:
+    """Return the object that has the field at `path`, and the field's name."""
+    return (target.inner if "." in path else target), path.rpartition(".")[2]

@@ -1,9 +1,9 @@
-"""The copy-on-write sorted list, compared with a plain list."""
+"""The copy-on-write sorted list, compared with the `SortedList` of sortedcontainers."""
 
 import random
-from bisect import bisect_left, insort
 
 import pytest
+from sortedcontainers import SortedList
 
 from leto.kv.storage.cow_sorted_list import CowSortedList
 
@@ -14,7 +14,7 @@ def change_both(order, model, prng):
         case "add":
             element = prng.randrange(1_000)
             order.add(element)
-            insort(model, element)
+            model.add(element)
         case "remove" if model:
             element = prng.choice(model)
             order.remove(element)
@@ -22,7 +22,7 @@ def change_both(order, model, prng):
         case "update":
             elements = [prng.randrange(1_000) for _ in range(prng.randrange(20))]
             order.update(iter(elements))
-            model[:] = sorted(model + elements)
+            model.update(elements)
         case "extend":
             elements = [max(model, default=0) + offset for offset in range(prng.randrange(10))]
             order.extend_sorted(elements)
@@ -39,12 +39,14 @@ def change_both(order, model, prng):
 
 def assert_equal(order, model, prng):
     """Compare all elements, and the results of some random lookups."""
-    assert (len(order), list(order)) == (len(model), model)
+    assert (len(order), list(order)) == (len(model), list(model))
     element = prng.randrange(1_100)
-    assert order.bisect_left(element) == bisect_left(model, element)
+    assert order.bisect_left(element) == model.bisect_left(element)
     start, stop = prng.randrange(len(model) + 2), prng.randrange(len(model) + 2)
-    assert list(order.islice(start, stop)) == model[start:stop]
-    assert list(order.islice(start, stop, reverse=True)) == model[start:stop][::-1]
+    assert list(order.islice(start, stop)) == list(model.islice(start, stop))
+    assert list(order.islice(start, stop, reverse=True)) == list(
+        model.islice(start, stop, reverse=True)
+    )
     if start < len(model):
         assert order[start] == model[start]
 
@@ -52,7 +54,7 @@ def assert_equal(order, model, prng):
 @pytest.mark.parametrize("chunk_length", [1, 6, 500])
 def test_copies_change_independently(chunk_length):
     prng = random.Random(chunk_length)
-    pairs = [(CowSortedList(chunk_length), [])]
+    pairs = [(CowSortedList(chunk_length), SortedList())]
     for _ in range(1_000):
         order, model = prng.choice(pairs)
         change_both(order, model, prng)
@@ -68,7 +70,7 @@ def test_copies_change_independently(chunk_length):
 @pytest.mark.parametrize("chunk_length", [4, 500])
 def test_changes_of_a_fork_do_not_affect_its_parent(chunk_length):
     prng = random.Random(chunk_length)
-    order, model = CowSortedList(chunk_length), []
+    order, model = CowSortedList(chunk_length), SortedList()
     for _ in range(200):
         fork, fork_model = order.fork(), model.copy()
         for _ in range(prng.randrange(10)):

@@ -1,0 +1,269 @@
+"""Copying and normalizing of large values without encoding the parts that have not changed.
+
+To *normalize* a value is to validate it, and to convert it to the form in which a snapshot would
+restore it. `Codec.normalize` does that by encoding and decoding all of it. A copier instead follows
+the value's annotation through tuples, lists, dicts and records. It compares their elements by
+identity with those of the value that was stored before, and encodes only the new ones.
+
+Invariants:
+    1. A stored value is normalized, so each of its parts is too.
+    2. A copier's result equals that of the codec. If the copier raises an exception, its caller
+       uses the codec, which either accepts the value or explains the error.
+"""
+
+import dataclasses
+import typing
+from collections.abc import Sequence
+from itertools import compress, count, islice
+from operator import is_, is_not, not_
+from types import NoneType
+from typing import Annotated, Any, Final, get_args
+
+import attrs
+
+from leto.replicated.codec import SCALARS, Type, origin_of
+from leto.replicated.mutable_parts import has_mutable_part, is_mutable_class, may_have_mutable_part
+from leto.replicated.tagged import is_union
+from leto.replicated.values import codec_of, substitute_type_variables
+
+MISSING: Final = object()
+"""The substitute for an old value if there is none."""
+
+
+class _NeedsCodec(Exception):
+    """The signal that a value does not have exactly the structure of its annotation."""
+
+
+class Copier:
+    """The copier of a type that is always encoded as a whole, and the base class of the others."""
+
+    def __init__(self, annotation: Type) -> None:
+        self.is_mutable = may_have_mutable_part(annotation)
+        self.scalar_type = annotation if annotation in SCALARS else None  # needs no conversion
+        self._annotation = annotation
+        self._normalize_list = codec_of(list[annotation]).normalize
+
+    def copy(self, stored: Any) -> Any:  # noqa: ANN401 - any value
+        """Return a copy of a stored value that shares only the immutable parts with it."""
+        if self.is_mutable and has_mutable_part(stored):
+            return self._normalize_list([stored])[0]
+        return stored
+
+    def normalize(self, value: Any, old: Any) -> Any:  # noqa: ANN401 - any value
+        """Return `value` normalized. The parts that it shares with `old` are not checked again."""
+        if value is old:
+            return value
+        if type(value) is self.scalar_type:
+            return SCALARS[self.scalar_type](value)
+        return self._normalize_list([value])[0]
+
+    def copy_all(self, stored: Sequence[Any]) -> list[Any]:
+        """Return a list with the `copy` of each value."""
+        if not self.is_mutable:
+            return list(stored)
+        positions = list(compress(count(), map(has_mutable_part, stored)))
+        return _replaced(stored, self._normalize_at(stored, positions))
+
+    def normalize_new(self, values: Sequence[Any], old: Sequence[Any]) -> dict[int, Any]:
+        """Normalize the values that are not in `old`, and return them by position."""
+        return self._normalize_at(values, _positions_of_new(values, old))
+
+    def _normalize_at(self, values: Sequence[Any], positions: Sequence[int]) -> dict[int, Any]:
+        if not positions:
+            return {}
+        normalized = self._normalize_list([values[position] for position in positions])
+        return dict(zip(positions, normalized, strict=True))
+
+
+def _replaced(values: Sequence[Any], replacements: dict[int, Any]) -> list[Any]:
+    """Return a list of `values` in which those at some positions are replaced."""
+    result = list(values)
+    for position, value in replacements.items():
+        result[position] = value
+    return result
+
+
+def _positions_of_new(values: Sequence[Any], old: Sequence[Any]) -> Sequence[int]:
+    """Return positions in `values` that include those of all objects that are not in `old`.
+
+    Usually the two have a long common prefix or suffix, which is much faster to find than a set of
+    identities is to build. All loops run in C.
+    """
+    common = min(len(values), len(old))
+    start = next(compress(count(), map(is_not, values, old)), common)
+    from_end = islice(map(is_not, reversed(values), reversed(old)), common - start)
+    suffix = next(compress(count(), from_end), common - start)
+    positions = range(start, len(values) - suffix)
+    if len(positions) <= 1:
+        return positions
+    known = set(map(id, old[start : len(old) - suffix]))
+    is_known = map(known.__contains__, map(id, values[start : positions.stop]))
+    return list(compress(positions, map(not_, is_known)))
+
+
+class _CompositeCopier(Copier):
+    """The base class of the copiers that look into a value."""
+
+    def copy_all(self, stored: Sequence[Any]) -> list[Any]:
+        return list(map(self.copy, stored) if self.is_mutable else stored)
+
+    def normalize_new(self, values: Sequence[Any], old: Sequence[Any]) -> dict[int, Any]:
+        """Compare mutable values by position, because a command has only copies of them."""
+        if not self.is_mutable:
+            return super().normalize_new(values, old)
+        compared = dict(enumerate(map(self.normalize, values, old)))
+        return compared | self._normalize_at(values, range(len(old), len(values)))
+
+
+class _SequenceCopier(_CompositeCopier):
+    """The copier of `list[T]` and `tuple[T, ...]`."""
+
+    def __init__(self, annotation: Type, element: Copier) -> None:
+        super().__init__(annotation)
+        self._class: type[Any] = origin_of(annotation)
+        self._element = element
+
+    def copy(self, stored: Any) -> Any:  # noqa: ANN401 - a list or tuple
+        return self._from_list(self._element.copy_all(stored)) if self.is_mutable else stored
+
+    def normalize(self, value: Any, old: Any) -> Any:  # noqa: ANN401 - a list or tuple
+        if value is old or type(value) is not self._class or type(old) is not self._class:
+            return super().normalize(value, old)
+        return self._from_list(_replaced(value, self._element.normalize_new(value, old)))
+
+    def _from_list(self, elements: list[Any]) -> Sequence[Any]:
+        return elements if self._class is list else tuple(elements)
+
+
+class _DictCopier(_CompositeCopier):
+    """The copier of `dict[K, V]`."""
+
+    def __init__(self, annotation: Type, key: Copier, value: Copier) -> None:
+        super().__init__(annotation)
+        self._key = key
+        self._value = value
+
+    def copy(self, stored: Any) -> Any:  # noqa: ANN401 - a dict
+        if not self._value.is_mutable:
+            return stored.copy()
+        return dict(zip(stored, self._value.copy_all(list(stored.values())), strict=True))
+
+    def normalize(self, value: Any, old: Any) -> Any:  # noqa: ANN401 - a dict
+        if type(value) is not dict or type(old) is not dict:
+            return super().normalize(value, old)
+        keys, items = list(value), list(value.values())
+        new_keys = self._key.normalize_new(keys, list(old))
+        new_items = self._value.normalize_new(items, list(old.values()))
+        if not all(type(keys[position]) is self._key.scalar_type for position in new_keys):
+            return dict(zip(_replaced(keys, new_keys), _replaced(items, new_items), strict=True))
+        result = value.copy()  # several times as fast as building a dict
+        for position, item in new_items.items():
+            result[keys[position]] = item
+        return result
+
+
+class _OptionalCopier(_CompositeCopier):
+    """The copier of `T | None`."""
+
+    def __init__(self, annotation: Type, member: Copier) -> None:
+        super().__init__(annotation)
+        self._member = member
+
+    def copy(self, stored: Any) -> Any:  # noqa: ANN401 - any value
+        return None if stored is None else self._member.copy(stored)
+
+    def normalize(self, value: Any, old: Any) -> Any:  # noqa: ANN401 - any value
+        return None if value is None else self._member.normalize(value, old)
+
+
+class _RecordCopier(_CompositeCopier):
+    """The copier of a dataclass or an attrs class. Like the codec, it calls the constructor."""
+
+    def __init__(self, annotation: Type, fields: dict[str, Copier], parameters: list[str]) -> None:
+        super().__init__(annotation)
+        self._class: type[Any] = origin_of(annotation)
+        self._fields = fields
+        self._parameters = parameters
+
+    def copy(self, stored: Any) -> Any:  # noqa: ANN401 - a record
+        if type(stored) is not self._class or not self.is_mutable:
+            return super().copy(stored)
+        parts = [field.copy(getattr(stored, name)) for name, field in self._fields.items()]
+        if self._has_parts(stored, parts) and not is_mutable_class(origin_of(self._annotation)):
+            return stored
+        return self._construct(parts)
+
+    def normalize(self, value: Any, old: Any) -> Any:  # noqa: ANN401 - a record
+        if value is old or type(value) is not self._class or type(old) is not self._class:
+            return super().normalize(value, old)
+        return self._construct(
+            [
+                field.normalize(getattr(value, name), getattr(old, name))
+                for name, field in self._fields.items()
+            ]
+        )
+
+    def _construct(self, parts: list[Any]) -> object:
+        record = self._class(**dict(zip(self._parameters, parts, strict=True)))
+        if not self._has_parts(record, parts):  # a converter or `__post_init__` has replaced one
+            raise _NeedsCodec
+        return record
+
+    def _has_parts(self, record: object, parts: list[Any]) -> bool:
+        return all(map(is_, map(record.__getattribute__, self._fields), parts))
+
+
+def copier_of(annotation: Type) -> Copier | None:
+    """Return the copier for a type, or None if a copier would be no faster than the codec."""
+    try:
+        copier = _build_copier(annotation, ())
+    except (NameError, TypeError):  # a part of the type has no codec of its own
+        return None
+    return copier if isinstance(copier, _CompositeCopier) else None
+
+
+def _build_copier(annotation: Type, enclosing: tuple[Type, ...]) -> Copier:
+    """Build the copier of a type. `enclosing` ends the recursion in a type that contains itself."""
+    if annotation in enclosing:
+        return Copier(annotation)
+    origin, arguments, enclosing = (
+        origin_of(annotation),
+        get_args(annotation),
+        (*enclosing, annotation),
+    )
+    if (origin is list and arguments) or (origin is tuple and arguments[1:] == (...,)):
+        return _SequenceCopier(annotation, _build_copier(arguments[0], enclosing))
+    if origin is dict and arguments:
+        return _DictCopier(annotation, Copier(arguments[0]), _build_copier(arguments[1], enclosing))
+    members = [member for member in arguments if member is not NoneType]
+    if is_union(annotation) and len(members) == 1:
+        member = _build_copier(members[0], enclosing)
+        if isinstance(member, _CompositeCopier):
+            return _OptionalCopier(annotation, member)
+    return _build_record_copier(annotation, enclosing) or Copier(annotation)
+
+
+def _build_record_copier(annotation: Type, enclosing: tuple[Type, ...]) -> Copier | None:
+    """Return a copier for a record that contains a collection, and otherwise None."""
+    cls = origin_of(annotation)
+    declared: Sequence[Any] = ()
+    if isinstance(cls, type) and attrs.has(cls):
+        declared = attrs.fields(cls)
+    elif dataclasses.is_dataclass(cls):
+        declared = dataclasses.fields(cls)
+    if not declared or not all(field.init for field in declared):
+        return None
+    hints = typing.get_type_hints(cls, include_extras=True)
+    if any(origin_of(hints.get(field.name, Annotated)) is Annotated for field in declared):
+        return None  # cattrs may treat such a field specially
+    variables = dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))
+    fields = {
+        field.name: _build_copier(
+            substitute_type_variables(hints[field.name], variables), enclosing
+        )
+        for field in declared
+    }
+    if not any(isinstance(field, _CompositeCopier) for field in fields.values()):
+        return None
+    parameters = [getattr(field, "alias", field.name) for field in declared]
+    return _RecordCopier(annotation, fields, parameters)

@@ -1,0 +1,147 @@
+"""How a machine stores one frozen value: as a field, or as an element of a collection."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from copy import deepcopy
+from typing import Any
+
+from leto.levels import PARTIAL_COPIES_LEVEL
+from leto.replicated.changes import FrozenView, TrackedCollection, UndoLog
+from leto.replicated.codec import NotPlain, Type, format_type, format_value
+from leto.replicated.copiers import MISSING, copier_of
+from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.mutable_parts import has_mutable_part, may_have_mutable_part
+from leto.replicated.values import codec_of, is_encoding_independent
+from leto.replicated.working_copies import RUNNING_COMMAND
+
+
+class ValueType:
+    """The rules for storing the values of one annotation at one command level.
+
+    `collection_types.CollectionType` has the same methods for storing, snapshots and cloning.
+
+    Attributes:
+        codec: Converts the values to and from plain data.
+        may_have_mutable_part: Whether the values may have mutable parts; see `working_copies`.
+        is_encoding_independent: Whether the values are the same in all encodings.
+    """
+
+    def __init__(self, annotation: Type, level: int) -> None:
+        self.codec = codec_of(annotation, level)
+        self.may_have_mutable_part = may_have_mutable_part(annotation)
+        self.is_encoding_independent = is_encoding_independent(annotation)
+        self._copier = copier_of(annotation) if level >= PARTIAL_COPIES_LEVEL else None
+
+    def to_stored(self, value: object, _undo_log: UndoLog, old: object = MISSING) -> Any:  # noqa: ANN401 - any value
+        """Return a value in normalized form, to replace the stored value `old`.
+
+        Raises:
+            NotPlain: The value does not have this type.
+        """
+        if self._copier is not None and old is not MISSING:
+            running = RUNNING_COMMAND.get()
+            if running is not None:
+                with suppress(Exception):  # then the codec decides
+                    return self._copier.normalize(value, running.original_of(old))
+        return self.codec.normalize(value)
+
+    to_element = to_stored
+
+    # --- values with mutable parts ---
+
+    def read(
+        self,
+        stored: object,
+        undo_log: UndoLog,
+        owner: TrackedCollection | None,
+        container: object,
+        position: object,
+    ) -> Any:  # noqa: ANN401 - any value
+        """Return what a reader gets in place of the value `stored` at `container[position]`.
+
+        That is the value itself if it is immutable, a working copy inside one of this machine's
+        commands, and otherwise a deep copy. See `WorkingCopies.check_out` for `owner`.
+        """
+        if undo_log.is_under_construction:
+            return stored
+        running = RUNNING_COMMAND.get()
+        if running is not None and running.undo_log is undo_log:
+            return running.check_out(stored, self, owner, container, position)
+        if self._copier is not None:
+            with suppress(Exception):
+                return self._copier.copy(stored)
+        return deepcopy(stored) if has_mutable_part(stored) else stored
+
+    def copy(self, stored: object) -> object:
+        """Return a stored value as a snapshot would restore it, with mutable parts of its own."""
+        if self._copier is not None:
+            with suppress(Exception):
+                return self._copier.copy(stored)
+        return self._encode_and_decode(stored) if has_mutable_part(stored) else stored
+
+    def normalize_changed(self, working_copy: object, original: object) -> object:
+        """Return a working copy as a snapshot would restore it, or raise `NotPlain`."""
+        if self._copier is not None:
+            with suppress(Exception):
+                return self._copier.normalize(working_copy, original)
+        return self._encode_and_decode(working_copy)
+
+    def _encode_and_decode(self, value: object) -> object:
+        try:
+            return self.codec.decode(from_bytes(to_bytes(self.codec.encode_unchecked(value))))
+        except RecursionError:
+            raise  # the command is retried with the full stack
+        except Exception as error:  # a class's validators may raise anything
+            raise NotPlain(
+                f"{format_value(value)} was changed in place, and is no longer a valid"
+                f" {format_type(self.codec.kind)}: {error}"
+            ) from error
+
+    # --- snapshots and clones ---
+
+    def empty(self, _undo_log: UndoLog) -> object:
+        """Return the value that `add_chunk` gets with the first chunk."""
+        return None
+
+    def encode_chunks(self, stored: object, _view: FrozenView) -> Iterator[tuple[object, float]]:
+        """Yield the value as a single chunk of plain data; see `CollectionType.encode_chunks`."""
+        yield self.codec.encode_unchecked(stored), 1.0
+
+    def add_chunk(self, _stored: object, chunk: object, _undo_log: UndoLog) -> object:
+        """Decode the chunk of `encode_chunks`."""
+        return self.codec.decode(chunk)
+
+    def clone_all(
+        self, stored: Iterable[object], _undo_log: UndoLog, *, normalizes: bool = False
+    ) -> Iterable[object]:
+        """Return stored values for use in another collection; see `CollectionType.clone_all`."""
+        return (
+            map(self._try_to_normalize, stored)
+            if normalizes and self.may_have_mutable_part
+            else stored
+        )
+
+    def _try_to_normalize(self, stored: object) -> object:
+        try:
+            return self._encode_and_decode(stored) if has_mutable_part(stored) else stored
+        except NotPlain:  # keep it, so that a command can still delete it
+            return stored
+
+    def values_in(self, stored: Iterable[object]) -> Iterable[object]:
+        """Return these stored values themselves; see `CollectionType.values_in`."""
+        return stored
+
+    def estimate_bytes(self, encoded: Iterable[Any]) -> int:
+        """Estimate the serialized size of encoded values, counting only strings and bytes."""
+        if self.codec.kind in (int, float, bool):
+            return 0
+        return sum(map(len if self.codec.kind in (str, bytes) else _string_bytes, encoded))
+
+
+def _string_bytes(plain: object) -> int:
+    """Return the total length of all strings and bytes in plain data."""
+    if isinstance(plain, str | bytes):
+        return len(plain)
+    if isinstance(plain, dict):
+        plain = plain.values()
+    return sum(map(_string_bytes, plain)) if isinstance(plain, Iterable) else 0
