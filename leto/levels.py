@@ -149,21 +149,34 @@ EPOCHS_LEVEL: Final = 8
 FAIR_SESSIONS_LEVEL: Final = 8
 """A full session table evicts a session of the user who has the most."""
 
+LOCAL_CHANGES_LEVEL: Final = 8
+"""A shard keeps its local changes and overrides; see `leto.kv.sharding.local_changes`."""
+
+POSITIVE_EXPIRY_LEVEL: Final = 8
+"""An expiry time below 1 is stored as 1, because digests and WATCH take 0 for no expiry."""
+
+QUOTED_XREAD_ERRORS_LEVEL: Final = 8
+"""The error for an unbalanced XREAD or XREADGROUP has the text of Redis 7.4."""
+
 PROGRAMS_LEVEL: Final = 8
 """The last level that affects application state machines. Their logs need no higher level."""
 
 PROGRAM_LEVELS: Final = (3, 4, 7, PROGRAMS_LEVEL)
 """All levels that the log of a replicated object can have, in ascending order."""
 
+_LAST_MINOR_VERSION_OF_LEVEL_1: Final = 2
+
 
 def level_of_version(version: str) -> int:
     """Return the command level that is needed for the commands that `version` introduced.
 
     A version of Redis up to 7.2 needs level 1, and a later one `REDIS_8_LEVEL`. A version that
-    starts with 0 is Leto's own: 0.1 and 0.2 need level 1, 0.3 added shards, and any later one needs
-    the highest level.
+    starts with 0 is Leto's own. The commands of 0.1 and 0.2 need level 1.
+
+    Raises:
+        ValueError: It is a later version of Leto, which does not determine a level.
     """
     major, minor = map(int, version.split(".")[:2])
-    if major:
-        return REDIS_8_LEVEL if (major, minor) > (7, 2) else 1
-    return {1: 1, 2: 1, 3: SHARDING_LEVEL}.get(minor, COMMAND_LEVEL)
+    if not major and minor > _LAST_MINOR_VERSION_OF_LEVEL_1:
+        raise ValueError(f"a command of Leto {version} must declare its known_level")
+    return REDIS_8_LEVEL if (major, minor) > (7, 2) else 1

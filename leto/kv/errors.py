@@ -327,11 +327,12 @@ def not_exactly_one(option_names: str, command: bytes) -> ErrorReply:
     return ErrorReply(f"ERR exactly one of {option_names} can be specified for {command_text}")
 
 
-def unbalanced_streams(*, is_group: bool) -> ErrorReply:
+def unbalanced_streams(*, is_group: bool, is_quoted: bool) -> ErrorReply:
     """Return the error for an XREAD or XREADGROUP that does not have one ID for each key."""
     command, special_id = ("XREADGROUP", ">") if is_group else ("XREAD", "$")
+    name = f"'{command.lower()}'" if is_quoted else command
     return ErrorReply(
-        f"ERR Unbalanced {command} list of streams:"
+        f"ERR Unbalanced {name} list of streams:"
         f" for each stream key an ID or '{special_id}' must be specified."
     )
 

@@ -19,7 +19,7 @@ from leto.kv.rdb import RdbDialect, write_dump
 from leto.kv.requests.envelope import CHANGE_USERS
 from leto.kv.requests.transactions import watch_token_of
 from leto.kv.sharding.changes import BEGIN, SPLIT, StoredShardMap
-from leto.kv.sharding.local_changes import LOCAL_CHANGES_LEVEL, SETTING, USER
+from leto.kv.sharding.local_changes import SETTING, USER
 from leto.kv.sharding.shared_state import SharedState, StoredSharedState
 from leto.kv.sharding.slots import first_session_id
 from leto.kv.storage.databases import (
@@ -34,7 +34,7 @@ from leto.kv.storage.keyspace import DirtyKeys, Keyspace
 from leto.kv.storage.meter import Headroom
 from leto.kv.storage.snapshot import SnapshotReader
 from leto.kv.types.streams.value import Stream
-from leto.levels import EPOCHS_LEVEL, SHARED_STATE_LEVEL
+from leto.levels import EPOCHS_LEVEL, LOCAL_CHANGES_LEVEL, SHARED_STATE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.resp import OK, Reply, Request, Simple
 from leto.sessions import SessionTable

@@ -261,7 +261,8 @@ class CommandGroup:
             level: The command level that this write requires, if it is not the group's default.
             option_levels: The options that were added at a later level.
             known_level: The lowest level at which every node knows the command's name, if Leto
-                added the command later than its version in `rules` implies.
+                added the command later than its version in `rules` implies. Leto's own commands
+                must state it.
             needs_memory_check: Tells whether a request of this write can need far more memory
                 than its arguments. Its function must then reserve that memory
                 (`leto.kv.storage.meter`).

@@ -287,12 +287,16 @@ function _G.unpack(...)
   local values, first, last = ...
   if type(values) == 'table' then
     if first == nil and last == nil and #values < UNPACKED_MAX / 2 then return unpack(values) end
+    local arg_count = select('#', ...)
     first, last = to_int(first, 1), to_int(last, #values)
     if first and last then
-      if last - first >= UNPACKED_MAX then
+      -- The arguments share the C stack with the results, so pass no more than the script has.
+      if last - first + arg_count >= UNPACKED_MAX then
         check_pcall('unpack', false, 'too many results to unpack')
       end
-      return select(1, check_pcall('unpack', pcall(unpack, values, first, last)))
+      if arg_count == 1 then return unpack(values) end
+      if arg_count == 2 then return unpack(values, first) end
+      return unpack(values, first, last)
     end
   end
   return select(1, check_pcall('unpack', pcall(unpack, ...)))

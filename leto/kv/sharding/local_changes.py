@@ -21,9 +21,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import attrs
 
-LOCAL_CHANGES_LEVEL: Final = 8
-"""The command level from which a shard keeps its local changes and overrides."""
-
 USER: Final = "user"
 LIBRARY: Final = "library"
 SETTING: Final = "setting"

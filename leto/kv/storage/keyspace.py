@@ -49,7 +49,7 @@ from leto.kv.storage.paged_string import (
     read_range,
 )
 from leto.kv.storage.prng import Prng
-from leto.levels import LOG_INDEX_VERSIONS_LEVEL
+from leto.levels import LOG_INDEX_VERSIONS_LEVEL, POSITIVE_EXPIRY_LEVEL
 from leto.steps import (
     ELEMENTS_PER_STEP,
     Steps,
@@ -540,6 +540,8 @@ class Keyspace:
         if self._expiry.has_expired(expires_at_ms, self.stamp_ms):
             self._remove(bucket, key)
             return
+        if expires_at_ms < 1 and self.command_level >= POSITIVE_EXPIRY_LEVEL:
+            expires_at_ms = 1  # it gets here only while expiry is paused
         bucket.expires_at_ms[key] = expires_at_ms
         self._expiry.keys.add((expires_at_ms, key))
         self._signal_key_modified(key)

@@ -10,8 +10,8 @@ import attrs
 
 from leto.kv import Command, command_for
 from leto.kv.acl import DEFAULT_USER
-from leto.kv.sharding.local_changes import LOCAL_CHANGES_LEVEL
 from leto.kv.sharding.shared_state import CHANGE_SHARED_STATE, OVERRIDE, RESET, shared_command
+from leto.levels import LOCAL_CHANGES_LEVEL
 from leto.resp import OK, ErrorReply, Request
 from leto.server.clients.connections import ClientConnection, CommandHandler
 from leto.server.keys.acl_command import AclCommands

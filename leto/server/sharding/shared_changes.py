@@ -27,10 +27,11 @@ from leto.kv.acl import DEFAULT_USER, User, hash_passwords_in_rules
 from leto.kv.generic.dumps import decode_library_dump
 from leto.kv.requests.classify import session_inner_request
 from leto.kv.script_effects import has_script
-from leto.kv.sharding.local_changes import LIBRARY, LOCAL_CHANGES_LEVEL, SETTING, USER, Item
+from leto.kv.sharding.local_changes import LIBRARY, SETTING, USER, Item
 from leto.kv.sharding.shard_map import SLOT_NOT_SERVED
 from leto.kv.sharding.shared_state import SharedState
 from leto.kv.sharding.slots import format_slot_range
+from leto.levels import LOCAL_CHANGES_LEVEL
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request, encode_reply, encode_request
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection

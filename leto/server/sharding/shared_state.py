@@ -30,15 +30,7 @@ from leto.kv import KeyValueMachine
 from leto.kv.acl import parse_stored_user
 from leto.kv.eviction import EVICTION_DEFAULTS, parse_eviction_parameter
 from leto.kv.lua.sandbox import strip_shebang
-from leto.kv.sharding.local_changes import (
-    LIBRARY,
-    LOCAL_CHANGES_LEVEL,
-    SETTING,
-    USER,
-    Contents,
-    Deviations,
-    Item,
-)
+from leto.kv.sharding.local_changes import LIBRARY, SETTING, USER, Contents, Deviations, Item
 from leto.kv.sharding.shared_state import (
     ADOPT,
     MERGE,
@@ -49,7 +41,7 @@ from leto.kv.sharding.shared_state import (
     decode_shared_state,
     shared_command,
 )
-from leto.levels import SHARED_STATE_LEVEL
+from leto.levels import LOCAL_CHANGES_LEVEL, SHARED_STATE_LEVEL
 from leto.resp import OK, RESP2, ErrorReply, Protocol, Reply, Request, Simple, decode_reply
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timer

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto.kv import errors
+from leto.kv import CommandGroup, Kind, errors
 from leto.kv.machine import KeyValueMachine
 from leto.machine import SnapshotUnreadable
 from leto.resp import OK, ErrorReply, Request
@@ -258,6 +258,35 @@ def test_a_snapshot_keeps_an_expiry_time_that_is_not_positive(command, expires_a
     assert expires_at_ms == copy.key_expires_at_ms(1, b"b")
     copy.advance_time(11_000)
     assert 2 == copy.key_count
+
+
+@pytest.mark.parametrize("expires_at_ms", [b"0", b"-1"])
+def test_watch_and_the_digest_notice_an_expiry_time_that_is_not_positive(expires_at_ms):
+    machine = KeyValueMachine()
+    machine.apply((b"DATABASE", b"0", b"LEVEL", b"8"), 1_000)
+    machine.apply((b"HOLDEXPIRY", b"10000"), 1_000)
+    machine.apply((b"SET", b"a", b"v"), 1_000)
+    token = machine.read((b"DATABASE", b"0", b"WATCH", b"a"), 1_000)
+
+    assert 1 == machine.apply((b"PEXPIREAT", b"a", expires_at_ms), 1_000)
+
+    assert 1 == machine.key_expires_at_ms(0, b"a")
+    assert token != machine.read((b"DATABASE", b"0", b"WATCH", b"a"), 1_000)
+
+
+@pytest.mark.parametrize("level, name", [(b"7", "XREADGROUP"), (b"8", "'xreadgroup'")])
+def test_an_unbalanced_group_read_gets_the_text_of_its_level(level, name):
+    machine = KeyValueMachine()
+    machine.apply((b"DATABASE", b"0", b"LEVEL", level), 1_000)
+
+    error = machine.apply(tuple(b"XREADGROUP GROUP g c STREAMS a b 0".split()), 1_000)
+
+    assert error.message.startswith(f"ERR Unbalanced {name} list of streams: ")
+
+
+def test_a_new_command_of_leto_must_declare_its_level():
+    with pytest.raises(ValueError, match="known_level"):
+        CommandGroup("cluster", kind=Kind.SERVER)("NOVEL", "admin; 0.4.0", "Do something new")
 
 
 def test_while_expiry_is_held_keys_stay_though_they_are_due():

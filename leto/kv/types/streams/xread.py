@@ -26,6 +26,7 @@ from leto.kv.types.streams.records import (
     previous_id,
 )
 from leto.kv.types.streams.value import Stream
+from leto.levels import QUOTED_XREAD_ERRORS_LEVEL
 from leto.resp import NULL_ARRAY, MapReply, Reply, Request, parse_integer
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, collect
 
@@ -47,7 +48,7 @@ def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
     Only a prefix of each range is read at first. If these are long, the reply is built in steps,
     between which other clients are served.
     """
-    options = XreadOptions()
+    options = XreadOptions(keyspace.command_level)
     options.read(arguments, is_group=False)
     # For each stream: the key, a prefix of its records, and the rest.
     results: list[tuple[bytes, list[bytes], Iterator[bytes]]] = []
@@ -151,7 +152,10 @@ class XreadOptions:
                 index += 1
             elif option == b"STREAMS" and following:
                 if len(following) % 2:
-                    raise CommandError(errors.unbalanced_streams(is_group=is_group))
+                    is_quoted = self.command_level >= QUOTED_XREAD_ERRORS_LEVEL
+                    raise CommandError(
+                        errors.unbalanced_streams(is_group=is_group, is_quoted=is_quoted)
+                    )
                 stream_count = len(following) // 2
                 self.streams = tuple(
                     zip(following[:stream_count], following[stream_count:], strict=True)

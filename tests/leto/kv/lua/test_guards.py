@@ -247,6 +247,18 @@ HARMFUL = {
 }
 
 
+@pytest.mark.parametrize(
+    "arguments, count_max", [("t", 7_999), ("t, 1", 7_998), ("t, 1, n", 7_997)]
+)
+def test_unpack_returns_as_many_values_as_in_redis(arguments, count_max):
+    do = leader()
+    script = "local t, n = {}, tonumber(ARGV[1]) for i = 1, n do t[i] = i end"
+    script += f" return select('#', unpack({arguments}))"
+
+    assert count_max == do("EVAL", script, "0", str(count_max))
+    assert "too many results to unpack" in do("EVAL", script, "0", str(count_max + 1)).message
+
+
 @pytest.mark.parametrize("text", HARMFUL, ids=lambda text: text[-70:])
 def test_no_function_blocks_or_ends_a_node(text):
     do = leader()
