@@ -60,6 +60,9 @@ class Archiver:
         logs.write(
             LogLine(LogLevel.INFO, "archiving", (("directory", str(settings.directory)), retention))
         )
+        if settings.has_ambiguous_unit:
+            fields = (retention, ("remedy", "write mo for months, or min for minutes"))
+            logs.write(LogLine(LogLevel.WARNING, "M in -archive-keep is read as months", fields))
 
 
 def _raise_task_error(task: asyncio.Task[None]) -> None:

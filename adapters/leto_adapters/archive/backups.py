@@ -110,6 +110,9 @@ class BackupArchiver:
             self._needs_backup_after_damage = True
 
     def _set_damage(self, damage: Sequence[Damage]) -> None:
+        for new in [each for each in damage if each not in self._damage]:
+            fields = (("file", str(new.path)), ("reason", new.reason))
+            logs.write(LogLine(LogLevel.ERROR, "the archive is damaged", fields))
         self._damage = damage
         self._disk.status().archive_damage = str(damage[0]) if damage else None
 
