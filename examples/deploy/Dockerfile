@@ -16,7 +16,7 @@ RUN pip install --no-cache-dir --require-hashes -r /tmp/run.txt \
     && pip install --no-cache-dir --no-deps /tmp/wheels/*.whl \
     && rm -r /tmp/run.txt /tmp/wheels \
     && useradd --uid 1000 leto \
-    && install -d -o leto -m 700 /var/lib/leto
+    && install -d -o leto -m 700 /var/lib/leto /backups
 USER 1000
 ENV LETO_RAFTDIR=/var/lib/leto
 VOLUME /var/lib/leto

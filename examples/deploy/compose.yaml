@@ -4,6 +4,13 @@
 #   leto certs etc leto1 leto2 leto3
 #   openssl rand -hex 32 >etc/password; openssl rand -hex 32 >etc/secret
 # Check the cluster: docker compose exec leto1 leto status
+# Make a backup: docker compose exec leto1 leto backup /backups/leto.backup
+# Restore that file, or /backups/archive with --before TIME. The old files move to a subdirectory:
+#   docker compose stop
+#   for node in leto1 leto2 leto3; do docker compose run --rm --entrypoint sh $node -c \
+#     'cd /var/lib/leto && find . -maxdepth 1 -type f -exec mv -t "$(mktemp -d old.XXXX)" {} +'; done
+#   docker compose run --rm leto1 restore /backups/leto.backup -raftdir /var/lib/leto -id id1
+#   docker compose start
 x-node: &node
   image: leto
   pull_policy: never  # use the locally built image
@@ -21,6 +28,7 @@ x-node: &node
 x-settings: &settings
   LETO_JOIN: leto1,leto2,leto3
   LETO_WRITES: forward
+  LETO_ARCHIVE: /backups/archive
   LETO_HTTP: 127.0.0.1:9379
   LETO_REQUIREPASS: file:/etc/leto/password
   LETO_SECRET: file:/etc/leto/secret
@@ -32,15 +40,15 @@ services:
   leto1:
     <<: *node
     environment: {<<: *settings, LETO_ID: id1, LETO_ADVERTISE: leto1}
-    volumes: ["./etc:/etc/leto:ro", "data1:/var/lib/leto"]
+    volumes: ["./etc:/etc/leto:ro", "data1:/var/lib/leto", "backups:/backups"]
     ports: ["127.0.0.1:5379:5379"]
   leto2:
     <<: *node
     environment: {<<: *settings, LETO_ID: id2, LETO_ADVERTISE: leto2}
-    volumes: ["./etc:/etc/leto:ro", "data2:/var/lib/leto"]
+    volumes: ["./etc:/etc/leto:ro", "data2:/var/lib/leto", "backups:/backups"]
   leto3:
     <<: *node
     environment: {<<: *settings, LETO_ID: id3, LETO_ADVERTISE: leto3}
-    volumes: ["./etc:/etc/leto:ro", "data3:/var/lib/leto"]
+    volumes: ["./etc:/etc/leto:ro", "data3:/var/lib/leto", "backups:/backups"]
 
-volumes: {data1: , data2: , data3: }
+volumes: {data1: , data2: , data3: , backups: }

@@ -4,6 +4,17 @@
 #   kubectl create secret generic leto --from-file=etc/password --from-file=etc/secret \
 #     --from-file=etc/ca.crt --from-file=etc/node.crt --from-file=etc/node.key
 # Check the cluster: kubectl exec leto-0 -- leto status
+# Make a backup: kubectl exec leto-0 -- leto backup /backups/leto.backup
+# Restore that file, or /backups/archive with --before TIME. The old files move to a subdirectory:
+#   kubectl scale statefulset leto --replicas 0 && kubectl wait pod -l app=leto --for delete
+#   for pod in leto-0 leto-1 leto-2; do
+#     sed s/leto-0/$pod/ maintenance.yaml | kubectl apply -f -
+#     kubectl wait pod $pod-maintenance --for condition=Ready --timeout 5m
+#     kubectl exec $pod-maintenance -- sh -c \
+#       'cd /var/lib/leto && find . -maxdepth 1 -type f -exec mv -t "$(mktemp -d old.XXXX)" {} +'
+#   done
+#   kubectl exec leto-0-maintenance -- leto restore /backups/leto.backup -raftdir /var/lib/leto -id leto-0
+#   kubectl delete pod -l app=leto-maintenance && kubectl scale statefulset leto --replicas 3
 apiVersion: v1
 kind: Service
 metadata: {name: leto}
@@ -63,6 +74,7 @@ spec:
             - {name: LETO_ADVERTISE, value: $(LETO_ID).leto-nodes}
             - {name: LETO_JOIN, value: "leto-0.leto-nodes,leto-1.leto-nodes,leto-2.leto-nodes"}
             - {name: LETO_WRITES, value: forward}
+            - {name: LETO_ARCHIVE, value: /backups/archive}
             - {name: LETO_HTTP, value: ":9379"}
             - {name: LETO_REQUIREPASS, value: "file:/etc/leto/password"}
             - {name: LETO_SECRET, value: "file:/etc/leto/secret"}
@@ -74,9 +86,12 @@ spec:
           startupProbe: {httpGet: {path: /healthz, port: 9379}, failureThreshold: 100}
           volumeMounts:
             - {name: data, mountPath: /var/lib/leto}
+            - {name: backups, mountPath: /backups}
             - {name: files, mountPath: /etc/leto, readOnly: true}
       volumes:
         - {name: files, secret: {secretName: leto, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Gi}}}
+    - metadata: {name: backups}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 50Gi}}}

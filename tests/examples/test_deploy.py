@@ -15,7 +15,7 @@ import yaml
 from leto_adapters.options import FLAGS, read_options
 from leto_adapters.processes import wait_until
 from tests.support.deployments import HERE, environments
-from tests.support.real_nodes import new_node
+from tests.support.real_nodes import new_node, start
 
 __all__ = ["new_node"]
 
@@ -41,6 +41,49 @@ def test_containers_have_a_memory_limit_a_health_check_and_a_fixed_image():
         assert f"{service['environment']['LETO_HTTP']}/readyz" in service["healthcheck"]["test"][-1]
     assert re.search(r":\d[\d.]+$", container["image"])
     assert "IfNotPresent" == container["imagePullPolicy"]
+
+
+def test_the_maintenance_pod_has_the_image_and_the_volumes_of_the_first_node():
+    *_, stateful_set = yaml.safe_load_all((HERE / "statefulset.yaml").read_text("utf-8"))
+    (node,) = stateful_set["spec"]["template"]["spec"]["containers"]
+    claims = [each["metadata"]["name"] for each in stateful_set["spec"]["volumeClaimTemplates"]]
+    pod = yaml.safe_load((HERE / "maintenance.yaml").read_text("utf-8"))["spec"]
+    (container,) = pod["containers"]
+
+    assert node["image"] == container["image"]
+    assert [each for each in node["volumeMounts"] if each["name"] in claims] == container[
+        "volumeMounts"
+    ]
+    assert [f"{name}-leto-0" for name in claims] == [
+        volume["persistentVolumeClaim"]["claimName"] for volume in pod["volumes"]
+    ]
+
+
+def test_the_commands_for_containers_back_up_and_restore(new_node, tmp_path):
+    data, backups = tmp_path / "data", tmp_path / "backups"
+    backups.mkdir()
+    node = new_node("id1", raftdir=str(data))
+
+    def run(pattern, *arguments):
+        """Run the command that matches in both files, with this test's directories."""
+        texts = [(HERE / name).read_text("utf-8") for name in ("compose.yaml", "statefulset.yaml")]
+        (command,) = {re.search(pattern, text)[0] for text in texts}
+        command = command.replace("/var/lib/leto", str(data)).replace("/backups", str(backups))
+        leto = "" if command.startswith("cd") else f"{sys.executable} -m leto_adapters.command_line"
+        subprocess.run(["sh", "-c", " ".join([leto, command, *arguments])], check=True)
+
+    start(node)
+    node.execute("SET", "key", "saved")
+    run(r"backup /backups/\S+", f"--address=127.0.0.1:{node.port}")
+    node.execute("FLUSHALL")
+    node.stop()
+
+    run(r"cd /var/lib/leto [^']+")
+    run(r"restore /backups/\S+ -raftdir \S+", "-id=id1")
+
+    start(node)
+    assert b"saved" == node.execute("GET", "key")
+    assert [] != list(data.glob("old.*/wal-*"))
 
 
 def test_a_node_notifies_systemd_when_it_serves(new_node, monkeypatch):
