@@ -12,10 +12,9 @@ from leto_sim import MachineBroken, check_machine
 ROOT = Path(__file__).parents[2]
 TUTORIAL = ROOT / "docs" / "tutorial" / "first-simulation.md"
 HOW_TO = ROOT / "docs" / "how-to" / "test-your-own-state-machine.md"
-EMBED = ROOT / "docs" / "tutorial" / "embed-the-core.md"
 PROGRAM = ROOT / "docs" / "how-to" / "test-your-own-program.md"
 CLASSES = ROOT / "docs" / "how-to" / "test-a-class-with-commands.md"
-PAGES = [TUTORIAL, HOW_TO, CLASSES, EMBED, PROGRAM]
+PAGES = [TUTORIAL, HOW_TO, CLASSES, PROGRAM]
 BLOCK = re.compile(r"<!-- (?P<source>.*?) -->\n```(?P<kind>\w+)\n(?P<code>.*?)```", re.DOTALL)
 BLOCKS = [match for page in PAGES for match in BLOCK.finditer(page.read_text())]
 QUOTES = [(block["source"], block["code"]) for block in BLOCKS if "/" in block["source"]]

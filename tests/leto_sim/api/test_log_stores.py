@@ -223,8 +223,8 @@ def test_a_transfer_resumes_behind_the_part_that_a_store_has_kept(tmp_path):
 
 
 def test_the_suite_in_the_manual_passes(pytester):
-    page = (DOCS / "how-to" / "test-your-own-log-store.md").read_text()
-    (code,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    page = (DOCS / "how-to" / "test-your-own-driver.md").read_text()
+    (code,) = re.findall(r"<!-- the suite -->\n```python\n(.*?)```", page, re.DOTALL)
     pytester.makepyfile(code)
 
     done = pytester.runpytest("-p", "leto_sim.pytest_plugin", "--leto-seeds", "1")

@@ -19,7 +19,7 @@ class LogStoreSuite:
     compares the recovered state with a model. It does not cut the power, so it cannot find a
     missing `fsync`.
 
-    See `docs/how-to/test-your-own-log-store.md`.
+    See `docs/how-to/test-your-own-driver.md`.
     """
 
     def open(self, directory: Path) -> LogStore:
