@@ -184,6 +184,24 @@ def test_a_truncated_file_is_a_loss_if_the_record_shows_it(archive, restored_cou
     assert 1 == check.main([str(archive)])
 
 
+@pytest.mark.parametrize("kept_bytes", [None, 0, 40])
+def test_check_tells_a_lost_file_from_a_gap(archive, capsys, kept_bytes):
+    folder = Folder.for_node(archive, "a", 7, 1)
+    for entry in ENTRIES[:3] + ENTRIES[4:]:
+        LogWriter(folder).append([Batch((entry,), 0)])
+    back_up(folder, 1)
+    back_up(folder, 5)
+    assert 0 == check.main([str(archive)])
+
+    if kept_bytes is None:
+        folder.log_path(2).unlink()
+    else:
+        os.truncate(folder.log_path(2), kept_bytes)
+
+    assert 1 == check.main([str(archive)])
+    assert "the entries 2 to 2 are missing" in capsys.readouterr().out
+
+
 def test_entries_that_were_archived_again_replace_damaged_ones(archive, restored_counter, capsys):
     folder, _ = fill(archive, backups=[1])
     damage_entry(folder, b"brief")

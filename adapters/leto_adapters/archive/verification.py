@@ -59,17 +59,31 @@ def verify_folder(folder: Folder, pause: Callable[[], None] = lambda: None) -> F
             intact_backups.append(backup)
         pause()
     runs: list[Run] = []
-    last_index = last_index_outside_log(catalog, record)
+    last_path, last_logged_index = folder.path, 0  # the file that reaches furthest so far
+
+    def report_missing_entries(end_index: Index) -> None:
+        """Report a file that was cut short or deleted, unless damage or expiry explains it."""
+        if all(each.path != last_path for each in damage) and last_path.exists():
+            reason = f"the entries {last_logged_index + 1} to {end_index} are missing"
+            damage.append(Damage(last_path, reason))
+
     for log in catalog.logs:
         log_file = folder.scan_log(log, damage.append)
         runs += _split_into_runs(log_file.batches)
-        last_index = max(last_index, last_index_of(log, log_file))
+        log_end = log_file.intact_end
+        if log_end and log_end.run_first_index <= last_logged_index < log.first_index - 1:
+            report_missing_entries(log.first_index - 1)  # the node wrote them without a gap
+        if last_index_of(log, log_file) > last_logged_index:
+            last_path, last_logged_index = folder.path / log.file_name, last_index_of(log, log_file)
         pause()
+    backup_index = catalog.backups[-1].index if catalog.backups else 0
+    if record is not None and record.complete_index > max(last_logged_index, backup_index):
+        report_missing_entries(record.complete_index)
     runs.sort(key=attrgetter("first_index"))
     return FolderReport(
         periods=find_periods(intact_backups, runs, record),
         damage=tuple(damage),
-        last_index=last_index,
+        last_index=max(last_logged_index, last_index_outside_log(catalog, record)),
         is_newest_backup_damaged=intact_backups[-1:] != list(catalog.backups[-1:]),
     )
 
