@@ -33,12 +33,12 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import attrs
 
-from leto.control_commands import level_command
+from leto.control_commands import epoch_command, level_command
 from leto.kv import KeyValueMachine
 from leto.kv.sharding import changes
 from leto.kv.sharding.shard_map import NO_SHARD, Shard, ShardMap, ShardNode
 from leto.kv.storage.keyspace import BUCKET_COUNT
-from leto.levels import FORMER_SHARDS_LEVEL, SHARDING_LEVEL, STORE_ID_LEVEL
+from leto.levels import EPOCHS_LEVEL, FORMER_SHARDS_LEVEL, SHARDING_LEVEL, STORE_ID_LEVEL
 from leto.raft.actions import Committed, Outcome, Refused
 from leto.raft.configuration import ChangeRole, ConfigurationChange, MemberRole, RemoveMember
 from leto.raft.configuration import Member as RaftMember
@@ -142,12 +142,14 @@ class ShardSplitter:
         *,
         store_id: int = 0,
         former_rows: Sequence[Shard] = (),
+        begins_epoch: bool = False,
     ) -> None:
         """Propose a sharding command in the current term only, and pass its reply to `on_reply`.
 
         The command is preceded by one that raises the log to the command level for sharding, and by
         one that sets `store_id`. It is followed by one that stores `former_rows`. The last two are
-        left out if their value is 0 or empty, or if the log's level is too low for them.
+        left out if their value is 0 or empty, or if the log's level is too low for them. With
+        `begins_epoch`, the command that begins a new epoch comes last.
         """
         requests, own_id = (
             [level_command(SHARDING_LEVEL), request],
@@ -159,6 +161,8 @@ class ShardSplitter:
         if former_rows and self._log.upgrade.effective_level >= FORMER_SHARDS_LEVEL:
             former_request = changes.store_former_rows_command(own_id, former_rows)
             requests += [level_command(FORMER_SHARDS_LEVEL), former_request]
+        if begins_epoch and self._machine.command_level >= EPOCHS_LEVEL:
+            requests.append(epoch_command(self._host.turn.unix_ms))
         replies: list[Reply] = []
 
         def collect_reply(reply: Reply) -> None:
@@ -366,6 +370,7 @@ class ShardSplitter:
         self.propose(
             changes.merge_rows_command(shard_map.own_shard_id, (*shard_map.rows, cancelled_row)),
             on_reply,
+            begins_epoch=True,  # the lost shard may have served clients behind a partition
         )
 
     def _may_remove_splitting_member(self, node_id: NodeId) -> bool:

@@ -7,7 +7,7 @@ from leto.kv import KeyValueMachine
 from leto.kv.sharding.changes import HeldSlots
 from leto.kv.sharding.slots import shard_first_slot_of_session
 from leto.resp import OK
-from tests.leto.server.sharding.test_disasters import UPPER, Operator, backup_of
+from tests.leto.server.sharding.test_disasters import UPPER, Operator, backup_of, store
 
 
 @pytest.fixture
@@ -80,6 +80,22 @@ def test_a_forced_recovery_by_a_restarted_node_ends_all_sessions(world, operator
 
     assert max(old_ids) < operator.send(survivor, "SESSION REGISTER")
     assert all(has_ended(operator, survivor, old_id) for old_id in old_ids)
+
+
+def test_a_cancelled_split_begins_an_epoch(world, operator):
+    lower = operator.new_cluster()
+    session_id = operator.send(lower, "SESSION REGISTER")
+    upper = operator.new_machine(join=1)
+    operator.start(upper)
+    assert OK == operator.send(lower, "RAFT ROLE id2 LEARNER")
+    world.client(lower).send("RAFT SPLIT 8192 id2")
+    world.step_until(lambda: store(lower).stored_shard_map.pending_split_slot)
+    operator.lose(upper)
+
+    assert OK == operator.send(lower, "RAFT SPLIT CANCEL")
+
+    assert has_ended(operator, lower, session_id)
+    assert store(lower).is_recovered
 
 
 def test_an_election_keeps_sessions(world, operator):
