@@ -19,7 +19,7 @@ from operator import call, itemgetter
 from operator import index as as_index
 from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex, TypeVar, cast
 
-from leto.levels import ORDERED_SET_OPERATIONS_LEVEL
+from leto.levels import EXACT_KEY_ROLLBACK_LEVEL, ORDERED_SET_OPERATIONS_LEVEL
 from leto.replicated.changes import UndoLog
 from leto.replicated.copiers import MISSING
 from leto.replicated.working_copies import RUNNING_COMMAND
@@ -85,7 +85,7 @@ class SharedDict(dict[K, V]):
         """Return the key in this dict that equals `key`, such as 1 for 1.0."""
         if type(key) is self.stored_type.key.codec.kind and type(key) in (int, str, bytes):
             return key
-        if _is_command_below(ORDERED_SET_OPERATIONS_LEVEL):
+        if _is_command_below(EXACT_KEY_ROLLBACK_LEVEL):
             return key
         probe = _KeyProbe(key)
         return probe.found if dict.__contains__(self, probe) else key

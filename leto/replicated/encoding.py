@@ -42,7 +42,12 @@ def from_bytes(data: bytes) -> Any:  # noqa: ANN401 - plain data
     """Deserialize the output of `to_bytes`, replacing each placeholder with its bytes."""
     json_end = data.find(0)
     if json_end < 0:
-        return _DECODER.decode(data.decode("utf-8", "surrogatepass"))
+        text = data.decode("utf-8", "surrogatepass")
+        if text[:1] == "[" and text[-1] == "]":  # `decode` would search for white space twice
+            plain, end = _DECODER.raw_decode(text)
+            if end == len(text):
+                return plain
+        return _DECODER.decode(text)
     offset = json_end + 1
 
     def resolve_placeholder(json_object: dict[str, Any]) -> object:

@@ -12,6 +12,7 @@ from leto.levels import PROGRAMS_LEVEL
 from leto.raft.events import ReadPolicy
 from leto.server.program import NotDone, Refused, ResultCallback
 from leto.server.program.calls import CallSubmitter, LogAccess, PeerVersionUnknown
+from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import SessionMachine
 from leto_adapters.replicated.log_time import LogTimeEstimator
 from leto_adapters.replicated.node import RETRY_S, NodeHandle
@@ -41,6 +42,7 @@ class Caller:
         self.machine = machine
         self.log_time = LogTimeEstimator(machine)
         self._commands = machine.commands
+        self._commits_later = not isinstance(machine, ReplicatedMachine)  # as files on disk do
         self._calls = CallSubmitter(log_access, machine)
 
     def reconnect(self, log_access: LogAccess) -> None:
@@ -142,6 +144,13 @@ class Caller:
         self, command_name: str, send_request: Callable[[ResultCallback], None]
     ) -> Any:  # noqa: ANN401 - any result
         """Submit a call with `send_request`, and return its decoded result."""
+        if not self._commits_later:
+            try:
+                response = await self.node.submit(send_request)
+            except PeerVersionUnknown:
+                pass  # retried below
+            else:
+                return self._commands.decode_result(command_name, response)
         result, _ = await self._await_result_and_index(command_name, send_request)
         return result
 

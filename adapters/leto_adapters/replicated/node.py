@@ -9,6 +9,7 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from leto.raft.actions import Readable, RoleName
@@ -121,29 +122,24 @@ class NodeHandle(ABC, Generic[MachineT]):
         self.check_process()
         if self._run_task.done():
             raise stopped_error(self._run_task)
-        if not self.is_here:
+        if asyncio.get_running_loop() is not self._loop:
             return await self.run_in_node_loop(self.submit(ask))
-        future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-
-        def on_result(result: bytes | NotDone) -> None:
-            """Complete the future with the result, or with the error if the request failed."""
-            if future.done():
-                return
-            if isinstance(result, NotDone):
-                future.set_exception(result)
-            else:
-                future.set_result(result)
-
-        ask(on_result)  # the result arrives in a later event loop iteration
+        future: asyncio.Future[bytes] = self._loop.create_future()
+        ask(partial(_complete, future))  # the result arrives in a later event loop iteration
         self.next_turn()
+        self._pending_futures.add(future)
         try:
+            if self._timeout_s is None:
+                return await future
             async with asyncio.timeout(self._timeout_s):
-                return await self.wait_while_running(future)
+                return await future
         except TimeoutError:
             reason = (
                 f"no answer within {self._timeout_s:g} s: the command may or may not take effect"
             )
             raise Unknown(reason) from None
+        finally:
+            self._pending_futures.discard(future)
 
     async def query(
         self,
@@ -259,11 +255,13 @@ class ReplicatedNode(NodeHandle[MachineT]):
         self._server = server
         self._runtime = runtime
         self._status_before_restart: Status | None = None
+        self._is_turn_requested = False
 
     def on_restart(self, server: Server, runtime: Runtime) -> None:
         """Continue with a new server, which repairs the node. Pending requests get `Unknown`."""
         self._status_before_restart = self._server.status.raft or self._status_before_restart
         self._server, self._runtime, self.program = server, runtime, server.program
+        self._is_turn_requested = False
         old_watchers, self._watchers = self._watchers, server.program.watchers
         old_watchers.wake_all()
         for future in list(self._pending_futures):
@@ -272,7 +270,13 @@ class ReplicatedNode(NodeHandle[MachineT]):
 
     def next_turn(self) -> None:
         """Wake the server, with a clock event, so that it processes newly submitted requests."""
-        self._runtime.post_event(ClockTicked())
+        if not self._is_turn_requested:
+            self._is_turn_requested = True
+            self.program.call_soon(self._on_turn)
+            self._runtime.post_event(ClockTicked())
+
+    def _on_turn(self) -> None:
+        self._is_turn_requested = False
 
     @property
     def status(self) -> Status:
@@ -387,6 +391,16 @@ class ReplicatedNode(NodeHandle[MachineT]):
         if read_errors:
             raise read_errors[0]
         return results[0]
+
+
+def _complete(future: asyncio.Future[bytes], result: bytes | NotDone) -> None:
+    """Complete a request's future with its result or its failure, unless it was cancelled."""
+    if future.done():
+        return
+    if isinstance(result, NotDone):
+        future.set_exception(result)
+    else:
+        future.set_result(result)
 
 
 def _has_lease_expired(readable: Readable) -> bool:

@@ -6,6 +6,8 @@ Each node reports its program version in its `Hello`. Once all members have a ve
 recorded in the log, so that later leaders need not check every member again.
 
 The public methods defer their work with `LogAccess.schedule`, so it runs in the server's turns.
+The calls that arrive between two turns form *groups*, each of which is one command of the session.
+So the log and the session table work once for each group, and not for each call.
 
 Invariants:
     1. At most `COMMANDS_IN_FLIGHT_MAX` calls of a session are in flight. Further calls are queued.
@@ -15,8 +17,8 @@ Invariants:
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping
-from typing import Protocol, TypeAlias
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, Protocol, TypeAlias
 
 import attrs
 
@@ -34,13 +36,18 @@ from leto.server.program.replicated_machine import NOT_INITIALIZED, VERSION
 from leto.server.program.session_machine import (
     CALL,
     CALL_HEADER,
+    CALLS,
     NAMED,
     OPEN,
     SETTLE,
     TEXT_CODEC,
     SessionMachine,
+    unpack_responses,
 )
 from leto.sessions import COMMANDS_IN_FLIGHT_MAX, Verdict, registered, reply_of
+
+_GROUP_CALLS_MAX: Final = 100  # a node handles no messages while it executes a group
+_GROUP_BYTES_MAX: Final = 64 << 10  # a larger call is a group of its own
 
 AttemptCallback: TypeAlias = Callable[[Reply | NotDone, bool], None]
 """A callback that receives a reply or failure, and whether an earlier attempt may have run."""
@@ -65,12 +72,12 @@ class PeerVersionUnknown(Refused):
 
 
 @attrs.define(eq=False)
-class PendingCall:
-    """A call that is waiting for its result. `CallSubmitter` updates it."""
+class _Group:
+    """Calls that are sent in one request, and the callbacks that wait for their results."""
 
-    call: Call
-    on_result: ResultCallback
-    sequence_number: int = 0  # assigned within the session when the call is sent
+    bodies: list[bytes]
+    callbacks: list[ResultCallback]
+    sequence_number: int = 0  # assigned within the session when the group is sent
 
 
 class CallSubmitter:
@@ -83,38 +90,54 @@ class CallSubmitter:
         self._session_id: int | None = None
         self._is_opening = False
         self._last_sequence_number = 0
-        self._in_flight: dict[int, PendingCall] = {}  # keyed by sequence number, ascending
-        self._queue: deque[PendingCall] = deque()  # waiting for a session or for window capacity
+        self._arrivals: list[tuple[Call, ResultCallback]] = []  # since the last turn
+        # The encoded calls that wait for a session or for window capacity.
+        self._queue: deque[tuple[bytes, ResultCallback]] = deque()
+        self._in_flight: dict[int, _Group] = {}  # keyed by sequence number, ascending
+        self._calls_in_flight = 0
         # The error of the last attempt to write the fields' initial values to the log.
         self._initialization_error: NotDone | None = None
 
     def call(self, call: Call, on_result: ResultCallback) -> None:
         """Execute a call exactly once, and pass its result or failure to `on_result`."""
+        arrivals = self._arrivals
+        arrivals.append((call, on_result))
+        if len(arrivals) == 1:
+            self._log_access.schedule(lambda: self._enqueue(arrivals))
 
-        def enqueue() -> None:
-            if self._ensure_version(call, on_result):
-                self._queue.append(PendingCall(call, on_result))
-                self._send_queued()
+    def _enqueue(self, arrivals: list[tuple[Call, ResultCallback]]) -> None:
+        """Queue the calls that all nodes support, reject the others, and send what fits."""
+        if arrivals is self._arrivals:
+            self._arrivals = []
+        self._initialize_if_new()
+        if max(self._machine.version, 1) != self._machine.commands.version:
+            arrivals = [arrival for arrival in arrivals if self._ensure_version(*arrival)]
+        self._queue += [(call.body, on_result) for call, on_result in arrivals]
+        self._send_queued()
 
-        self._log_access.schedule(enqueue)
+    def _schedule_in_order(self, work: Callable[[], None]) -> None:
+        """Schedule work that later calls must not overtake by joining the earlier ones."""
+        self._arrivals = []
+        self._log_access.schedule(work)
 
     def call_by_name(self, name: str, call: Call, on_result: ResultCallback) -> None:
         """Execute a call with `name` as its idempotency key: repeats get the first result."""
 
         def submit() -> None:
+            self._initialize_if_new()
             if self._ensure_version(call, on_result):
                 self._submit_with_idempotency_key(
                     (NAMED, name.encode(*TEXT_CODEC), call.body), on_result
                 )
 
-        self._log_access.schedule(submit)
+        self._schedule_in_order(submit)
 
     def settle(self, name: str, on_result: ResultCallback) -> None:
         """Fetch the result of the call with the idempotency key `name`, or cancel that call.
 
         A call that has not run yet is cancelled, so that it can never run later.
         """
-        self._log_access.schedule(
+        self._schedule_in_order(
             lambda: self._submit_with_idempotency_key((SETTLE, name.encode(*TEXT_CODEC)), on_result)
         )
 
@@ -142,7 +165,6 @@ class CallSubmitter:
         `call.since` is the program version that introduced the call. If all nodes run a newer
         program version than the log records, write that version to the log.
         """
-        self._initialize_if_new()
         machine, own_version = self._machine, self._machine.commands.version
         logged_version = max(machine.version, 1)
         if logged_version == own_version:
@@ -194,12 +216,30 @@ class CallSubmitter:
             return
         while self._queue:
             lowest_in_flight = next(iter(self._in_flight), self._last_sequence_number + 1)
-            if self._last_sequence_number + 1 - lowest_in_flight >= COMMANDS_IN_FLIGHT_MAX:
+            group_count = self._last_sequence_number + 1 - lowest_in_flight
+            if max(group_count, self._calls_in_flight) >= COMMANDS_IN_FLIGHT_MAX:
                 return
-            pending = self._queue.popleft()
-            self._last_sequence_number = pending.sequence_number = self._last_sequence_number + 1
-            self._in_flight[pending.sequence_number] = pending
-            self._submit_call(self._session_id, pending)
+            group = self._take_group()
+            self._last_sequence_number = group.sequence_number = self._last_sequence_number + 1
+            self._in_flight[group.sequence_number] = group
+            self._calls_in_flight += len(group.bodies)
+            self._submit_group(self._session_id, group)
+
+    def _take_group(self) -> _Group:
+        """Remove as many calls from the queue as one request may hold, and at least one."""
+        count_max = _GROUP_CALLS_MAX if self._machine.accepts_groups else 1
+        group, size_bytes = _Group([], []), 0
+        for _ in range(
+            min(count_max, len(self._queue), COMMANDS_IN_FLIGHT_MAX - self._calls_in_flight)
+        ):
+            body, on_result = self._queue[0]
+            size_bytes += len(body)
+            if size_bytes > _GROUP_BYTES_MAX and group.bodies:
+                break
+            self._queue.popleft()
+            group.bodies.append(body)
+            group.callbacks.append(on_result)
+        return group
 
     def _on_session_opened(self, reply: Reply) -> None:
         """Handle the reply to OPEN, the request that creates a session.
@@ -212,60 +252,65 @@ class CallSubmitter:
             failure = error_from_reply(reply)
             if not isinstance(failure, Unknown):
                 queue, self._queue = self._queue, deque()
-                for pending in queue:
-                    pending.on_result(failure)
+                for _, on_result in queue:
+                    on_result(failure)
         else:
             assert isinstance(reply, bytes), "a program's state machine must reply with bytes"
             self._session_id = registered(reply_of(reply))
             self._last_sequence_number = 0
         self._send_queued()
 
-    def _submit_call(self, session_id: int, pending: PendingCall) -> None:
-        """Submit a call with its session id, its sequence number and the lowest one in flight."""
-        header = CALL_HEADER.pack(session_id, pending.sequence_number, next(iter(self._in_flight)))
+    def _submit_group(self, session_id: int, group: _Group) -> None:
+        """Submit calls with the session id, their sequence number and the lowest one in flight."""
+        header = CALL_HEADER.pack(session_id, group.sequence_number, next(iter(self._in_flight)))
         self._submit_with_retries(
-            (CALL, header, pending.call.body),
-            lambda reply, may_have_run: self._on_call_reply(
-                session_id, pending, reply, may_have_run=may_have_run
+            (CALL if len(group.bodies) == 1 else CALLS, header, *group.bodies),
+            lambda reply, may_have_run: self._on_group_reply(
+                session_id, group, reply, may_have_run=may_have_run
             ),
         )
 
-    def _on_call_reply(
-        self, session_id: int, pending: PendingCall, reply: Reply | NotDone, *, may_have_run: bool
+    def _on_group_reply(
+        self, session_id: int, group: _Group, reply: Reply | NotDone, *, may_have_run: bool
     ) -> None:
-        """Complete a call, or requeue it if it did not run because its session had expired.
+        """Complete calls, or requeue them if they did not run because their session had expired.
 
         `NotDone` is a failure; any other reply holds the session table's verdict. `may_have_run` is
         true if an earlier attempt had an unknown outcome, which makes a retry in a new session
         unsafe.
         """
+        count = len(group.bodies)
         if isinstance(reply, NotDone):
-            self._finish_call(session_id, pending, reply)
+            self._finish_group(session_id, group, _copies_of(reply, count))
             return
         assert isinstance(reply, bytes), "a program's state machine must reply with bytes"
         outcome = reply_of(reply)
         if outcome.verdict is Verdict.DONE:
-            self._finish_call(session_id, pending, outcome.result)
+            results = [outcome.result] if count == 1 else unpack_responses(outcome.result, count)
+            self._finish_group(session_id, group, results)
         elif may_have_run:
-            self._finish_call(
-                session_id,
-                pending,
-                Unknown("the session has expired: the command may or may not have been applied"),
+            failure = Unknown(
+                "the session has expired: the command may or may not have been applied"
             )
+            self._finish_group(session_id, group, _copies_of(failure, count))
         else:
-            # The session expired after an idle hour and never saw this call, so a retry in a new
+            # The session expired after an idle hour and never saw these calls, so a retry in a new
             # session is safe.
             if self._session_id == session_id:
-                self._session_id = None
+                self._session_id, self._calls_in_flight = None, 0
                 self._in_flight.clear()
-            self._queue.append(pending)
+            self._queue += zip(group.bodies, group.callbacks, strict=True)
             self._send_queued()
 
-    def _finish_call(self, session_id: int, pending: PendingCall, result: bytes | NotDone) -> None:
-        """Deliver a call's result, and use the freed window capacity for queued calls."""
-        if session_id == self._session_id:
-            self._in_flight.pop(pending.sequence_number, None)
-        pending.on_result(result)
+    def _finish_group(
+        self, session_id: int, group: _Group, results: Sequence[bytes | NotDone]
+    ) -> None:
+        """Deliver the results of calls, and use the freed window capacity for queued calls."""
+        if session_id == self._session_id and group.sequence_number in self._in_flight:
+            del self._in_flight[group.sequence_number]
+            self._calls_in_flight -= len(results)
+        for on_result, result in zip(group.callbacks, results, strict=True):
+            on_result(result)
         self._send_queued()
 
     def _submit_with_idempotency_key(self, request: Request, on_result: ResultCallback) -> None:
@@ -329,6 +374,14 @@ class CallSubmitter:
             return self._machine.cached_reply(request)
         except KeyError:
             return Unknown(f"the command may have been applied; its retry failed with: {rejection}")
+
+
+def _copies_of(failure: NotDone, count: int) -> list[NotDone]:
+    """Return a failure for each caller, because raising an exception changes its traceback."""
+    copies = [failure.__new__(type(failure), *failure.args) for _ in range(count)]
+    for copy in copies:
+        vars(copy).update(vars(failure))
+    return copies
 
 
 def _ignore_reply(_reply: Reply) -> None:

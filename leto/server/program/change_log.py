@@ -13,6 +13,8 @@ Invariants:
 
 from bisect import bisect_right
 from collections import deque
+from collections.abc import Sequence
+from itertools import count, repeat
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeAlias
 
@@ -98,10 +100,26 @@ class ChangeLog:
 
     def append(self, record: CallRecord) -> None:
         """Add a committed call, and drop the oldest ones if the buffer is full."""
-        records = self._records
-        records.append(record)
+        self._records.append(record)
         self.committed = record.position
         self._size_bytes += len(record.body) + len(record.response)
+        self._drop_excess()
+
+    def append_executed(
+        self, time_ms: int, bodies: Sequence[bytes], responses: Sequence[bytes]
+    ) -> None:
+        """Assign positions to a group of calls that were committed at once, and add them."""
+        index, call_number = self.executed
+        positions = zip(repeat(index), count(call_number + 1))
+        # `tuple.__new__` is three times as fast as the constructor of a named tuple.
+        fields = zip(positions, repeat(time_ms), bodies, responses)
+        self._records.extend(map(tuple.__new__, repeat(CallRecord), fields))
+        self.committed = self.executed = index, call_number + len(bodies)
+        self._size_bytes += sum(map(len, bodies)) + sum(map(len, responses))
+        self._drop_excess()
+
+    def _drop_excess(self) -> None:
+        records = self._records
         while len(records) > CHANGES_MAX or (
             self._size_bytes > CHANGES_BYTES_MAX and len(records) > 1
         ):

@@ -106,6 +106,11 @@ class ResultChecksum:
         if self.current_result_count == 1:
             self.on_check_needed()
 
+    def add_all(self, results: list[bytes]) -> None:
+        """Add the results of several commands, with the same effect as one `add` for each."""
+        self.add(b"".join(results))
+        self.current_result_count += len(results) - 1
+
     def add_error(self, error: Exception) -> None:
         """Add a command's exception to the checksum, and delay reads until it has been compared.
 

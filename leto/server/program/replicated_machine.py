@@ -27,6 +27,7 @@ from typing import Final
 
 from leto.control_commands import DATABASE, LEVEL
 from leto.levels import (
+    GROUPED_CALLS_LEVEL,
     IN_PLACE_ASSIGNMENT_LEVEL,
     NESTED_ROLLBACK_LEVEL,
     PROGRAMS_LEVEL,
@@ -42,12 +43,16 @@ from leto.replicated.state import StateReader, UnknownField, encode_lines, freez
 from leto.resp import Reply, Request
 from leto.server.program.session_machine import (
     CALL,
+    CALL_HEADER,
+    CALLS,
     NAMED,
     SETTLE,
     TEXT_CODEC,
     ProgramTooOld,
     SessionMachine,
+    pack_responses,
 )
+from leto.sessions.client import encode_reply
 from leto.sessions.snapshot import SessionsReader, write_sessions
 
 VERSION: Final = b"VERSION"
@@ -98,6 +103,10 @@ class ReplicatedMachine(SessionMachine):
         """True while a command runs, which must not call another one."""
         return self._context.undo_log.is_open
 
+    @property
+    def accepts_groups(self) -> bool:
+        return self.command_level >= GROUPED_CALLS_LEVEL
+
     def initial_request(self) -> Request | None:
         """Build the VERSION request with the fields' initial values, unless the log has it."""
         if self._context.version:
@@ -118,8 +127,17 @@ class ReplicatedMachine(SessionMachine):
         if self._context.level != self.command_level and command_name != DATABASE:
             # The object is still in the encoding of another level than the log's.
             convert_to_level(self.machine, self.command_level)
-        if self._context.version == 0 and command_name in (CALL, NAMED, SETTLE):
+        if self._context.version == 0 and command_name in (CALL, CALLS, NAMED, SETTLE):
             return NOT_INITIALIZED
+        if command_name == CALLS:
+            session_id, sequence_number, lowest_in_flight = CALL_HEADER.unpack(request[1])
+            reply = self._sessions.perform(
+                session_id,
+                sequence_number,
+                lowest_in_flight,
+                lambda: self._execute_group(request[2:]),
+            )
+            return encode_reply(reply)
         if command_name == VERSION:
             self._raise_version(int(request[1]), list(request[2:]))
             return b""
@@ -134,6 +152,13 @@ class ReplicatedMachine(SessionMachine):
         result = self.commands.perform(body)
         self.result_checksum.add(comparable_outcome(result))
         return result
+
+    def _execute_group(self, bodies: Request) -> bytes:
+        """Execute the calls of a CALLS request, each atomically, and return their responses."""
+        responses = list(map(self.commands.perform, bodies))
+        self.result_checksum.add_all(list(map(comparable_outcome, responses)))
+        self.change_log.append_executed(self.stamp_ms, bodies, responses)
+        return pack_responses(responses)
 
     def _raise_version(self, version: int, state_lines: list[bytes]) -> None:
         """Apply VERSION: raise the program version. The first one also sets the initial state."""

@@ -5,6 +5,8 @@ requests in the log are:
 
     OPEN                        opens a session, and returns a session reply
     CALL header call            executes a call in a session, and returns a session reply
+    CALLS header call ...       executes a group of calls as one command of a session; its result
+                                has their responses (`pack_responses`)
     NAMED key call              executes a call by idempotency key; null if it was cancelled
     SETTLE key                  returns that call's result, or cancels it if it has not run
     COMPARE ..., DIFFER ...     see `consistency_check`
@@ -18,9 +20,10 @@ Invariants:
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from struct import Struct
+from itertools import accumulate, pairwise
+from struct import Struct, pack, unpack_from
 from typing import Any, Final, Protocol
 
 from leto.control_commands import EPOCH
@@ -38,6 +41,7 @@ from leto.steps import Incremental, Steps
 
 OPEN: Final = b"OPEN"
 CALL: Final = b"CALL"
+CALLS: Final = b"CALLS"
 NAMED: Final = b"NAMED"
 SETTLE: Final = b"SETTLE"
 
@@ -116,6 +120,11 @@ class SessionMachine(ProgramMachine, ABC):
         """True while a command runs that must not call another one."""
         return False
 
+    @property
+    def accepts_groups(self) -> bool:
+        """True if the machine executes CALLS, and the log's level allows that request."""
+        return False
+
     def initial_request(self) -> Request | None:
         """Build the request that must precede all calls, or return None if none is missing."""
         return None
@@ -143,20 +152,20 @@ class SessionMachine(ProgramMachine, ABC):
         reply = self._apply(request)
         for observer in self.observers:
             observer.on_applied(request, stamp_ms)
-        self._requests_this_step += 1
+        self._requests_this_step += len(request) - 2 if request[0] == CALLS else 1
         if self._requests_this_step < REQUESTS_PER_STEP:
             return reply
         self._requests_this_step = 0
         return Incremental(_yield_then_return(reply))
 
     def cached_reply(self, request: Request) -> Reply:
-        """Return the stored reply to a CALL, NAMED or SETTLE request that was already applied.
+        """Return the stored reply to an applied CALL, CALLS, NAMED or SETTLE request.
 
         Raises:
             KeyError: This node has no result for the request.
         """
         command_name, header_or_key, *_ = request
-        if command_name == CALL:
+        if command_name in (CALL, CALLS):
             session_id, sequence_number, _lowest_in_flight = CALL_HEADER.unpack(header_or_key)
             result = self._sessions.result_of(session_id, sequence_number)
             return encode_reply(SessionReply(Verdict.DONE, result))
@@ -226,6 +235,17 @@ class SessionMachine(ProgramMachine, ABC):
         self.result_checksum.reset()
         for observer in self.observers:
             observer.on_restored()
+
+
+def pack_responses(responses: Sequence[bytes]) -> bytes:
+    """Encode the result of CALLS: the size of each response, and then the responses."""
+    return b"".join([pack(f">{len(responses)}I", *map(len, responses)), *responses])
+
+
+def unpack_responses(result: bytes, count: int) -> list[bytes]:
+    """Decode the result of a CALLS request with `count` calls."""
+    offsets = accumulate(unpack_from(f">{count}I", result), initial=4 * count)
+    return [result[start:end] for start, end in pairwise(offsets)]
 
 
 def _yield_then_return(reply: Reply) -> Steps[Reply]:

@@ -128,6 +128,18 @@ class Callers:
         submitter = self._submitters.setdefault(
             incarnation, CallSubmitter(incarnation.server.program, replicated)
         )
+        for _ in range(rng.choice((1, 1, 1, 3))):  # calls between two turns form a group
+            self._submit_call(incarnation, replicated, submitter)
+        target.process.deliver(ClockTicked())  # wake the server, so that it sends the calls
+
+    def _submit_call(
+        self,
+        incarnation: ServerIncarnation,
+        replicated: ReplicatedMachine,
+        submitter: CallSubmitter,
+    ) -> None:
+        """Call a random command, in the session or with an idempotency key."""
+        rng = self._rng
         command_name = (
             rng.choice(_COMMANDS) if replicated.command_level >= TAGGED_VALUES_LEVEL else "add"
         )
@@ -144,7 +156,6 @@ class Callers:
             submitter.call_by_name(token, call, on_result)
         else:
             submitter.call(call, on_result)
-        target.process.deliver(ClockTicked())  # wake the server, so that it sends the call
 
     def _on_result(self, token: str, result: bytes | NotDone) -> None:
         """Record a call's outcome. A command that raised an exception counts as rejected."""

@@ -5,14 +5,16 @@ import random
 import attrs
 import pytest
 
+from leto.control_commands import level_command
 from leto.replicated import Machine, command
 from leto.resp import OK
 from leto.server.log import errors
-from leto.server.program import GivenUp, Refused, Unknown
+from leto.server.program import GivenUp, NotLeader, Refused, Unknown
 from leto.server.program.calls import CallSubmitter
 from leto.server.program.replicated_machine import VERSION, ReplicatedMachine
 from leto.server.world import ClockTicked, DiskSpaceMeasured, Port
-from leto.sessions.table import SESSION_TTL_MS
+from leto.sessions.table import COMMANDS_IN_FLIGHT_MAX, SESSION_TTL_MS
+from leto.steps import run_to_end
 
 from ..conftest import QUICK  # noqa: TID252 - the world of these tests
 
@@ -283,3 +285,93 @@ def test_a_call_by_name_is_known_to_the_next_life_and_can_be_given_up(world, off
     world.run(100)
     assert [GivenUp, GivenUp] == [type(one.told[-1]), type(other.told[-1])]
     assert 1 == one.tally.total
+
+
+class Divider(Machine):
+    last: int = 0
+
+    @command
+    def divide(self, divisor: int, _padding: str = "") -> int:
+        self.last = divisor
+        return 60 // divisor
+
+
+class ManualLog:
+    """A log of one node, which runs scheduled work and applies requests when it is told to."""
+
+    program_versions = {}  # noqa: RUF012
+
+    def __init__(self, level):
+        self.machine = ReplicatedMachine(Divider())
+        self.machine.begin(level_command(level), 1)
+        self.machine.begin(self.machine.initial_request(), 1)
+        self.submitter = CallSubmitter(self, self.machine)
+        self.work, self.requests, self.told = [], [], []
+
+    def schedule(self, work):
+        self.work.append(work)
+
+    def submit_request(self, request, on_reply):
+        self.requests.append((request, on_reply))
+
+    def call(self, *argument_lists):
+        """Make the calls in one turn, and open the session."""
+        for arguments in argument_lists:
+            call = self.machine.commands.build_call("divide", arguments, {})
+            self.submitter.call(call, self.told.append)
+        self.work.pop()()
+        self.apply_next()
+
+    def apply_next(self, reply=None):
+        request, on_reply = self.requests.pop(0)
+        own_reply = run_to_end(self.machine.begin(request, 1))
+        on_reply(reply or own_reply)
+
+    @property
+    def group_sizes(self):
+        return [len(request) - 2 for request, _ in self.requests]
+
+
+@pytest.mark.parametrize("level, sizes", [(7, [1, 1, 1]), (8, [3])])
+def test_calls_of_one_turn_share_a_request_once_all_nodes_know_that(level, sizes):
+    log = ManualLog(level)
+
+    log.call((2,), (3,), (0,))
+
+    assert sizes == log.group_sizes
+
+
+def test_a_repeated_group_runs_once_and_each_of_its_calls_succeeds_or_fails_alone():
+    log = ManualLog(8)
+    log.call((2,), (3,), (0,))
+
+    log.apply_next(errors.UNKNOWN)
+    log.apply_next()
+
+    assert [b"[30]", b"[20]"] == log.told[:2]
+    assert log.machine.commands.is_failure(log.told[2])
+    assert (3, 3) == (log.machine.machine.last, log.machine.result_checksum.current_result_count)
+    index, last_number = log.machine.change_log.committed
+    assert b"[20]" == log.machine.change_log.first_after((index, last_number - 2)).response
+
+
+def test_each_caller_of_a_rejected_group_gets_an_exception_of_its_own():
+    log = ManualLog(8)
+    log.call((2,), (3,))
+
+    log.requests[0][1](errors.NO_LEADER)
+
+    first, second = log.told
+    assert first is not second
+    assert (NotLeader, None, "no leader is known") == (type(second), second.leader, str(second))
+
+
+def test_groups_and_the_calls_in_flight_are_bounded():
+    log = ManualLog(8)
+
+    log.call((1,), (1, "x" * 100_000), *[(1,)] * COMMANDS_IN_FLIGHT_MAX)
+
+    assert ([1, 1, 100], COMMANDS_IN_FLIGHT_MAX) == (log.group_sizes[:3], sum(log.group_sizes))
+    while log.requests:
+        log.apply_next()
+    assert COMMANDS_IN_FLIGHT_MAX + 2 == len(log.told)
