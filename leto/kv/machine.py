@@ -40,7 +40,7 @@ from leto.kv.events import KeyspaceEvents
 from leto.kv.lua import Sandbox
 from leto.kv.lua.engines import ScriptMode
 from leto.kv.lua.functions import Libraries
-from leto.kv.lua.scripts import AsUser, DenyGrowth, Execute, Scripts
+from leto.kv.lua.scripts import AsUser, DenyGrowth, Execute, PausesNeeded, Scripts
 from leto.kv.requests import chunked
 from leto.kv.requests.blocking import BlockingCommand, parse_blocking
 from leto.kv.requests.classify import runs_script
@@ -504,17 +504,12 @@ class KeyValueMachine(KeyValueState):
         keyspace = self._databases[db_index]
         if request[0] == WATCH:
             return read_watch_tokens(keyspace, request[1:])
-        username, request = username_in_envelope(request), unwrap_envelope(request)
+        prefixed_request, request = request, unwrap_envelope(request)
         command = command_for(request)
         if isinstance(command, ErrorReply):
             return command
         if command.group == "scripting":
-            execute = self._restricted_to_shard(partial(self._read_to_end, unix_ms))
-            if username is not None:
-                user = self.users[username] or User()
-                on_denial = self._databases.on_script_denial
-                execute = self._restricted_to_user(execute, username, user, on_denial)
-            return self._run_script(db_index, command, request, unix_ms, execute, ScriptMode.READ)
+            return self._read_script(db_index, command, prefixed_request, unix_ms)
         assert command.kind_of(request) is Kind.READ, _NOT_A_READ_MESSAGE
         if command.function is not None:
             return chunked.execute(command, keyspace, request, unix_ms)
@@ -522,8 +517,27 @@ class KeyValueMachine(KeyValueState):
         assert command.random_function is not None, "the only remaining reads are random ones"
         return command.random_function(keyspace, request, self._read_prng)
 
+    def _read_script(
+        self, db_index: int, command: Command, prefixed_request: Request, unix_ms: int
+    ) -> Reply | Incremental[Reply]:
+        """Run a read-only script. If it calls very many commands, run it again on a view."""
+        execute = self._restricted_to_shard(partial(self._read_to_end, unix_ms))
+        username = username_in_envelope(prefixed_request)
+        if username is not None:
+            user = self.users[username] or User()
+            on_denial = self._databases.on_script_denial
+            execute = self._restricted_to_user(execute, username, user, on_denial)
+        request = unwrap_envelope(prefixed_request)
+        try:
+            return self._run_script(db_index, command, request, unix_ms, execute, ScriptMode.READ)
+        except PausesNeeded:
+            read = self._freeze_for_reads(unix_ms)
+            return Incremental(_read_after_yield(read, in_database(db_index, prefixed_request)))
+
     def _read_to_end(self, unix_ms: int, db_index: int, request: Request) -> Reply:
         """Execute a command of a read-only script without pausing, and return its reply."""
+        if self.meter.temporary_bytes_left is None and self._databases.is_view:
+            self.meter.temporary_bytes_left = self.read_bytes_max  # `begin_read` has returned
         return run_to_end(call_or_error_reply(self._read, db_index, request, unix_ms))
 
     def read_must_wait(self, request: Request, stamp_ms: int) -> bool:
@@ -613,6 +627,13 @@ def _after_yield(reply: Reply) -> Steps[Reply]:
     """Pause for one step, then return `reply`."""
     yield
     return reply
+
+
+def _read_after_yield(read: Read, request: Request) -> Steps[Reply]:
+    """Pause for one step, then execute a read to its end."""
+    yield
+    result = read(request)
+    return (yield from result.steps) if isinstance(result, Incremental) else result
 
 
 def _execute_if_local(

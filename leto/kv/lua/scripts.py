@@ -29,7 +29,7 @@ from leto.kv.lua import SCRIPT_FLAGS, LimitExceeded, Sandbox, ScriptResult, lega
 from leto.kv.lua.compiler import CompiledScript, sha1_hex
 from leto.kv.lua.engines import LUA51, LUAJIT, ScriptMode
 from leto.kv.lua.interpreter import Invocation, ScriptHost
-from leto.kv.lua.limits import MEMORY_BYTES_MAX, TOO_MANY_COLLISIONS
+from leto.kv.lua.limits import MEMORY_BYTES_MAX, STEPS_MAX, TOO_MANY_COLLISIONS, TOO_MANY_STEPS
 from leto.kv.lua.sandbox import SCRIPT_CHUNK_NAME, strip_shebang
 from leto.kv.lua.script_cache import SourceCache
 from leto.kv.requests.blocking import may_block
@@ -203,6 +203,11 @@ def _finish_in_steps(record: ScriptRecord, steps: Steps[ScriptResult]) -> Steps[
     return _record_result(record, (yield from steps))
 
 
+def _finish_read(steps: Steps[ScriptResult]) -> Steps[Reply]:
+    """Run a paused read-only script to its end, and convert its result to a reply."""
+    return _to_reply((yield from steps))
+
+
 def _reply_after_yield(reply: Reply) -> Steps[Reply]:
     """Return `reply` after one empty step, which lets the server handle other clients first."""
     yield
@@ -315,6 +320,13 @@ class AsUser:
         return denial.error_in_script(self.username)
 
 
+class PausesNeeded(Exception):
+    """The signal that a read-only script calls too many commands to run without pausing.
+
+    The caller starts the script again on a view of the data, where it may pause.
+    """
+
+
 class ScriptContext(ScriptHost):
     """The environment of one run of a script or function, which executes its `redis.call`s.
     It tracks the selected database, checks each command, and counts its cost in steps.
@@ -330,9 +342,9 @@ class ScriptContext(ScriptHost):
         *,
         may_write: bool,
     ) -> None:
-        """Allow the script to pause for other clients only if the leader's record of it says so."""
+        """Allow the script to pause for other clients on a view, or if its record says so."""
         record = databases.script_record
-        super().__init__(may_pause=record is not None and record.may_pause)
+        super().__init__(may_pause=databases.is_view if record is None else record.may_pause)
         self._databases = databases
         self._db_index = db_index
         self._stamp_ms = stamp_ms
@@ -352,6 +364,9 @@ class ScriptContext(ScriptHost):
         Args:
             sandbox: The sandbox in which the script runs.
             invocation: What to run, and with which arguments.
+
+        Raises:
+            PausesNeeded: A read-only script has reached the step limit mostly by its commands.
         """
         record = self._databases.script_record
         # There is a record only while the leader runs the script on a fork.
@@ -367,10 +382,14 @@ class ScriptContext(ScriptHost):
                     undo_log.undo()
             return _to_reply(result)
         initial_db_index = self._db_index  # the script may select another database
-        result = run_to_end(sandbox.run(invocation, self, LUA51))
+        result = sandbox.run(invocation, self, LUA51)
         if result is TOO_MANY_COLLISIONS:
             self._db_index = initial_db_index
-            result = run_to_end(sandbox.run(invocation, self, LUAJIT))
+            result = sandbox.run(invocation, self, LUAJIT)
+        if isinstance(result, Incremental):
+            return Incremental(_finish_read(result.steps))
+        if result is TOO_MANY_STEPS and self._steps > STEPS_MAX // 2 and not self.may_pause:
+            raise PausesNeeded
         sandbox.add_steps(self._steps)
         return _to_reply(result)
 

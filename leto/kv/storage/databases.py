@@ -161,6 +161,7 @@ class Databases:
         self.on_script_denial: DenialHook | None = None
         # The running script's writes; only on a fork.
         self.script_record: ScriptRecord | None = None
+        self.is_view = False  # nothing changes a view, so a script that reads one may pause
         self.on_flush: FlushHook = lambda _command, _key_count: None
 
     def __getitem__(self, db_index: int) -> Keyspace:
@@ -201,7 +202,9 @@ class Databases:
 
     def view(self) -> "Databases":
         """Return a copy-on-write copy for reading, which later changes do not affect."""
-        return self._copy(Keyspace.view, self.meter.copy())
+        view = self._copy(Keyspace.view, self.meter.copy())
+        view.is_view = True
+        return view
 
     def _copy(
         self, copy_keyspace: Callable[[Keyspace], Keyspace], meter: ResourceMeter

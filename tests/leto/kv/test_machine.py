@@ -11,6 +11,7 @@ from leto.kv.machine import KeyValueMachine
 from leto.machine import SnapshotUnreadable
 from leto.resp import OK, ErrorReply, Request
 from leto.sessions import SESSION_TTL_MS
+from leto.steps import run_steps
 
 
 @pytest.fixture
@@ -282,6 +283,20 @@ def test_an_unbalanced_group_read_gets_the_text_of_its_level(level, name):
     error = machine.apply(tuple(b"XREADGROUP GROUP g c STREAMS a b 0".split()), 1_000)
 
     assert error.message.startswith(f"ERR Unbalanced {name} list of streams: ")
+
+
+def test_a_read_only_script_with_very_many_commands_pauses_and_sees_one_state():
+    machine = KeyValueMachine()
+    machine.apply((b"SET", b"a", b"1"), 1_000)
+    script = b"local sum = 0 for i = 1, 60000 do sum = sum + redis.call('GET', 'a') end return sum"
+
+    steps = machine.begin_read((b"EVAL_RO", script, b"0"), 1_000).steps
+    for _ in range(5):
+        next(steps)
+        machine.apply((b"INCR", b"a"), 1_000)
+        assert 7 == machine.read((b"EVAL_RO", b"return 7", b"0"), 1_000)
+
+    assert 60_000 == run_steps(steps)
 
 
 def test_a_new_command_of_leto_must_declare_its_level():
