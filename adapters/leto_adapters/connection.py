@@ -12,7 +12,7 @@ actions on a connection that is not open are ignored, and a write error aborts t
 import asyncio
 import socket
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from contextlib import suppress
 from typing import Final, TypeAlias, cast
 
@@ -51,6 +51,12 @@ SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
 # After a read of this size, yield to other connections: uvloop would do up to 32 reads in a row.
 LARGE_READ_BYTES: Final = 128 << 10
 
+# With many clients, the reads of each start small, and double while it has more to send. Otherwise
+# a thousand clients could deliver `READ_BYTES_MAX` each before the server could pause any of them.
+_READ_BYTES_OF_ALL: Final = 16 << 20  # shared equally; no client starts with less than the minimum
+_READ_BYTES_MIN: Final = 16 << 10
+READ_BYTES_MAX: Final = 256 << 10
+
 # Larger output is sent in chunks, because encrypting it all at once would block the event loop.
 LARGE_OUTPUT_BYTES: Final = 1 << 20
 
@@ -71,6 +77,7 @@ class Connection(asyncio.Protocol):
         "_pending_output",
         "_post_event",
         "id",
+        "read_bytes_max",
         "transport",
     )
 
@@ -102,6 +109,7 @@ class Connection(asyncio.Protocol):
         self._has_input_ended = False
         self._is_lingering = False
         self._is_paused = False  # whether the server has paused reading
+        self.read_bytes_max = _READ_BYTES_MIN  # see `ReadLimiter`
         self._pending_output: deque[memoryview] = deque()  # unsent chunks of large output
 
     @property
@@ -125,10 +133,14 @@ class Connection(asyncio.Protocol):
 
         The pause lets other connections run, and gives the server time to apply backpressure.
         """
-        if len(data) >= LARGE_READ_BYTES and self._is_open:
-            self.transport.pause_reading()
-            asyncio.get_running_loop().call_soon(self._resume_reading)
+        if len(data) >= LARGE_READ_BYTES:
+            self._pause_for_one_iteration()
         self._post_event(BytesReceived(self.id, data))
+
+    def on_read_limit_reached(self, size_bytes: int) -> None:
+        """Allow a larger read, but only after the server has seen this one."""
+        self.read_bytes_max = min(2 * size_bytes, READ_BYTES_MAX)
+        self._pause_for_one_iteration()
 
     def eof_received(self) -> bool:
         """Handle a half-close: keep a client's connection open for replies, and close others."""
@@ -185,6 +197,7 @@ class Connection(asyncio.Protocol):
         match action:
             case PauseReading() if self._is_open:
                 self._is_paused = True
+                self.read_bytes_max = _READ_BYTES_MIN
                 self.transport.pause_reading()
             case ResumeReading():
                 self._is_paused = False
@@ -248,6 +261,11 @@ class Connection(asyncio.Protocol):
         except OSError:
             self.transport.abort()
 
+    def _pause_for_one_iteration(self) -> None:
+        if self._is_open:
+            self.transport.pause_reading()
+            asyncio.get_running_loop().call_soon(self._resume_reading)
+
     def _resume_reading(self) -> None:
         """Resume reading, unless the server has paused it for backpressure or it is closing."""
         if not self._is_paused and self._is_open:
@@ -263,6 +281,63 @@ class Connection(asyncio.Protocol):
             return f"{local_name}:0"
         address = cast("SocketAddress | None", self.transport.get_extra_info(info_name))
         return str(Address(host_of(address), address[1])) if address else "unknown:0"
+
+
+class ReadLimiter(asyncio.BufferedProtocol):
+    """A layer directly above a client's socket, which limits the size of each read.
+
+    Args:
+        protocol: Receives all events: the connection itself, or the TLS layer below it.
+        connection: Decides the size of the next read.
+        buffer: Has `READ_BYTES_MAX` bytes. All connections of one event loop can share it.
+        connections: All open connections. The fewer there are, the more each may read at once.
+    """
+
+    __slots__ = ("_buffer", "_connection", "_connections", "_protocol", "_size")
+
+    def __init__(
+        self,
+        protocol: asyncio.Protocol,
+        connection: Connection,
+        buffer: memoryview,
+        connections: Sized,
+    ) -> None:
+        self._protocol = protocol
+        self._connection = connection
+        self._buffer = buffer
+        self._connections = connections
+        self._size = 0  # of the buffer for the current read
+
+    def get_buffer(self, _sizehint: int) -> memoryview:
+        """Return the buffer for the next read."""
+        share = _READ_BYTES_OF_ALL // (len(self._connections) or 1)
+        if share >= READ_BYTES_MAX:
+            self._size = READ_BYTES_MAX
+            return self._buffer
+        self._size = max(share, self._connection.read_bytes_max)
+        return self._buffer[: self._size]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        """Pass on a copy of the bytes that were read."""
+        if nbytes == self._size:
+            self._connection.on_read_limit_reached(nbytes)
+        self._protocol.data_received(self._buffer[:nbytes].tobytes())
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Pass the transport on."""
+        self._protocol.connection_made(transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Pass the end of the connection on."""
+        self._protocol.connection_lost(exc)
+
+    def eof_received(self) -> bool | None:
+        """Pass a half-close on, and return whether to stay open for writing."""
+        return self._protocol.eof_received()
+
+    def resume_writing(self) -> None:
+        """Pass on that the write buffer has drained."""
+        self._protocol.resume_writing()
 
 
 def _enable_keepalive(sock: socket.socket, idle_s: int) -> None:

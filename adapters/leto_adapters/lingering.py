@@ -26,14 +26,14 @@ class Lingering(asyncio.Protocol):
         self._transport = transport
         self._on_closed = on_closed
         self._has_received_data = False
+        transport.pause_reading()  # uvloop chooses how to call the protocol when reading starts
         transport.set_protocol(self)
         try:
             transport.write_eof()
         except OSError:  # the client has disconnected
             transport.abort()
             return
-        if not transport.is_reading():
-            transport.resume_reading()
+        transport.resume_reading()
         self._close_when_quiet(_QUIET_PERIODS_MAX)
 
     def data_received(self, _data: bytes) -> None:

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 import attrs
 
 from leto.raft import Config
-from leto.server import InvalidSettings, Limits, ReadMode, Settings, WriteMode
+from leto.server import InvalidSettings, Limits, OverloadPolicy, ReadMode, Settings, WriteMode
 from leto.server.addresses import Address, parse_partial_address
 from leto.server.settings import CLIENT_PORT, DEFAULT_RAFT_CONFIG, PEER_PORT
 from leto_adapters.certificates import AuthClients, TlsFiles
@@ -267,6 +267,7 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
         idle_client_s=-(-idle_us // 1_000_000),
         leader_wait_us=leader_wait_us,
         memory_max_bytes=memory_max_bytes,
+        overload_policy=_parse_choice(flags, "overload-policy", OverloadPolicy),
     )
 
 

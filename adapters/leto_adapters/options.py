@@ -115,6 +115,11 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
             " percentage of the memory",
             "25%",
         ),
+        Flag(
+            "overload-policy",
+            "what happens to a request that waits four seconds behind other work: reject or wait",
+            "reject",
+        ),
         Flag("diskreserve", "disk space that writes must leave free, such as 512mb", "64mb"),
         Flag(
             "timeout", "close connections that are idle for this long, such as 5min; 0: never", "0"

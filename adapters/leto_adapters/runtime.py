@@ -43,7 +43,7 @@ from leto.server.world import (
 )
 from leto_adapters import logs
 from leto_adapters.certificates import Tls
-from leto_adapters.connection import Connection, OpenedCallback
+from leto_adapters.connection import READ_BYTES_MAX, Connection, OpenedCallback, ReadLimiter
 from leto_adapters.dialer import CannotConnect, connect
 from leto_adapters.directory import DataDirectory
 from leto_adapters.listening import BACKLOG
@@ -92,6 +92,7 @@ class Runtime:
         self._stop_future: asyncio.Future[Stop] = self._loop.create_future()
         self._connections: dict[ConnectionId, Connection] = {}
         self._lingering: set[ConnectionId] = set()
+        self._read_buffer = memoryview(bytearray(READ_BYTES_MAX))
         self._keepalive_s = KEEPALIVE_S
         self._connection_ended = asyncio.Event()
         self._has_closed = False
@@ -175,7 +176,7 @@ class Runtime:
 
     def _protocol_factory(
         self, port: Port, *, is_unix_socket: bool
-    ) -> Callable[[], asyncio.Protocol]:
+    ) -> Callable[[], asyncio.BaseProtocol]:
         """Return the factory of asyncio protocols for connections accepted on `port`.
 
         As in Redis, a Unix socket never uses TLS. The permissions of its file protect it.
@@ -192,13 +193,19 @@ class Runtime:
             if self._has_closed:  # accepted just as the listeners were closing
                 connection.close(abort=True)
 
-        def accept() -> Connection:
+        def accept() -> asyncio.BaseProtocol:
             """Create the protocol object for a connection that has just been accepted."""
-            return self._new_connection(on_opened, is_client=port is Port.CLIENT)
+            connection = self._new_connection(on_opened, is_client=port is Port.CLIENT)
+            protocol = (
+                connection
+                if tls is None
+                else AcceptedStream(connection, tls, port, self._handshakes)
+            )
+            if port is Port.CLIENT:
+                return ReadLimiter(protocol, connection, self._read_buffer, self._connections)
+            return protocol
 
-        if tls is None:
-            return accept
-        return lambda: AcceptedStream(accept(), tls, port, self._handshakes)
+        return accept
 
     def _new_connection(self, on_opened: OpenedCallback, *, is_client: bool = False) -> Connection:
         """Create a `Connection` with a new id, whose events go to the program.

@@ -26,8 +26,8 @@ Invariants:
     3. A script that exceeds a limit, or is rejected because memory or a disk is full, changes no
        key. A session does not remember such a rejection, so the client can repeat the script.
     4. Rollbacks replay each request of an entry at most twice, so their total work is linear.
-    5. A request is postponed to a later entry only if earlier scripts have used space in this one,
-       so every entry makes progress. A postponed request changes nothing.
+    5. A request is postponed to a later entry only if earlier ones have used space or time in this
+       one, so every entry makes progress. A postponed request changes nothing.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ from leto.resp import RESP3, ErrorReply, Reply, Request, encode_reply, encode_re
 from leto.steps import Incremental, Steps, run_steps
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from leto.kv.machine import KeyValueMachine
 
@@ -103,6 +103,7 @@ class ScriptEffects:
         self._stamp_ms = stamp_ms
         self._bytes_max = self._entry_bytes_left = bytes_max
         self.is_partial = False  # the last call of `rewrite_requests` has postponed requests
+        self.current_request: Request = ()
         self._may_postpone = False  # applies to the current request
         self._steps = 0  # work since the last yield
         self._fork = machine.fork()
@@ -125,6 +126,7 @@ class ScriptEffects:
         *,
         may_reject: bool = True,
         may_postpone: bool = False,
+        is_out_of_time: Callable[[], bool] | None = None,
     ) -> Steps[list[Request]]:
         """Run requests on the fork, and return them with each script replaced by its effects.
 
@@ -133,7 +135,8 @@ class ScriptEffects:
         so would apply its own copy. They then get no trials.
 
         With `may_postpone`, a script for which earlier ones have left too little space does not
-        fail. The result ends before it or its transaction, and `is_partial` is set.
+        fail. The result ends before it or its transaction, and `is_partial` is set. The same
+        happens after the first request once `is_out_of_time` returns True.
 
         A *trial* is a dry run on the fork (a temporary copy of the machine) that rejects a request
         if it needs too much memory. `growth_error` is given while memory or a disk is full.
@@ -142,6 +145,10 @@ class ScriptEffects:
         may_postpone = may_postpone and self._machine.command_level >= PARTIAL_BATCHES_LEVEL
         rewritten: list[Request] = []
         for request in requests:
+            if rewritten and may_postpone and is_out_of_time is not None and is_out_of_time():
+                self.is_partial = True
+                break
+            self.current_request = request
             self._guard.reset_reply_budget()
             self._may_postpone = may_postpone and self._entry_bytes_left < self._bytes_max
             resolved = yield from self._rewrite_request(request, growth_error)

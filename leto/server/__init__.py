@@ -20,16 +20,32 @@ from leto.lazy_imports import lazy_attributes
 
 if TYPE_CHECKING:
     from leto.server.server import Server
-    from leto.server.settings import InvalidSettings, Limits, ReadMode, Settings, WriteMode
+    from leto.server.settings import (
+        InvalidSettings,
+        Limits,
+        OverloadPolicy,
+        ReadMode,
+        Settings,
+        WriteMode,
+    )
 else:
     __getattr__ = lazy_attributes(
         globals(),
         Server="leto.server.server:Server",
         InvalidSettings="leto.server.settings:InvalidSettings",
         Limits="leto.server.settings:Limits",
+        OverloadPolicy="leto.server.settings:OverloadPolicy",
         ReadMode="leto.server.settings:ReadMode",
         Settings="leto.server.settings:Settings",
         WriteMode="leto.server.settings:WriteMode",
     )
 
-__all__ = ["InvalidSettings", "Limits", "ReadMode", "Server", "Settings", "WriteMode"]
+__all__ = [
+    "InvalidSettings",
+    "Limits",
+    "OverloadPolicy",
+    "ReadMode",
+    "Server",
+    "Settings",
+    "WriteMode",
+]

@@ -234,7 +234,7 @@ class ServerLoop(LogListener):
             self._member.repairer.on_files_deleted(deleted)
 
     def _on_disk_measured(self, free_bytes: int) -> None:
-        """Record the free disk space, and request a snapshot if one is wanted and Raft is idle.
+        """Record the free disk space, and request a snapshot if one is wanted.
 
         A snapshot frees disk space by making the log files obsolete. `disk_space.update` returns
         whether the set of writes that the disk has space for has changed.
@@ -249,11 +249,20 @@ class ServerLoop(LogListener):
         raft = member.raft_driver.status
         is_idle = not storage.is_taking_snapshot and raft.last_applied == raft.last_log.index
         self._frontend.on_disk_measured()
-        if is_idle and (
+        wants_space = is_idle and (
             disk_space.wants_snapshot(storage.freed_by_snapshot_bytes)
             or self._frontend.wants_snapshot()
-        ):
+        )
+        if wants_space or self._would_restart_be_slow(member):
             member.raft_driver.request_snapshot(lambda _outcome: None)
+
+    def _would_restart_be_slow(self, member: LocalMember) -> bool:
+        """Return whether the entries since the last snapshot took much longer than one takes."""
+        storage, limits = member.storage, self.settings.limits
+        if storage.is_taking_snapshot or as_machine_files(self._log.machine) is not None:
+            return False  # a machine on disk does not apply its entries again
+        chunk_count = storage.next_snapshot_bytes // limits.snapshot_chunk_bytes
+        return self._log.overload.claim_snapshot(chunk_count * limits.snapshot_chunk_interval_us)
 
     def _on_boot_finished(self, opened: Opened, identity: NodeIdentity) -> None:
         """Start serving with the recovered log.

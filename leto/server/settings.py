@@ -71,6 +71,19 @@ class WriteMode(Enum):
     FORWARD = "forward"
 
 
+class OverloadPolicy(Enum):
+    """What happens to a request that waits behind other work until its deadline.
+
+    Attributes:
+        REJECT: It gets an error. If it has not been proposed yet, it is never executed.
+        WAIT: It waits for its real reply, as in Redis, while the node makes progress and knows a
+            leader.
+    """
+
+    REJECT = "reject"
+    WAIT = "wait"
+
+
 @attrs.frozen(kw_only=True)
 class Limits:
     """The size limits and timeouts of a node.
@@ -78,6 +91,7 @@ class Limits:
     Attributes:
         reply_within_us: The deadline for replying to a request. The default is below redis-py's
             timeout of five seconds.
+        overload_policy: Whether that deadline also holds while the node is busy with other work.
         leader_wait_us: How long a request that needs a leader waits while there is none.
         stop_within_us: How long a graceful shutdown waits for requests in flight.
         clients_max: The maximum number of clients (Redis's maxclients).
@@ -92,6 +106,8 @@ class Limits:
         pipeline_commands_max: The number of pending commands at which the node stops reading from a
             connection (backpressure).
         pipeline_bytes_max: The size of pending commands at which it does so.
+        pending_bytes_max: The memory of the pipelined commands of all connections together, above
+            which each connection is held to an equal share.
         bulk_bytes_max: The maximum size of one argument (Redis's proto-max-bulk-len, which is 512
             MiB there).
         request_bytes_max: The maximum size of any command.
@@ -124,6 +140,7 @@ class Limits:
     """
 
     reply_within_us: int = 4_000_000
+    overload_policy: OverloadPolicy = OverloadPolicy.REJECT
     leader_wait_us: int = 3_000_000
     stop_within_us: int = 1_000_000
 
@@ -137,6 +154,7 @@ class Limits:
 
     pipeline_commands_max: int = 1024
     pipeline_bytes_max: int = 8 * MIB
+    pending_bytes_max: int = 16 * MIB
     bulk_bytes_max: int = 64 * MIB
     request_bytes_max: int = 64 * MIB
     write_bytes_max: int = 32 * MIB

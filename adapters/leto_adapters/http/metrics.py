@@ -42,6 +42,7 @@ _GAUGES: Final = {
     "leto_disk_stall_seconds": "How long the oldest unfinished disk operation has been pending",
     "leto_repairs": "Automatic repairs of the node's data directory since it was created",
     "leto_last_repair_timestamp_seconds": "Unix time at which the last automatic repair began",
+    "leto_overloaded": "1 if requests have recently waited for more than a second behind other work",
     "leto_lag_seconds": "Age of the oldest committed log entry that the node has not applied",
     "leto_leader": "1 if the node is the leader",
     "leto_has_leader": "1 if the node knows the current leader",
@@ -201,6 +202,7 @@ def _gauge_values(
     last_repair = server.repair_state.last
     yield "leto_repairs", server.repair_state.count
     yield "leto_last_repair_timestamp_seconds", last_repair.unix_ms / 1000 if last_repair else None
+    yield "leto_overloaded", server.admission.overload.is_overloaded
     yield "leto_clients", len(server.clients)
     yield "leto_keys", server.key_count
     yield "leto_data_bytes", server.machine.memory_bytes

@@ -145,6 +145,17 @@ def _check_admission(server: ServerStatus) -> Iterator[Condition]:
         )
 
 
+def _check_overload(server: ServerStatus) -> Iterator[Condition]:
+    """Check that requests do not wait long behind other work."""
+    overload = server.admission.overload
+    if overload.is_overloaded:
+        yield Condition(
+            "overloaded",
+            Severity.PROBLEM,
+            f"{server.settings.name} is overloaded: {overload.cause}. Send fewer or faster commands",
+        )
+
+
 def _check_certificate(server: ServerStatus) -> Iterator[Condition]:
     """Check that no certificate in this node's chain expires soon."""
     days_left = certificate_days_left(server)
@@ -227,6 +238,7 @@ _NODE_CHECKS: Final[tuple[Callable[[ServerStatus], Iterator[Condition]], ...]] =
     _check_disk_progress,
     _check_disk_space,
     _check_admission,
+    _check_overload,
     _check_certificate,
     _check_archive,
     _check_clock,
@@ -282,11 +294,15 @@ def _check_own_lag(server: ServerStatus, cluster_view: ClusterView) -> Iterator[
     if (raft.lag > LAG_MAX or lag_us >= STALL_US) and not server.admission.is_disk_full_follower:
         leader_name = "" if raft.role is RoleName.LEADER else cluster_view.leader_name
         link_hint = f" and its link to {leader_name}" if leader_name else ""
+        cause = (
+            f", because {server.admission.overload.cause}"
+            if server.admission.overload.is_overloaded
+            else f". If it does not catch up, check its disk{link_hint}"
+        )
         yield Condition(
             "behind",
             Severity.NOT_SERVING,
-            f"{server.settings.name} is {_format_lag(raft.lag, lag_us)} behind. If it does not catch"
-            f" up, check its disk{link_hint}",
+            f"{server.settings.name} is {_format_lag(raft.lag, lag_us)} behind{cause}",
         )
 
 

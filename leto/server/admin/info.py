@@ -364,6 +364,8 @@ def _stats_fields(server: ServerStatus) -> InfoFields:
     yield "rejected_connections", server.clients.statistics.rejected_count
     yield "evicted_keys", server.evicted_key_count
     yield "evicted_clients", server.clients.memory_rejection_count
+    yield "overloaded", int(server.admission.overload.is_overloaded)
+    yield "overload_rejected_commands", server.admission.overload.rejected_count
     for reason, field_name in _DENIAL_FIELDS.items():
         yield field_name, server.access_control.denial_counts[reason]
     for kind, field_name in _SUBSCRIPTION_FIELDS.items():

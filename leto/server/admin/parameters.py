@@ -25,6 +25,7 @@ from leto.kv.generic.glob import PATTERNS_BYTES_MAX, filter_by_glob
 from leto.levels import EVICTION_LEVEL
 from leto.resp import ErrorReply, MapReply, Reply, Request, parse_integer
 from leto.server.admin.status import ServerStatus
+from leto.server.settings import OverloadPolicy
 from leto.server.world import KeepAlive
 
 CROSS_SHARD_COMMANDS: Final = b"cross-shard-commands"
@@ -33,6 +34,9 @@ CROSS_SHARD_COMMANDS: Final = b"cross-shard-commands"
 _STORED_PARAMETERS: Final = (CROSS_SHARD_COMMANDS, *EVICTION_DEFAULTS)  # only in the state machine
 _KEYSPACE_EVENTS: Final = b"notify-keyspace-events"
 _MAXMEMORY: Final = b"maxmemory"
+_OVERLOAD_POLICY: Final = b"overload-policy"
+_OVERLOAD_POLICIES: Final = {policy.value.encode(): policy for policy in OverloadPolicy}
+_CLUSTER_WIDE: Final = (_KEYSPACE_EVENTS, _MAXMEMORY, _OVERLOAD_POLICY)
 _AUTO: Final = b"auto"  # each node derives `maxmemory` from its available memory
 _MIN_REPLICAS: Final = b"min-replicas-to-write"
 _REPLICATION_SIZE_PARAMETERS: Final = frozenset({b"repl-backlog-size"})
@@ -126,6 +130,7 @@ class ConfigChanges:
     """The validated changes of one CONFIG SET."""
 
     keyspace_events: str | None = None  # the new classes of keyspace events, if they change
+    overload_policy: OverloadPolicy | None = None  # the new policy, if it changes
     # New values, by the name of the field in `RuntimeConfig`.
     numeric_values: dict[str, int] = attrs.field(factory=dict[str, int])
     derives_memory_max: bool = False  # `maxmemory` was set to `auto`
@@ -136,7 +141,7 @@ class ConfigChanges:
     @property
     def must_persist(self) -> bool:
         """True if the changes must go through the log; tuning parameters may be lost on restart."""
-        return not {_KEYSPACE_EVENTS, _MAXMEMORY, *_STORED_PARAMETERS}.isdisjoint(self.cluster_wide)
+        return not {*_CLUSTER_WIDE, *_STORED_PARAMETERS}.isdisjoint(self.cluster_wide)
 
     def apply(self, status: ServerStatus) -> None:
         """Apply the new values to this node's runtime configuration.
@@ -147,6 +152,8 @@ class ConfigChanges:
         runtime_config = status.runtime_config
         if self.keyspace_events is not None:
             runtime_config.keyspace_events = self.keyspace_events
+        if self.overload_policy is not None:
+            status.admission.overload.policy = self.overload_policy
         if (
             self.numeric_values.get("keepalive_s", runtime_config.keepalive_s)
             != runtime_config.keepalive_s
@@ -200,6 +207,10 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
             if events is None:
                 return _config_set_error(display_name, _INVALID_EVENT_CLASS)
             changes = attrs.evolve(changes, keyspace_events=events)
+        elif name == _OVERLOAD_POLICY:
+            if value.lower() not in _OVERLOAD_POLICIES:
+                return _config_set_error(display_name, "argument must be 'reject' or 'wait'")
+            changes = attrs.evolve(changes, overload_policy=_OVERLOAD_POLICIES[value.lower()])
         elif name == _MAXMEMORY and value.lower() == _AUTO:
             changes = attrs.evolve(changes, derives_memory_max=True)
             # No limit until `MemoryLimit` derives one, within a second.
@@ -225,7 +236,7 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
                     name, "can't set immutable config: it is determined by the node's flags"
                 ),
             )
-        if name in {_KEYSPACE_EVENTS, _MAXMEMORY} or canonical_name in TUNING_DEFAULTS:
+        if name in _CLUSTER_WIDE or canonical_name in TUNING_DEFAULTS:
             changes.cluster_wide[canonical_name] = value
     _omit_defaults_before_upgrade(status, changes.cluster_wide)
     return changes
@@ -343,6 +354,7 @@ def _current_parameters(status: ServerStatus) -> dict[bytes, bytes]:
         b"io-threads": b"1",
         **status.eviction_parameters,
         _KEYSPACE_EVENTS: runtime_config.keyspace_events.encode(),
+        _OVERLOAD_POLICY: status.admission.overload.policy.value.encode(),
         b"port": b"%d" % settings.listen_address.port,
         b"protected-mode": b"yes" if settings.protected_mode else b"no",
         b"proto-max-bulk-len": b"%d" % settings.limits.bulk_bytes_max,

@@ -1,14 +1,72 @@
 """Backpressure: a node stops reading from a client that has too much work outstanding.
 
-There are three soft limits: on the number of pending commands, on their size, and on the size of
-the unread replies. Reading pauses at any of them. It resumes only at half of each, to avoid
+Each connection has three soft limits: on the number of pending commands, on their size, and on the
+size of the unread replies. Reading pauses at any of them. It resumes only at half of each, to avoid
 flapping.
+
+All connections also share one budget for pending requests. Any of them may use what is free. Once
+nothing is free, each is held to an equal share. Only pipelines count, so a client that waits for
+each reply, such as a health check, is never delayed.
+
+Invariants:
+    1. A connection with nothing pending may always send one request. So a connection waits only for
+       its own replies, and never for another client.
+    2. The budget counts only requests that can finish without further input. Those of a *stalled*
+       client, which is blocked, paused or not reading its replies, count as client memory instead.
 """
 
+from collections import deque
+from itertools import chain
+from typing import TYPE_CHECKING, Final
+
+from leto.resp import Request
 from leto.server.clients.reply_queue import ReplyQueue
 from leto.server.host.connection_table import ConnectionTable
+from leto.server.host.turn import Turn
+from leto.server.log.overload import OverloadControl
 from leto.server.settings import Limits
 from leto.server.world import ConnectionId
+
+if TYPE_CHECKING:
+    from leto.raft.types import Micros
+
+_COMMAND_BYTES: Final = 256  # the memory of a parsed command and its reply, apart from arguments
+_COPIES: Final = 2  # of each argument: the parsed one, and the one that is encoded for the log
+_PROMPT_INPUT_US: Final = 1_000_000  # input that has waited arrives this soon after a resume
+
+
+class RequestBudget:
+    """The pending pipelined requests of all connections together.
+
+    Attributes:
+        command_count: The number of those requests.
+        size_bytes: An estimate of their memory.
+        holder_count: The number of connections that have any.
+    """
+
+    def __init__(self, limits: Limits, overload: OverloadControl) -> None:
+        self.command_count = 0
+        self.size_bytes = 0
+        self.holder_count = 0
+        self.overload = overload
+        self._bytes_max = limits.pending_bytes_max
+
+    def allowance(self, own_command_count: int, own_bytes: int) -> int:
+        """Return how many more commands a connection may add; zero or less if it has its share.
+
+        A busy node also limits the number of commands to what it can apply in good time.
+        """
+        sharer_count = self.holder_count + (own_command_count == 0)
+        bytes_max = self._bytes_max
+        free_bytes = max(bytes_max - self.size_bytes, bytes_max // sharer_count - own_bytes)
+        allowance = free_bytes // _COMMAND_BYTES
+        if self.overload.is_busy:
+            count_max = self.overload.queued_commands_max
+            share = count_max // sharer_count
+            allowance = min(
+                allowance, max(count_max - self.command_count, share - own_command_count)
+            )
+        return allowance
 
 
 class Backpressure:
@@ -18,6 +76,9 @@ class Backpressure:
         is_paused: True if the I/O layer has been told to stop reading from the client.
         pending_input_bytes: The input received since the reply queue was last empty, or held only
             a blocked command.
+        charged_count: The number of this client's pending commands that `charge` has counted.
+        input_since: When reading was paused, if the input that is being served may have waited
+            since then; otherwise 0.
     """
 
     def __init__(
@@ -25,33 +86,103 @@ class Backpressure:
         connection_id: ConnectionId,
         replies: ReplyQueue,
         connection_table: ConnectionTable,
+        budget: RequestBudget,
+        turn: Turn,
         limits: Limits,
     ) -> None:
         self.is_paused = False
         self.pending_input_bytes = 0
+        self.charged_count = 0
+        self.input_since: Micros = 0
         self._connection_id = connection_id
         self._replies = replies
         self._connection_table = connection_table
+        self._budget = budget
+        self._turn = turn
         self._limits = limits
+        self._charges: deque[tuple[int, int]] = deque()  # the count and size of each, oldest first
+        self._charged_bytes = 0
+        self._is_stalled = False  # the charges are then left out of the budget
+        self._paused_at: Micros = 0  # the start of the last pause, until input has followed it
+        self._resumed_at: Micros = 0
+
+    @property
+    def stalled_bytes(self) -> int:
+        """The size of the pending requests that count as client memory."""
+        return self._charged_bytes if self._is_stalled else 0
+
+    def allowance(self) -> int:
+        """Return how many more requests the budget lets this client have pending."""
+        if self._is_stalled:
+            return self._limits.pipeline_commands_max
+        allowance = self._budget.allowance(self.charged_count, self._charged_bytes)
+        return max(allowance, 0 if self._replies.items else 1)
+
+    def charge(self, requests: list[Request]) -> None:
+        """Count newly parsed requests against the budget."""
+        count = len(requests)
+        size_bytes = _COPIES * sum(map(len, chain.from_iterable(requests))) + _COMMAND_BYTES * count
+        self._charges.append((count, size_bytes))
+        self._change_totals(count, size_bytes, is_stalled=self._is_stalled)
+
+    def release(self, pending_count: int) -> None:
+        """Stop counting the answered requests, given the number of those that are still pending."""
+        charges, count, size_bytes = self._charges, 0, 0
+        while charges and self.charged_count - count - charges[0][0] >= pending_count:
+            oldest_count, oldest_bytes = charges.popleft()
+            count, size_bytes = count + oldest_count, size_bytes + oldest_bytes
+        self._change_totals(-count, -size_bytes, is_stalled=self._replies.is_stalled)
+
+    def _change_totals(self, count: int, size_bytes: int, *, is_stalled: bool) -> None:
+        """Add to this connection's totals, and update those of the budget."""
+        self._add_to_budget(-1)
+        self.charged_count += count
+        self._charged_bytes += size_bytes
+        self._is_stalled = is_stalled and self.charged_count > 0
+        self._add_to_budget(1)
+
+    def _add_to_budget(self, sign: int) -> None:
+        if self.charged_count and not self._is_stalled:
+            budget = self._budget
+            budget.command_count += sign * self.charged_count
+            budget.size_bytes += sign * self._charged_bytes
+            budget.holder_count += sign
 
     def is_backlogged(self) -> bool:
-        """Return whether pending requests or unread replies exceed their soft limits."""
+        """Return whether pending requests or unread replies exceed their limits."""
         replies, limits = self._replies, self._limits
         return (
             replies.command_count >= limits.pipeline_commands_max
             or (self.pending_input_bytes > limits.pipeline_bytes_max and bool(replies.items))
             or replies.unsent_bytes > limits.output_soft_bytes
+            or self._has_used_share()
         )
+
+    def _has_used_share(self) -> bool:
+        budget = self._budget
+        is_limiting = budget.command_count or budget.overload.is_busy
+        return bool(is_limiting) and self.allowance() <= 0 and not self._replies.is_stalled
 
     def update(self) -> None:
         """Pause or resume reading from the client, according to its backlog."""
         if self.is_paused:
-            if self._is_within_half_of_limits():
-                self.is_paused = False
+            if self._replies.is_stalled:  # the client itself, or an operator, has caused this wait
+                self.input_since = self._paused_at = 0
+            if self._is_within_half_of_limits() and not self._has_used_share():
+                self.is_paused, self._resumed_at = False, self._turn.now
                 self._connection_table.resume_reading(self._connection_id)
         elif self.is_backlogged():
             self.is_paused = True
             self._connection_table.pause_reading(self._connection_id)
+            if not self._replies.is_stalled:
+                self._paused_at = self._turn.now
+                self.input_since = self.input_since or self._paused_at
+
+    def on_input(self) -> None:
+        """Update `input_since`, which is not 0, for input that has just been read."""
+        if not self.is_paused:
+            has_waited = self._turn.now - self._resumed_at <= _PROMPT_INPUT_US
+            self.input_since, self._paused_at = self._paused_at if has_waited else 0, 0
 
     def _is_within_half_of_limits(self) -> bool:
         """Return whether the backlog is at most half of each soft limit."""

@@ -11,7 +11,9 @@ requests.
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from leto.raft.types import Micros
 from leto.resp import RESP2, Reply, Request, encode_reply
+from leto.server.clients.backpressure import RequestBudget
 from leto.server.clients.client_memory import ClientMemory
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection, ConnectionOwner
@@ -22,14 +24,17 @@ from leto.server.host.connection_table import Endpoint
 from leto.server.host.host import Host
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.pending import PendingRead, PendingReply
+from leto.server.log.batches import APPEND_TIMEOUT_MS
+from leto.server.log.pending import PendingRead, PendingReply, PendingWrite
 from leto.server.runtime_config import RuntimeConfig
-from leto.server.settings import WriteMode
+from leto.server.settings import OverloadPolicy, WriteMode
 from leto.server.world import ConnectionAccepted, ConnectionId
 
 _PROTOCOL_WARNING_INTERVAL_US: Final = 1_000_000
 _MAXCLIENTS_WARNING_INTERVAL_US: Final = 60_000_000
 _IDLE_CHECK_INTERVAL_US: Final = 1_000_000
+# The manual promises that a write enters the log within fifteen seconds of being sent, or never.
+_INPUT_LIFETIME_US: Final = 14_000_000
 _CLIENTS_ALWAYS_ACCEPTED: Final = 128  # regardless of memory, so that an operator can connect
 # After a closed connection, another node could not tell whether its write was applied. So a
 # stopping node rejects its requests instead.
@@ -66,6 +71,7 @@ class ClientTable(ConnectionOwner):
         self.statistics = statistics
         self.assign_default_user = assign_default_user  # called for each new client
         self.memory = ClientMemory(runtime_config)
+        self.budget = RequestBudget(self._limits, dispatcher.overload)
         self.memory_rejection_count = 0  # requests, replies and clients dropped for lack of memory
         # The buffered bytes of each client, in the order in which the clients started buffering.
         self._buffered_bytes_by_client: dict[ClientConnection, int] = {}
@@ -183,6 +189,21 @@ class ClientTable(ConnectionOwner):
         self.set_buffered_bytes(connection, 0)
         self.unsubscribe(connection)
         connection.memory.close()
+
+    def limit_late_writes(self, connection: ClientConnection, input_since: Micros) -> None:
+        """Give a deadline to the writes that were just served, but may have waited to be read.
+
+        Their client may have given up meanwhile, which the node cannot notice without reading.
+        """
+        now, deadline = self._turn.now, input_since + _INPUT_LIFETIME_US
+        regular_deadline = now + self._limits.reply_within_us + APPEND_TIMEOUT_MS * 1000
+        if deadline >= regular_deadline or self.budget.overload.policy is OverloadPolicy.WAIT:
+            return
+        for pending in reversed(connection.pending):
+            if isinstance(pending, PendingReply) and pending.received_at < now:
+                break
+            if isinstance(pending, PendingWrite):
+                self.dispatcher.batches.set_deadline(pending, deadline)
 
     def unsubscribe(self, connection: ClientConnection) -> None:
         """Cancel all subscriptions of the client."""

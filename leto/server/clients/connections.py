@@ -1,6 +1,4 @@
 """A client connection, which parses requests and sends their replies in order.
-A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
-client has none. A *turn* is one iteration of the event loop; the `Turn` object provides the clock.
 
 The connection's owner serves the requests. The connection itself ties together three parts: the
 `ClientState` that commands read and change, the `ReplyQueue`, and the `Backpressure` that stops
@@ -32,7 +30,7 @@ from leto.resp import (
 )
 from leto.ropes import Body
 from leto.server.clients import acl_recheck
-from leto.server.clients.backpressure import Backpressure
+from leto.server.clients.backpressure import Backpressure, RequestBudget
 from leto.server.clients.client_memory import ClientMemory, MemoryAccount
 from leto.server.clients.client_modes import error_for_client
 from leto.server.clients.connection_state import ClientState, Closing, Guard
@@ -62,6 +60,7 @@ class ConnectionOwner(ReplySource, Protocol):
     connection_table: ConnectionTable
     statistics: Statistics
     memory: ClientMemory
+    budget: RequestBudget
     flush_queue: list["ClientConnection"]  # connections to flush before the turn ends
 
     def serve(self, connection: "ClientConnection", requests: list[Request]) -> None:
@@ -79,6 +78,10 @@ class ConnectionOwner(ReplySource, Protocol):
 
         Return True if any was proxied; `pending` is then resolved later.
         """
+        ...
+
+    def limit_late_writes(self, connection: "ClientConnection", input_since: Micros) -> None:
+        """Give a deadline to the writes that were just served, but may have waited to be read."""
         ...
 
     def set_buffered_bytes(self, connection: "ClientConnection", size_bytes: int) -> None:
@@ -125,7 +128,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         # `reply_rounds` numbers the last group of replies that included this client.
         # `is_closed_loop` is True if the client sends its next request right after a reply.
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
-        self._backpressure = Backpressure(self.id, self.replies, owner.connection_table, limits)
+        self._backpressure = Backpressure(
+            self.id, self.replies, owner.connection_table, owner.budget, turn, limits
+        )
+        self._budget, self._overload = owner.budget, owner.budget.overload
         self._connected_at = self._last_seen_at = turn.now
         self._owner = owner
         self._connection_table = owner.connection_table
@@ -200,13 +206,20 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._has_more_requests = True
         if self.pending:
             self._backpressure.pending_input_bytes += len(data)
+        if self._backpressure.input_since:
+            self._backpressure.on_input()
         self._process_requests()
         if (
             self._accounted_bytes
             or self._parser.buffered_bytes + len(data) >= _ACCOUNTING_THRESHOLD_BYTES
         ):
             self._update_memory_use()
-        if self.replies.has_ready_reply() or self._has_more_requests or self.closing:
+        if (
+            self.replies.has_ready_reply()
+            or self._has_more_requests
+            or self.closing
+            or (self.replies.exclusive and self._backpressure.charged_count)
+        ):
             self.schedule_flush()
 
     def on_backlog(self, unsent_bytes: int) -> None:
@@ -225,7 +238,12 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._start_closing(Closing.INPUT_ENDED)
 
     def on_closed(self, reason: str) -> None:  # noqa: ARG002 - disconnects are not logged
-        """Drop the pending replies, and remove the connection from its owner."""
+        """Drop the pending replies, and remove the connection from its owner.
+
+        Requests that have only waited for the budget are served first, as they would have been.
+        """
+        if self._has_more_requests and self.is_serving and self._backpressure.allowance() <= 0:
+            self._serve_requests(self._limits.pipeline_commands_max - self.replies.command_count)
         self.drop_pending()
         self._owner.remove(self)
 
@@ -413,6 +431,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def drop_pending(self) -> None:
         """Drop all pending replies and any backup, and mark the connection for closing."""
         self.replies.drop_all()
+        self._backpressure.release(0)
         self.backup = None
         self.closing = Closing.AFTER_REPLY
 
@@ -441,18 +460,24 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     # --- internals ---
 
     def _process_requests(self) -> None:
-        """Serve the deferred requests, or else as many new ones as the pipeline limit allows.
+        """Serve the next requests, as many as the pipeline limit and the budget allow.
 
-        Deferred requests were parsed earlier, but had to wait behind an exclusive reply.
-        `_accounted_bytes` is the size of the connection's buffers; only one client per turn may
-        parse a large request. After the last valid request, a protocol error is reported and the
-        connection is closed.
+        Only one client per turn may parse a large request.
         """
         if not self._can_accept_requests():
             return
         if self._accounted_bytes >= _LARGE_REQUEST_BYTES and not self._claim_large_parse():
             return
         capacity = self._limits.pipeline_commands_max - self.replies.command_count
+        if self._budget.command_count or self._overload.is_busy:
+            capacity = min(capacity, max(1, self._backpressure.allowance()))
+        self._serve_requests(capacity)
+
+    def _serve_requests(self, capacity: int) -> None:
+        """Serve the deferred requests, or else parse and serve up to `capacity` new ones.
+
+        After the last valid request, a protocol error is reported and the connection is closed.
+        """
         if self._parser.is_unauthenticated:
             capacity = 1  # AUTH raises the parser's limits for the next request
         requests = self._deferred_requests
@@ -463,9 +488,13 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             requests = self._current_requests = self._parser.take(capacity)
             self._has_more_requests = (request_count := len(requests)) == capacity
             self._owner.statistics.request_count += request_count
+            if request_count > 1 or (self.pending and request_count):
+                self._backpressure.charge(requests)
         if requests:
             self.last_command = requests[-1][:2]
             self._owner.serve(self, requests)
+            if self._backpressure.input_since:
+                self._owner.limit_late_writes(self, self._backpressure.input_since)
         self._current_requests = None
         if (
             self._parser.error is not None
@@ -498,6 +527,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._parser.release_parsed_bytes()
         self.last_command = tuple([arg[:_COMMAND_NAME_BYTES_MAX] for arg in self.last_command])
         buffered_bytes = self._parser.buffered_bytes + self.replies.buffered_bytes
+        buffered_bytes += self._backpressure.stalled_bytes
         if self.pending:  # parsed requests still use memory in a write batch
             buffered_bytes = max(buffered_bytes, self._accounted_bytes)
         self._accounted_bytes = (
@@ -539,6 +569,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         if replies.partly_sent is not None:
             self._update_memory_use()
         output = replies.take_ready()
+        if self._backpressure.charged_count:
+            self._release_budget()
         if not self.pending:
             self._backpressure.pending_input_bytes = self._parser.buffered_bytes
             if self._accounted_bytes:
@@ -554,6 +586,12 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             stats.sent_bytes += len(output)
             is_last = self.closing is Closing.AFTER_REPLY and not self.pending
             self._connection_table.transmit(self.id, output, is_last=is_last)
+
+    def _release_budget(self) -> None:
+        """Stop counting answered requests, and count those of a stalled client as its memory."""
+        self._backpressure.release(self.replies.command_count + len(self._deferred_requests))
+        if self._backpressure.stalled_bytes >= _ACCOUNTING_THRESHOLD_BYTES:
+            self._update_memory_use()
 
     def _yield_turn(self) -> None:
         """Continue in the next turn, so that other clients are served first."""

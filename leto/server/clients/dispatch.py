@@ -47,6 +47,8 @@ class CommandDispatcher:
 
     def __init__(self, log: ReplicatedLog, pubsub: PubSub, statistics: Statistics) -> None:
         self.statistics = statistics
+        self.overload = log.overload
+        self.batches = log.batches
         self._reads = log.reads
         self._admission = log.admission
         self.handlers: Final[dict[str, CommandHandler]] = dict(pubsub.handlers)

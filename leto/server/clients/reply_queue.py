@@ -99,6 +99,14 @@ class ReplyQueue:
         head = self.items[0] if self.items else None
         return isinstance(head, PendingReply) and head.may_block
 
+    @property
+    def is_stalled(self) -> bool:
+        """True if the queue waits for the client to read, for an element, or for a pause to end."""
+        if self.unsent_bytes > self._output_soft_bytes:
+            return True
+        head = self.items[0] if self.exclusive and self.items else None
+        return isinstance(head, PendingReply) and (head.may_block or not head.requests)
+
     def has_ready_reply(self) -> bool:
         """Return whether the head of the queue is an encoded reply, or a read that can execute.
 

@@ -9,6 +9,7 @@ Reading order:
   (client-side caching), `large_writes` and `leader_proxy` (used while this node's disk is full).
 - `interceptors` implements CLIENT PAUSE and MONITOR, and `client_command` adds subcommands to
   CLIENT. `slowlog`, `latencies` and `slowlog_command` implement SLOWLOG and LATENCY.
+  `request_names` names a slow request for the log and the health checks.
 - `acl_command` serves ACL, `boot_acl` provides the users until a leader is known, and
   `cluster_config` replicates CONFIG SET. `overrides` limits such changes to one shard.
 - `eviction` evicts keys when memory runs short, which `victims` chooses by the statistics of

@@ -4,13 +4,15 @@
 `victims` chooses the keys. This module decides when to evict, and connects these parts to the node.
 
 Eviction works in rounds. Each round is one group of EVICT commands, which the leader puts ahead of
-the clients' writes. It starts below the limit, so that writes need not wait for it. All nodes hold
-the same data, so the limit that counts is the lowest among the members.
+the clients' writes. It starts below the limit, so that writes rarely need to wait for it. If they
+arrive faster than keys are evicted, the leader holds them back instead of rejecting them. All nodes
+hold the same data, so the limit that counts is the lowest among the members.
 
 Invariants:
     1. At most one round of this node is in flight, so no key is chosen twice.
     2. Victims are chosen between entries, never while one is partly applied.
-    3. With `noeviction`, there are no statistics, timers or reports.
+    3. With `noeviction`, there are no statistics or timers, and only a node that is running out of
+       real memory reports its limit.
 """
 
 from collections.abc import Sequence
@@ -18,10 +20,13 @@ from typing import Final
 
 from leto.kv import KeyValueMachine
 from leto.kv.storage.prng import Prng
+from leto.levels import EVICTION_LEVEL
 from leto.raft.types import NodeId
+from leto.resp import ErrorReply, Reply
 from leto.server.admin.status import ServerStatus
 from leto.server.host.host import Host
 from leto.server.host.timers import Timer
+from leto.server.keys.memory_limit import MemoryLimit
 from leto.server.keys.read_reports import UnreportedReads, count_key_reads
 from leto.server.keys.usage_tracker import UsageTracker
 from leto.server.keys.victims import VictimChooser
@@ -32,6 +37,8 @@ from leto.wire import UsageReport
 _EVICTION_PERCENT: Final = 90  # of `maxmemory`; above this, keys are evicted
 # A round frees this much more than it must, but at most 1 % of the limit, so that rounds are few.
 _EXTRA_BYTES_MAX: Final = 64 * 1024
+_IN_FLIGHT_BYTES: Final = 4 << 20  # what the entries that have been proposed may still add
+_RETRY_US: Final = 100_000
 _USAGE_REPORT_INTERVAL_US: Final = 50_000
 
 
@@ -39,13 +46,19 @@ class Eviction:
     """A node's part in eviction. While `is_enabled`, call `update` after applying entries."""
 
     def __init__(
-        self, host: Host, log: ReplicatedLog, machine: KeyValueMachine, status: ServerStatus
+        self,
+        host: Host,
+        log: ReplicatedLog,
+        machine: KeyValueMachine,
+        status: ServerStatus,
+        memory_limit: MemoryLimit,
     ) -> None:
         self.is_enabled = False  # true while the policy is not `noeviction`
         self._turn = host.turn
         self._log = log
         self._machine = machine
         self._status = status
+        self._memory_limit = memory_limit
         self._tracker = UsageTracker(machine, log.log_clock, host.background)
         self._unreported_reads = UnreportedReads()
         self._prng = Prng()
@@ -75,10 +88,12 @@ class Eviction:
         rules = self._machine.eviction_rules
         self.is_enabled = rules is not None
         if rules is None:
+            self._log.admission.is_waiting_for_eviction = False
             self._tracker.discard_statistics()
             return
         self._tracker.update(rules)
         self._evict_if_near_limit()
+        self._log.admission.is_waiting_for_eviction = self._must_writes_wait()
         if not self._tracker.is_up_to_date:
             self._update_timer.set_in(0)
 
@@ -87,6 +102,10 @@ class Eviction:
         if self.is_enabled:
             self._send_report()
             self._update_timer.set_in(0)
+        elif (
+            self._memory_limit.lowered_limit_bytes and self._machine.command_level >= EVICTION_LEVEL
+        ):
+            self._broadcast(UsageReport(self._memory_limit.lowered_limit_bytes, ()))
 
     # --- statistics ---
 
@@ -103,6 +122,8 @@ class Eviction:
         if self.is_enabled:
             self._tracker.record_reads(report.reads)
             self._peer_limits_bytes[sender] = report.memory_max_bytes
+        elif report.memory_max_bytes:
+            self._memory_limit.on_peer_limit(report.memory_max_bytes)
 
     def _send_report(self) -> None:
         """Send the unreported reads and this node's memory limit to the other members.
@@ -115,7 +136,12 @@ class Eviction:
             return
         has_all_data = cluster_view.has_replayed_log and self._log.admission.is_state_usable
         limit_bytes = self._status.runtime_config.memory_max_bytes if has_all_data else 0
-        report = UsageReport(limit_bytes, reads)
+        self._broadcast(UsageReport(limit_bytes, reads))
+
+    def _broadcast(self, report: UsageReport) -> None:
+        cluster_view = self._status.cluster_view
+        if cluster_view is None:
+            return
         for member in cluster_view.raft.configuration.members:
             if member.node_id != cluster_view.identity.node_id:
                 cluster_view.links.send(member.node_id, report)
@@ -144,7 +170,25 @@ class Eviction:
             chooser = VictimChooser(databases, log.log_clock.unix_time_ms(), self._prng)
             commands = chooser.choose(excess_bytes + min(limit_bytes // 100, _EXTRA_BYTES_MAX))
             if commands:
-                self._round = log.batches.submit(commands, first=True)
+                self._round = log.batches.submit(commands, self._on_round_reply, first=True)
+
+    def _on_round_reply(self, reply: Reply) -> None:
+        """Try again soon if the round was rejected, because then no entry will call `update`."""
+        if isinstance(reply, ErrorReply):
+            self._update_timer.set_in(_RETRY_US)
+
+    def _must_writes_wait(self) -> bool:
+        """Return whether memory is used up, and this node is about to free some.
+
+        Only a limit that the operator has set may be exceeded by a margin in the meantime.
+        """
+        is_evicting = self._round is not None and self._round.encoded_reply is None
+        will_update = self._log.applier.is_mid_entry or not self._tracker.is_up_to_date
+        if self._status.raft is None or not (is_evicting or will_update):
+            return False
+        if self._status.runtime_config.derives_memory_max:
+            return 0 < self._lowest_limit_bytes() < self._machine.memory_bytes
+        return self._memory_limit.headroom().growth_bytes < _IN_FLIGHT_BYTES
 
     def _lowest_limit_bytes(self) -> int:
         """Return the lowest `maxmemory` of this node and the members, or 0 if none has a limit.

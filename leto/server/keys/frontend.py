@@ -16,6 +16,7 @@ from leto.server.clients.auth import AccessControl
 from leto.server.clients.connections import ClientConnection
 from leto.server.clients.pubsub import PubSub
 from leto.server.clients.statistics import Statistics
+from leto.server.host.timers import Timer
 from leto.server.keys.acl_command import AclCommands
 from leto.server.keys.blocked_clients import UNBLOCKED_NOT_LEADER, BlockedClients
 from leto.server.keys.boot_acl import BootAcl
@@ -119,9 +120,7 @@ class KeyValueFrontend(AdminFrontend):
         super().__init__(host, log, runtime_config, clients, access_control, process_usage)
         self._register_status_hooks(machine)
         self._register_shard_hooks()
-        self._memory_limit = MemoryLimit(turn, self.status, machine.sandbox)
-        self._eviction = Eviction(host, log, machine, self.status)
-        self.status.can_evict = self._eviction.can_free_memory
+        self._set_up_memory_limit()
         self._acl = AclCommands(self.status, timers, submitter, log.upgrade, host.secure_random)
         cluster_config = ClusterConfig(
             self.status,
@@ -156,8 +155,6 @@ class KeyValueFrontend(AdminFrontend):
         leader_proxy.send_to_leader = self.leader_commands.send_to_leader
         self.leader_commands.extra_handlers[PROXIED_REQUEST] = leader_proxy.serve
         log.admission.users_fingerprint = access_control.users_fingerprint
-        machine.memory_headroom = self._memory_limit.headroom
-        log.admission.available_memory_bytes = self._memory_limit.available_bytes
         log.applier.set_change_hook(self._tracking.dirty_keys, self._tracking.send_invalidations)
         log.applier.set_empty_pop_hook(self._blocked_clients.on_remote_empty_pop)
         machine.set_flush_hook(self._on_flush)
@@ -169,6 +166,16 @@ class KeyValueFrontend(AdminFrontend):
         """Let a split pause the clients, and tell them that keys have moved."""
         self._shard_manager.set_clients_paused = self._interceptors.set_split_pause
         self._shard_manager.on_slots_changed = self._on_slots_changed
+
+    def _set_up_memory_limit(self) -> None:
+        """Create the memory limit and eviction, and let them decide which writes are admitted."""
+        host, log, machine = self._host, self._log, self._machine
+        self._memory_limit = MemoryLimit(host.turn, self.status, machine.sandbox)
+        self._eviction = Eviction(host, log, machine, self.status, self._memory_limit)
+        self._memory_timer = Timer(host.timers, self._update_memory_limit)
+        self.status.can_evict = self._eviction.can_free_memory
+        machine.memory_headroom = self._memory_limit.headroom
+        log.admission.available_memory_bytes = self._memory_limit.available_bytes
 
     def _register_status_hooks(self, machine: KeyValueMachine) -> None:
         """Connect the keyspace and the shards to the node's status, INFO and topology."""
@@ -236,12 +243,18 @@ class KeyValueFrontend(AdminFrontend):
         self._log.admission.on_stall()
 
     def on_disk_measured(self) -> None:
-        """Update the memory limit; the disk is measured a few times per second.
+        """Update the memory limit, since the disk is measured a few times per second."""
+        self._update_memory_limit()
+
+    def _update_memory_limit(self) -> None:
+        """Update the memory limit, and schedule an early update if memory is getting scarce.
 
         The limit determines how large a single reply or temporary value may be, which is passed on
         to the state machine and to the parts that build replies.
         """
         self._memory_limit.update()
+        if (delay_us := self._memory_limit.next_update_in_us()) is not None:
+            self._memory_timer.set_in(delay_us)
         self._eviction.on_limit_updated()
         bytes_max = self._machine.read_bytes_max = self._memory_limit.temporary_bytes_max
         self._log.reads.reply_bytes_max = self._log.applier.reply_bytes_max = bytes_max

@@ -1,5 +1,4 @@
 """The automatic `maxmemory` limit, which applies unless the operator has set one.
-`Turn` (the current iteration of the event loop) provides the clock and the logger.
 
 All nodes hold the same data. Without a limit, the operating system would kill them all at about the
 same time, and none could restart. So each node derives a limit from the memory of its container or
@@ -7,26 +6,33 @@ machine: the current size of the data, plus half of the remaining memory. The ot
 the Raft log and for snapshots. This module also requests a snapshot when the log occupies memory
 that the data needs, and limits scripts and clients to the memory that remains.
 
-Invariant: the memory of deleted values counts as free. Python and the C library return little of it
-to the operating system, but they reuse it.
+Python and the C library return little memory to the operating system, but they reuse it. So the
+memory of deleted values counts as free, until the process shows otherwise: the gaps between small
+values cannot hold large ones, and then the resident size grows although the data does not. The
+nearer such growth brings the process to its limit, the more the automatic limit shrinks. The node
+then evicts keys or rejects writes, until the data fits into the memory that can really be reused.
+
+Invariants:
+    1. The automatic limit reaches zero before the resident size reaches the limit of the process.
+    2. The limit only decides what is proposed. Applying an entry never depends on it.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from leto.kv.lua import Sandbox
 from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES
 from leto.kv.storage.meter import Headroom
+from leto.raft.types import Micros
 from leto.server.admin.health import is_memory_full, memory_remedy
 from leto.server.admin.status import ServerStatus
 from leto.server.host.turn import Turn
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
 
 _USABLE_SHARE_MAX: Final = 0.85  # of the process's memory limit; the rest is headroom
 # Clients may use some of the headroom, so that a node that is full of data still serves them.
 _CLIENTS_SHARE_MAX: Final = 0.92
 _CLIENTS_SHARE_MIN: Final = 0.04  # the budget of the clients, however little memory is free
+# Growth of the process that the data does not explain shrinks the automatic limit, to zero here.
+_EXHAUSTED_SHARE: Final = 0.96
 _SNAPSHOT_SHARE: Final = 0.7  # above this share, take snapshots to free the log's memory
 _SNAPSHOT_INTERVAL_US: Final = 10_000_000
 
@@ -43,6 +49,10 @@ _OVERDRAFT_SHARE: Final = 1 / 16  # of `maxmemory`
 _TEMPORARY_SHARE_MAX: Final = 0.95
 _TEMPORARY_BYTES_MIN: Final = 16 << 20
 
+_WATCHED_SHARE: Final = 0.6  # above this share, a node that applies writes measures more often
+_WATCH_INTERVAL_US: Final = 20_000
+_PEER_LIMIT_TTL_US: Final = 2_000_000  # a peer repeats its report several times per second
+
 _RECOVERED_SHARE: Final = 0.95  # of `maxmemory`; below this, the recovery is logged
 _RESIDUAL_LOG_BYTES: Final = 32 << 20  # a snapshot would free little of a smaller log
 
@@ -57,6 +67,14 @@ class MemoryLimit:
         self._is_full = False  # "memory full" has been logged, and no recovery since
         self._snapshot_requested_at: Micros = -_SNAPSHOT_INTERVAL_US
         self._used_share = 0.0
+        self._resident_share = 0.0
+        # The largest resident size that the counted memory has explained; 0 until it is measured.
+        self._explained_bytes = 0
+        self._measured_at_command = 0  # the applier's count of commands at the last measurement
+        # The automatic limit, while unexplained growth of the process has lowered it; otherwise 0.
+        self.lowered_limit_bytes = 0
+        self._peer_limit_bytes = 0  # the lowest `lowered_limit_bytes` that a peer has reported
+        self._peer_limit_expires_at: Micros = 0
         self.temporary_bytes_max = Headroom().temporary_bytes  # for one reply or temporary value
         # While the data is above `maxmemory`, its smallest size since it got there.
         self._lowest_full_bytes: int | None = None
@@ -69,6 +87,23 @@ class MemoryLimit:
             if usage.memory_max_bytes:
                 self._derive_limits(usage.resident_bytes, usage.memory_max_bytes)
         self._log_transitions()
+
+    def next_update_in_us(self) -> Micros | None:
+        """Return when to update again, or None if a few updates per second are enough.
+
+        They are not enough while writes arrive and the process is near its limit.
+        """
+        command_count = self._status.applier.commands_applied
+        has_applied = command_count != self._measured_at_command
+        self._measured_at_command = command_count
+        return _WATCH_INTERVAL_US if has_applied and self._resident_share > _WATCHED_SHARE else None
+
+    def on_peer_limit(self, limit_bytes: int) -> None:
+        """Adopt the lowered limit of a peer for a while, since that peer applies all writes too."""
+        now = self._turn.now
+        if now >= self._peer_limit_expires_at or limit_bytes <= self._peer_limit_bytes:
+            self._peer_limit_bytes = limit_bytes
+            self._peer_limit_expires_at = now + _PEER_LIMIT_TTL_US
 
     def wants_snapshot(self, log_bytes: int) -> bool:
         """Decide whether to take a snapshot to free the log's memory, and record the time if so.
@@ -96,10 +131,11 @@ class MemoryLimit:
         """Return what `available_bytes` does, but up to the hard limit while keys can be evicted.
 
         Eviction takes a round trip through the log. Writes that arrive faster, or that are larger
-        than the space that eviction keeps free, should not fail in the meantime.
+        than the space that eviction keeps free, should not fail in the meantime. So the result is
+        then never negative, and the leader holds writes back until there is space.
         """
         if self._status.runtime_config.memory_max_bytes and self._status.can_evict():
-            return self.headroom().growth_bytes - KEY_OVERHEAD_BYTES
+            return max(0, self.headroom().growth_bytes - KEY_OVERHEAD_BYTES)
         return self.available_bytes()
 
     def headroom(self) -> Headroom:
@@ -127,10 +163,9 @@ class MemoryLimit:
         """Derive the limits for scripts, replies and clients, and an automatic `maxmemory`.
 
         That `maxmemory` is the size of the data plus half of the usable memory that remains. The
-        memory in use is the resident size, capped by an estimate that excludes freed values. Each
-        `_SHARE` constant is a fraction of `process_max_bytes`, the memory limit of the process.
-        `temporary_bytes_max` limits a single reply or temporary value, and `_sandbox` runs the Lua
-        scripts.
+        memory in use is the resident size, capped by an estimate that excludes freed values as long
+        as those are reused. Each `_SHARE` constant is a fraction of `process_max_bytes`, the memory
+        limit of the process.
         """
         status = self._status
         data_bytes = status.machine.memory_bytes
@@ -138,9 +173,14 @@ class MemoryLimit:
         clients = status.clients.memory
         counted_bytes = data_bytes + log_bytes + clients.total_bytes + self._sandbox.memory_bytes
         counted_bytes += status.store.usage_statistics_bytes if status.store is not None else 0
-        used_bytes = min(resident_bytes, _BASELINE_BYTES + int(_OVERHEAD_FACTOR * counted_bytes))
+        estimated_bytes = _BASELINE_BYTES + int(_OVERHEAD_FACTOR * counted_bytes)
+        remaining_share = self._remaining_share(resident_bytes, estimated_bytes, process_max_bytes)
+        used_bytes = min(resident_bytes, estimated_bytes)
         # Copied values share memory with their originals, but only until the next restart.
         used_bytes = max(used_bytes, _BASELINE_BYTES_MIN + data_bytes)
+        limit_bytes = data_bytes + (int(_USABLE_SHARE_MAX * process_max_bytes) - used_bytes) // 2
+        if remaining_share < 1:
+            limit_bytes, used_bytes = int(remaining_share * limit_bytes), resident_bytes
         temporary_bytes = (int(_TEMPORARY_SHARE_MAX * process_max_bytes) - used_bytes) // 2
         self.temporary_bytes_max = max(temporary_bytes, _TEMPORARY_BYTES_MIN)
         free_bytes = int(_USABLE_SHARE_MAX * process_max_bytes) - used_bytes
@@ -152,7 +192,36 @@ class MemoryLimit:
         )
         if status.runtime_config.derives_memory_max:
             self._used_share = used_bytes / process_max_bytes
-            status.runtime_config.memory_max_bytes = max(1, data_bytes + free_bytes // 2)
+            self._resident_share = resident_bytes / process_max_bytes
+            self.lowered_limit_bytes = max(1, limit_bytes) if remaining_share < 1 else 0
+            if self._turn.now < self._peer_limit_expires_at:
+                limit_bytes = min(limit_bytes, self._peer_limit_bytes)
+            status.runtime_config.memory_max_bytes = max(1, limit_bytes)
+        else:
+            self._resident_share, self.lowered_limit_bytes = 0.0, 0
+
+    def _remaining_share(
+        self, resident_bytes: int, estimated_bytes: int, process_max_bytes: int
+    ) -> float:
+        """Return the share of the automatic limit that fragmentation leaves, from 1 down to 0.
+
+        It is 1 while the process is within the usable memory, or no larger than at a time when the
+        estimate explained its size. From there it falls in proportion to the growth of the process.
+        It does not recover by itself, because each attempt to store more could grow the process.
+        """
+        if not self._explained_bytes or resident_bytes <= max(
+            self._explained_bytes, estimated_bytes
+        ):
+            self._explained_bytes = resident_bytes
+        start_bytes = max(self._explained_bytes, _USABLE_SHARE_MAX * process_max_bytes)
+        if resident_bytes <= start_bytes:
+            return 1.0
+        end_bytes = max(_EXHAUSTED_SHARE * process_max_bytes, (start_bytes + process_max_bytes) / 2)
+        return (
+            (end_bytes - resident_bytes) / (end_bytes - start_bytes)
+            if resident_bytes < end_bytes
+            else 0.0
+        )
 
     def _log_transitions(self) -> None:
         """Log when the data reaches `maxmemory`, and when it has fallen below the limit again."""

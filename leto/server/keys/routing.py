@@ -1,6 +1,4 @@
 """The router, which sends each client request to the log, the state machine or a command handler.
-A *run* is a list of one client's consecutive reads or writes, which share one pending reply. A
-*read barrier* waits until this node has applied every write acknowledged so far.
 
 The router has each request checked (`admission`), and splits a pipeline into *runs*: consecutive
 requests of one kind (read or write), which share one pending reply. It passes the runs on to
@@ -35,6 +33,7 @@ from leto.server.clients.pubsub import PubSub
 from leto.server.clients.statistics import Statistics
 from leto.server.host.host import Host
 from leto.server.keys.admission import Detour, RequestAdmission
+from leto.server.keys.request_names import describe_request
 from leto.server.keys.submission import Submitter
 from leto.server.keys.transaction_queue import TransactionQueuer, is_queued
 from leto.server.log import errors
@@ -111,6 +110,7 @@ class Router(CommandDispatcher):
         shard_manager: ShardManager,
     ) -> None:
         super().__init__(log, pubsub, statistics)
+        log.overload.describe = describe_request
         self._deadlines = log.deadlines
         self._proxy = shard_manager.proxy
         self._shard_router = shard_manager.router

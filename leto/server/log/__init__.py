@@ -11,6 +11,7 @@ Suggested reading order:
 - Failures and metrics: `admission` (rejects requests that cannot be served now), `preconditions`
   (what must still hold when they are proposed), `errors` (the error replies), `deadlines`
   (timeouts) and `latency_histogram`.
+- Flow control: `overload` limits the writes that a node takes on, and `slow_reads` the reads.
 - Upgrades: `upgrade` decides when the command level is raised.
 - Damage: `repair` replaces or rewrites damaged files.
 - Assembly: `log` bundles the parts above. `member` connects them to the parts that exist after

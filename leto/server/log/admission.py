@@ -1,5 +1,4 @@
 """Admission control: the node-wide reasons for rejecting reads or writes.
-`Turn` (the current iteration of the event loop) provides the clock.
 
 A node may be booting, stopping, not the leader, or out of disk space or memory. These checks apply
 both to local clients and to batches forwarded by followers. Errors in an individual request are
@@ -24,6 +23,7 @@ if TYPE_CHECKING:
     from leto.server.log.batches import WriteBatcher
     from leto.server.log.cluster_view import ClusterView
     from leto.server.log.machine import LoggedMachine
+    from leto.server.log.overload import OverloadControl
 
 _LEADER_FULL_BACKOFF_US: Final = 1_000_000
 _STALL_RECOVERY_US: Final = 200_000  # long enough to read what clients sent during a stall
@@ -40,7 +40,13 @@ class AdmissionControl:
     """
 
     def __init__(
-        self, turn: Turn, machine: LoggedMachine, batches: WriteBatcher, *, forwards_writes: bool
+        self,
+        turn: Turn,
+        machine: LoggedMachine,
+        batches: WriteBatcher,
+        overload: OverloadControl,
+        *,
+        forwards_writes: bool,
     ) -> None:
         """Start in the booting state, in which all reads and writes are rejected."""
         self.cluster_view: ClusterView | None = None  # None while the node is booting
@@ -48,7 +54,10 @@ class AdmissionControl:
         self.is_closed = False  # the stop has advanced so far that all requests are rejected
         # True while this leader waits for the requests under way, before it proposes a split.
         self.is_draining_for_split = False
+        # True while this leader must evict keys before it proposes further writes.
+        self.is_waiting_for_eviction = False
         self.forwards_writes = forwards_writes
+        self.overload = overload
         self._turn = turn
         self._machine = machine
         self._batches = batches
@@ -67,6 +76,7 @@ class AdmissionControl:
     def on_boot(self, cluster_view: ClusterView) -> None:
         """Store the view of the booted node, which lets requests be admitted."""
         self.cluster_view = cluster_view
+        self.overload.has_leader = lambda: cluster_view.raft.leader is not None
 
     def on_stall(self) -> None:
         """Reject writes briefly after a long process pause, since their clients have timed out."""

@@ -1,6 +1,4 @@
 """Application of committed entries to the state machine, and delivery of the replies.
-An entry holds a timestamp (*stamp*) and batches of client requests. `Steps` is a generator that
-yields to let the node do other work.
 
 Applying an entry first advances the time to its timestamp (stamp), and then executes its requests
 in order. A large entry is applied in steps, over several turns of the event loop. The node that
@@ -33,6 +31,7 @@ from leto.server.compat.unticketed_batches import UnticketedBatches
 from leto.server.log.batches import Batch, WriteBatcher
 from leto.server.log.entries import PARSE_CHUNK_BYTES, batch_spans, decode_requests, decode_stamp
 from leto.server.log.machine import CannotApply, Execute, LoggedMachine
+from leto.server.log.overload import OverloadControl
 from leto.server.log.pending import PendingRead, Requester
 from leto.server.log.reads import with_acl_recheck
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
@@ -64,12 +63,14 @@ class Applier:
         self,
         machine: LoggedMachine,
         batches: WriteBatcher,
+        overload: OverloadControl,
         skipped_indexes: Collection[Index] = (),
         on_reply: ReplyObserver | None = None,
     ) -> None:
         """Apply to `machine`, and resolve the pending replies in `batches`.
 
-        `on_reply`, if given, observes each applied request and its reply.
+        `overload` is told how long entries take. `on_reply`, if given, observes each applied
+        request and its reply.
         """
         self._machine = machine
         self._on_reply = on_reply
@@ -87,6 +88,9 @@ class Applier:
         )
         self.is_mid_entry = False  # an entry is partly applied, so the state must not be read
         self.running_index: Index | None = None  # set while a step runs, for the watchdog
+        self._overload = overload
+        self._slow_request: Request | None = None  # set while a request takes several steps
+        self._was_last_entry_long = False
         self.is_paused = False  # the current entry is waiting for another node; see `pause`
         # The sender of the request that is being executed, if it is a client of this node.
         self.current_requester: Requester | None = None
@@ -139,6 +143,9 @@ class Applier:
             CannotApply: The state machine raised an unexpected exception.
         """
         if self._entry_in_progress is None:  # this is the first call for the entry
+            if self._was_last_entry_long:  # end the turn, since reads can run only between entries
+                self._was_last_entry_long = False
+                return False
             if not isinstance(entry.payload, Command) or entry.id.index in self._skipped_indexes:
                 return True
             self._machine.begin_entry(entry.id.index)
@@ -147,6 +154,8 @@ class Applier:
         try:
             for _ in self._entry_in_progress:
                 self.is_mid_entry = True
+                if not self.is_paused:
+                    self._overload.on_entry_paused(self._slow_request)
                 return False
         except LetoError:
             raise  # its message already tells the operator what to do
@@ -154,6 +163,11 @@ class Applier:
             raise CannotApply(entry.id.index, error) from error
         finally:
             self.running_index = None
+        self._overload.on_entry_applied(self.commands_applied)
+        if self._overload.is_busy:
+            self._was_last_entry_long = self.is_mid_entry
+            if (sent_at := self._batches.pop_committed_sent_at()) is not None:
+                self._overload.record_latency(sent_at)
         self._entry_in_progress, self.is_mid_entry = None, False
         return True
 
@@ -218,7 +232,11 @@ class Applier:
                 requests = islice(logged_requests, len(pending.requests))
             for request in requests:
                 result = execute(request, stamp_ms)
-                reply = (yield from result.steps) if isinstance(result, Incremental) else result
+                reply = (
+                    (yield from self._finish(request, result))
+                    if isinstance(result, Incremental)
+                    else result
+                )
                 if reply is not OK:
                     size_bytes = reply_size_bytes(reply)
                     if reply_bytes > self.reply_bytes_max and size_bytes > _SHORT_REPLY_BYTES:
@@ -243,6 +261,13 @@ class Applier:
         self.current_requester = None
         self.commands_applied += batch.command_count
 
+    def _finish(self, request: Request, result: Incremental[Reply]) -> Steps[Reply]:
+        """Run the remaining steps of a slow request, and return its reply."""
+        self._slow_request = request
+        reply = yield from result.steps
+        self._slow_request = None
+        return reply
+
     def _apply_foreign_batch(
         self, entry_data: bytes, start: int, end: int, stamp_ms: int
     ) -> Steps[None]:
@@ -261,7 +286,7 @@ class Applier:
             for request in requests:
                 reply = execute(request, stamp_ms)
                 if isinstance(reply, Incremental):
-                    yield from reply.steps
+                    yield from self._finish(request, reply)
                 elif reply is None or reply is NULL_ARRAY:
                     self._on_empty_pop(request)
             self.commands_applied += len(requests)

@@ -34,6 +34,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeAlias
 
+import attrs
+
 from leto.raft.types import Micros, Term
 from leto.resp import ErrorReply, Reply, Request, encode_long_requests, encode_requests
 from leto.ropes import Body, Rope
@@ -41,6 +43,7 @@ from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.batch_linger import WRITES, BatchLinger
 from leto.server.log.entries import encode_ticket
+from leto.server.log.overload import NO_WINDOW
 from leto.server.log.pending import (
     InternalRequester,
     PendingRead,
@@ -49,7 +52,7 @@ from leto.server.log.pending import (
     Requester,
     report_reply,
 )
-from leto.server.log.preconditions import ANY_LEVEL, Preconditions
+from leto.server.log.preconditions import ANY_LEVEL, Preconditions, only_level
 from leto.server.settings import Limits
 
 FAR_FUTURE_US: Final = 1 << 62
@@ -69,6 +72,28 @@ _SCRIPT_SUSPECT_AGE_US: Final = 100_000  # a newer script cannot have hung the l
 
 WriteCheck: TypeAlias = Callable[[PendingWrite], ErrorReply | None]
 """A function that returns the error with which to reject a write, or None to keep it."""
+
+
+SplitObserver: TypeAlias = Callable[[PendingWrite, PendingWrite], None]
+"""A function that receives the new first part of a run that was split, and then its remainder."""
+
+
+def _ignore_split(_first_part: PendingWrite, _remainder: PendingWrite) -> None:
+    """Do nothing; this is the default `SplitObserver`."""
+
+
+class _UrgentRequester(InternalRequester):
+    """The sender of writes that the node has put ahead of all others."""
+
+
+def _is_urgent(pending: PendingReply) -> bool:
+    return isinstance(pending.connection, _UrgentRequester)
+
+
+def _is_clients_write(pending: PendingReply) -> bool:
+    """Return whether these are a waiting client's writes, which need not share an entry."""
+    is_write = isinstance(pending, PendingWrite)
+    return is_write and pending.encoded_reply is None and pending.connection.as_client() is not None
 
 
 def check_current_permissions(pending: PendingWrite) -> ErrorReply | None:
@@ -156,24 +181,31 @@ class Batch:
                 requests += pending.requests
         return requests
 
-    def split_off(self, bytes_max: int) -> "Batch":
-        """Shorten this batch to about `bytes_max`, and return the excess runs as a new batch.
+    def split_off(self, bytes_max: int, commands_max: int, on_split: SplitObserver) -> "Batch":
+        """Shorten this batch to about these limits, and return the excess runs as a new batch.
 
-        The run that crosses the limit stays, so this batch keeps at least one.
-
-        A run is a group of consecutive requests of one client. This batch is emptied and refilled,
-        so that `append` recomputes its totals and flags.
+        A client's run that crosses `commands_max` is split, and `on_split` gets its two parts. Any
+        other run that crosses a limit stays, so this batch keeps at least one write.
         """
         excess = Batch()
-        if self.size_bytes <= bytes_max:
+        if self.size_bytes <= bytes_max and self.command_count <= commands_max:
             return excess
         all_pending, bodies = self.pending_replies, self.bodies
         self.pending_replies, self.bodies, self.size_bytes, self.command_count = [], [], 0, 0
         self.may_grow = self.needs_preparation = False
         self.closed_loop_count, self.preconditions = 0, []
         for pending, body in zip(all_pending, bodies, strict=True):
-            batch = self if self.size_bytes < bytes_max and not excess.pending_replies else excess
-            batch.append(pending, body)
+            free_count = commands_max - self.command_count
+            if excess.pending_replies or self.size_bytes >= bytes_max or free_count <= 0:
+                excess.append(pending, body)
+            elif len(pending.requests) > free_count and _is_clients_write(pending):
+                assert isinstance(pending, PendingWrite), "`_is_clients_write` has checked this"
+                first_part = pending.take_first(free_count)
+                self.append(first_part, encode_long_requests(first_part.requests))
+                excess.append(pending, encode_long_requests(pending.requests))
+                on_split(first_part, pending)
+            else:
+                self.append(pending, body)
         return excess
 
     def split_at(self, command_count: int) -> "tuple[Batch, Batch]":
@@ -216,6 +248,8 @@ class WriteBatcher:
         self._last_batch_id = 0  # the id of the last sealed batch
         self._last_id_before_acl_change = 0  # batches up to this id predate the last ACL change
         self.applied_term: Term = 0  # the term of the last applied entry
+        self.on_run_split: SplitObserver = _ignore_split
+        self._committed_sent_at: Micros | None = None  # see `pop_committed_sent_at`
         self._expected_clients = BatchLinger(WRITES)
         self._lingering_since: Micros | None = None  # when the open batch began to wait for more
 
@@ -223,6 +257,16 @@ class WriteBatcher:
     def has_in_flight(self) -> bool:
         """True if some sent batch has no known outcome yet."""
         return bool(self._in_flight)
+
+    @property
+    def in_flight_command_count(self) -> int:
+        """The number of writes in the batches that have been sent, and have no outcome yet."""
+        return sum([batch.command_count for batch in self._in_flight.values()])
+
+    @property
+    def has_urgent_write(self) -> bool:
+        """True if the open batch has a write that was submitted with `first`."""
+        return any(map(_is_urgent, self.open_batch.pending_replies))
 
     @property
     def unpacked_bytes_max(self) -> int:
@@ -281,7 +325,8 @@ class WriteBatcher:
             preconditions: What must still hold when they are proposed.
         """
         received_at = self._turn.now if can_time_out else FAR_FUTURE_US
-        write = PendingWrite(InternalRequester(), requests, received_at)
+        requester = _UrgentRequester() if first else InternalRequester()
+        write = PendingWrite(requester, requests, received_at)
         write.may_grow, write.has_scripts, write.needs_trial = may_grow, has_scripts, needs_trial
         write.preconditions = preconditions
         if on_reply is not None:
@@ -295,8 +340,16 @@ class WriteBatcher:
             self.add(write, body, may_grow=may_grow)
         return write
 
+    def set_deadline(self, write: PendingWrite, deadline: Micros) -> None:
+        """Let a write that has not been sent yet enter the log only until this time."""
+        stated = write.preconditions or only_level(ANY_LEVEL)
+        if stated.deadline is None or deadline < stated.deadline:
+            write.preconditions = attrs.evolve(stated, deadline=deadline)
+            if write in reversed(self.open_batch.pending_replies):
+                self.open_batch.preconditions.append(write.preconditions)
+
     def reject_unmet(self, check: WriteCheck) -> None:
-        """Reject the writes in the open batch whose preconditions `check` finds to be violated.
+        """Reject the writes in the open batch for which `check` returns an error.
 
         If the open batch has `preconditions`, this must precede `seal` in the same turn.
         """
@@ -346,13 +399,15 @@ class WriteBatcher:
 
     # --- in-flight batches ---------------------------------------------------------------
 
-    def seal(self, term: Term) -> Batch:
+    def seal(self, term: Term, commands_max: int = NO_WINDOW) -> Batch:
         """Mark the open batch as in flight and return it. It may be proposed only in `term`.
 
-        Writes beyond the size limit stay behind as the new open batch.
+        Writes beyond the size limit or `commands_max` stay behind as the new open batch.
         """
         batch = self.open_batch
-        self.open_batch = batch.split_off(self._limits.batch_bytes_max)
+        self.open_batch = batch.split_off(
+            self._limits.batch_bytes_max, commands_max, self.on_run_split
+        )
         self._last_batch_id += 1
         batch.batch_id, batch.term, batch.sent_at = self._last_batch_id, term, self._turn.now
         batch.append_timeout_ms = (
@@ -360,6 +415,21 @@ class WriteBatcher:
         )
         self._in_flight[batch.batch_id] = batch
         return batch
+
+    def seal_urgent(self, term: Term) -> Batch:
+        """Do what `seal` does, but only with the writes that were submitted with `first`."""
+        queued, others = self.open_batch, Batch()
+        self.open_batch, others.unpacked_bytes_max = Batch(), queued.unpacked_bytes_max
+        for pending, body in zip(queued.pending_replies, queued.bodies, strict=True):
+            (self.open_batch if _is_urgent(pending) else others).append(pending, body)
+        batch = self.seal(term)
+        self._rebuild_open_batch(_accept_all, self.open_batch, others)
+        return batch
+
+    def pop_committed_sent_at(self) -> Micros | None:
+        """Return when the last committed batch was sent, or None if that was returned already."""
+        sent_at, self._committed_sent_at = self._committed_sent_at, None
+        return sent_at
 
     def find_in_flight(self, batch_id: int) -> Batch | None:
         """Return the in-flight batch with this id, or None if it is no longer in flight."""
@@ -394,15 +464,17 @@ class WriteBatcher:
         write again.
         """
         batch = self._in_flight.pop(batch_id, None)
-        if batch is not None and partial_count is not None:
+        if batch is None:
+            return None
+        self._committed_sent_at = batch.sent_at
+        if partial_count is not None:
             batch, remainder = batch.split_at(partial_count)
             is_acl_current = batch_id > self._last_id_before_acl_change
             check: WriteCheck = _accept_all if is_acl_current else check_current_permissions
             self._rebuild_open_batch(check, remainder, self.open_batch)
-        if batch is not None:
-            self._expected_clients.on_replies_sent(
-                [pending.connection for pending in batch.pending_replies], self._turn.now
-            )
+        self._expected_clients.on_replies_sent(
+            [pending.connection for pending in batch.pending_replies], self._turn.now
+        )
         return batch
 
     def on_term_applied(self, term: Term) -> None:
@@ -443,6 +515,10 @@ class WriteBatcher:
         self._rebuild_open_batch(
             lambda pending: error if pending.received_at <= cutoff else None, self.open_batch
         )
+
+    def reject_unsent_if(self, check: WriteCheck) -> None:
+        """Reject the writes in the open batch for which `check`, called once each, has an error."""
+        self._rebuild_open_batch(check, self.open_batch)
 
     def on_users_changed(self) -> None:
         """Reject the writes in the open batch that the new ACL rules no longer allow."""

@@ -1,9 +1,9 @@
 """Request timeouts: every request gets a reply within `reply_within_us`, by default four seconds.
-The *open batch* holds the writes that have not been sent to the log yet. A *turn* is one iteration
-of the event loop.
 
 Clients such as redis-py give up after five seconds, and would then never learn whether a write was
-applied. All requests have the same timeout, so one FIFO queue and one timer are enough.
+applied. All requests have the same timeout, so one FIFO queue and one timer are enough. A
+request that has not been sent to the log by then never will be, and its error says so. `overload`
+decides when a busy node rejects requests a little earlier, or lets them wait longer.
 
 Invariant: the queue holds at most as many completed replies as pending ones, plus
 `COMPLETED_KEPT_MAX`. One slow client therefore cannot keep the replies of all others in memory.
@@ -12,25 +12,38 @@ Invariant: the queue holds at most as many completed replies as pending ones, pl
 from typing import Final
 
 from leto.raft.types import Micros
+from leto.resp import ErrorReply
 from leto.server.host.timers import Timer, Timers
 from leto.server.log import errors
 from leto.server.log.batches import WriteBatcher
-from leto.server.log.pending import PendingReply, Requester
+from leto.server.log.overload import OverloadControl
+from leto.server.log.pending import PendingRead, PendingReply, PendingWrite, Requester
 
 COMPLETED_KEPT_MAX: Final = 100
 """The number of completed replies that may stay in the queue even if none is pending."""
 
-_POLL_INTERVAL_US: Final = 1_000_000  # for queued writes whose clients have disconnected
+_POLL_INTERVAL_US: Final = (
+    1_000_000  # for requests that may wait, and for those of departed clients
+)
 
 
 class ReplyDeadlines:
     """The queue of pending replies in order of arrival, which times out those that are overdue."""
 
-    def __init__(self, timers: Timers, reply_timeout_us: Micros, batches: WriteBatcher) -> None:
+    def __init__(
+        self,
+        timers: Timers,
+        reply_timeout_us: Micros,
+        batches: WriteBatcher,
+        overload: OverloadControl,
+    ) -> None:
         self._reply_timeout_us = reply_timeout_us
         self._timer = Timer(timers, lambda: self._time_out_overdue(timers.now))
+        self._poll_interval_us = min(_POLL_INTERVAL_US, reply_timeout_us)
         self._timers = timers
         self._batches = batches
+        self._overload = overload
+        batches.on_run_split = self._add_first_part
         # Entries before `_head_index` are None, and some later ones are already completed. A deque
         # would be simpler, but a list is six times as fast in compiled code.
         self._pending: list[PendingReply | None] = []
@@ -55,6 +68,49 @@ class ReplyDeadlines:
             ]
             self._head_index, self._sweep_threshold = 0, 2 * len(self._pending) + COMPLETED_KEPT_MAX
 
+    def _add_first_part(self, first_part: PendingWrite, remainder: PendingWrite) -> None:
+        """Give the first part of a run that was split the same deadline as its remainder."""
+        if remainder in self._pending:
+            self._pending.insert(self._pending.index(remainder), first_part)
+
+    def reject_late_writes(self) -> None:
+        """Reject the unsent writes that would time out before their reply. The node must be busy.
+
+        If writes may wait, this only drops those whose clients have disconnected long ago.
+        """
+        now, queued = self._timers.now, self._batches.open_batch.pending_replies
+        oldest_at = min([pending.received_at for pending in queued], default=now)
+        self._overload.on_waited(now - oldest_at)
+        if oldest_at <= (cutoff := self._overload.start_cutoff()):
+            self._reject_unsent(cutoff)
+        elif oldest_at <= now - self._reply_timeout_us:
+            self._batches.drop_abandoned()
+
+    def _reject_unsent(self, cutoff: Micros, connection: Requester | None = None) -> None:
+        """Reject the unsent writes that arrived by `cutoff`, or only those of one connection."""
+        error = errors.OVERLOADED if self._overload.is_busy else errors.NOT_PROPOSED
+
+        def check(write: PendingWrite) -> ErrorReply | None:
+            if write.received_at > cutoff or connection not in (None, write.connection):
+                return None
+            if error is errors.OVERLOADED:
+                self._overload.on_rejected(len(write.requests))
+            return error
+
+        self._batches.reject_unsent_if(check)
+
+    def _time_out(self, pending: PendingReply) -> None:
+        """Reply with the request's timeout error. A read that has only had to wait says so."""
+        if (
+            self._overload.is_busy
+            and self._overload.has_leader()
+            and isinstance(pending, PendingRead)
+        ):
+            self._overload.on_rejected(len(pending.requests))
+            pending.reject(errors.OVERLOADED)
+        else:
+            pending.reject(pending.timeout_error)
+
     def backdate_deadline(self, received_at: Micros, connection: Requester) -> None:
         """Time out a connection's current requests as if they had arrived at `received_at`.
 
@@ -66,14 +122,20 @@ class ReplyDeadlines:
 
         def time_out() -> None:
             """Fail the connection's requests that were submitted by `now` and are still pending."""
-            for pending in list(self._pending):
-                if (
-                    pending is not None
-                    and pending.connection is connection
-                    and pending.received_at <= now
-                ):
-                    pending.reject(pending.timeout_error)
-            self._batches.drop_abandoned()
+            if self._overload.timeout_cutoff(self._reply_timeout_us) < received_at:
+                return  # the requests may wait; they still have their regular deadline
+            overdue = [
+                pending
+                for pending in self._pending
+                if pending is not None
+                and pending.connection is connection
+                and pending.received_at <= now
+                and pending.encoded_reply is None
+            ]
+            if overdue:
+                self._reject_unsent(now, connection)
+            for pending in filter(PendingReply.is_unresolved, overdue):
+                self._time_out(pending)
 
         self._timers.call_in(max(0, received_at + self._reply_timeout_us - now), time_out)
 
@@ -86,23 +148,26 @@ class ReplyDeadlines:
         """Time out every pending request that arrived at or before `cutoff`."""
         # Unsent writes have certainly not been applied. Remove them, so that they never will be.
         if self._batches.open_batch.command_count:
-            self._batches.reject_unsent(errors.NOT_PROPOSED, cutoff)
+            # This takes linear time, so a busy node also rejects the writes that are due next.
+            is_busy = self._overload.is_busy
+            self._reject_unsent(max(cutoff, self._overload.start_cutoff()) if is_busy else cutoff)
         while (
             pending := self._trim_to_oldest_pending()
         ) is not None and pending.received_at <= cutoff:
             self._pending[self._head_index] = None
-            pending.reject(pending.timeout_error)
+            self._time_out(pending)
 
     def _time_out_overdue(self, now: Micros) -> None:
         """Time out the overdue requests, and set the timer for the next deadline."""
-        self.time_out_until(now - self._reply_timeout_us)
+        self.time_out_until(self._overload.timeout_cutoff(self._reply_timeout_us))
         oldest = self._trim_to_oldest_pending()
         if oldest is not None:
-            self._timer.set(oldest.received_at + self._reply_timeout_us)
+            deadline = oldest.received_at + self._reply_timeout_us
+            self._timer.set(deadline if deadline > now else now + self._poll_interval_us)
         elif self._batches.open_batch.command_count:
             # This must not be later than the next request's deadline, because `add_pending` does
             # not reset a running timer.
-            self._timer.set_in(min(_POLL_INTERVAL_US, self._reply_timeout_us))
+            self._timer.set_in(self._poll_interval_us)
 
     def _trim_to_oldest_pending(self) -> PendingReply | None:
         """Drop completed replies from the head of the queue; return the oldest pending one."""

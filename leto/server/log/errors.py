@@ -25,6 +25,9 @@ READ_TIMED_OUT: Final = ErrorReply("CLUSTERDOWN no leader has confirmed the read
 NOT_PROPOSED: Final = ErrorReply(
     "CLUSTERDOWN this node was too busy to replicate the write, not applied"
 )
+OVERLOADED: Final = ErrorReply(
+    "CLUSTERDOWN the command was not executed because this node is overloaded, not applied"
+)
 SCRIPT_LOST_WITH_LEADER: Final = ErrorReply(
     "CLUSTERDOWN the leader was lost while it had this script, not applied"
 )

@@ -1,10 +1,8 @@
 """The follower's side of write forwarding: it sends its clients' batches to the leader.
-The *open* batch collects new writes, and an *in-flight* batch has been sent. To *withdraw* a batch
-is to tell the leader not to propose it. A *turn* is one iteration of the event loop; the `Turn`
-object provides the clock.
 
 `proposer` is the leader's side. The leader responds only to reject a batch. Otherwise the follower
-learns the outcome from the log; see `batches`.
+learns the outcome from the log; see `batches`. To *withdraw* a batch is to tell the leader not to
+propose it.
 
 Invariants:
     1. At most one batch is in flight, and a batch id always refers to the same commands. The batch
@@ -14,7 +12,8 @@ Invariants:
     2. Nothing is sent in a new term until this node has applied an entry of that term. By then, the
        writes that were lost with the previous leader have been requeued, in order, ahead of newer
        ones.
-    3. Nothing is sent while this node's own disk cannot store entries.
+    3. Nothing is sent while this node's own disk cannot store entries, or while it is so far behind
+       with applying that the replies would come too late.
 """
 
 from __future__ import annotations
@@ -63,6 +62,10 @@ class Forwarder:
         self._admission = log.admission
         self._upgrade = log.upgrade
         self._preconditions = log.preconditions
+        self._overload = log.overload
+        self._deadlines = log.deadlines
+        self._applier = log.applier
+        self._machine = log.machine
         self._leadership_requester = LeadershipRequester(host)
         self._retry_timer = Timer(host.timers, self.run)
         # Triggers a turn when the open batch has lingered long enough.
@@ -92,6 +95,8 @@ class Forwarder:
         if batches.applied_term != status.current_term:
             return
         if not batches.has_in_flight:
+            if self._overload.is_busy and not self._may_send_when_busy():
+                return
             if batches.open_batch.preconditions and not self._check_preconditions(leader):
                 return
             if not (self._may_send() and self._ensure_leader_supports_forwarding(leader)):
@@ -99,7 +104,9 @@ class Forwarder:
             if (linger_until := batches.linger_deadline(self._turn.now)) is not None:
                 self._linger_timer.set_if_earlier(linger_until)
                 return
-            sealed = batches.seal(status.current_term)
+            sealed = batches.seal(status.current_term, self._overload.window)
+            if batches.open_batch.command_count:
+                self._overload.on_backlog()
             self._last_sent_batch_id, self._sent_on_connection = sealed.batch_id, None
             self._acl_fingerprint = self._admission.users_fingerprint()
             self._append_deadline_ms = self._log_clock.log_time_ms() + sealed.append_timeout_ms
@@ -118,6 +125,21 @@ class Forwarder:
                 )
             else:
                 self._links.send(leader, self._build_message(batch, encoded_batch.joined()))
+
+    def _may_send_when_busy(self) -> bool:
+        """Return whether the replies could come in time; if so, reject the writes that are late.
+
+        The timestamp of the entry that is being applied shows how far this node is behind.
+        """
+        if not self._may_send():
+            return False
+        if self._applier.is_mid_entry:
+            lag_us = (self._log_clock.log_time_ms() - self._machine.stamp_ms) * 1000
+            behind_since = self._turn.now - 2 * lag_us  # it may need as long again to catch up
+            if behind_since <= self._overload.timeout_cutoff(self._reply_timeout_us):
+                return False
+        self._deadlines.reject_late_writes()
+        return True
 
     def _check_preconditions(self, leader: NodeId) -> bool:
         """Reject the queued writes whose preconditions fail; return whether to send the others.
@@ -155,8 +177,8 @@ class Forwarder:
     def _wait_for_leader(self) -> None:
         """Fail the writes that have waited too long for a leader, and poll again for the rest."""
         now, batches = self._turn.now, self._batches
-        batches.reject_unsent(errors.NO_LEADER, now - self._leader_wait_us)
-        batches.time_out_in_flight(now - self._reply_timeout_us)
+        batches.reject_unsent(errors.NO_LEADER, self._overload.timeout_cutoff(self._leader_wait_us))
+        batches.time_out_in_flight(self._overload.timeout_cutoff(self._reply_timeout_us))
         if batches.open_batch.command_count or batches.has_in_flight:
             self._retry_timer.set_if_earlier(now + _LEADER_POLL_US)
 
@@ -186,6 +208,9 @@ class Forwarder:
             case RejectionCode.FINAL:
                 self._batches.reject(batch, error)
             case RejectionCode.LATER:
+                if error == errors.OVERLOADED:
+                    self._overload.on_backlog()
+                    self._overload.record_latency(batch.sent_at)
                 self._retry_timer.set_in(_RETRY_US)
                 self._batches.requeue(batch, check_current_permissions)
             case RejectionCode.GROWTH:

@@ -13,6 +13,7 @@ from leto.server.log.batches import WriteBatcher
 from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.log.log_clock import LogClock
+from leto.server.log.overload import OverloadControl
 from leto.server.log.preconditions import PreconditionChecker
 from leto.server.log.reads import ReadBatcher
 from leto.server.log.repair.state import RepairState
@@ -39,6 +40,7 @@ class ReplicatedLog:
     reads: ReadBatcher
     deadlines: ReplyDeadlines
     admission: AdmissionControl
+    overload: OverloadControl
     upgrade: Upgrade
     preconditions: PreconditionChecker
     repair_state: RepairState
@@ -65,17 +67,21 @@ class ReplicatedLog:
         batches = WriteBatcher(turn, limits, host.rng.getrandbits(64))
         log_clock = LogClock(turn, timers, machine, limits)
         policy = ReadPolicy.LEASE if settings.reads is ReadMode.LEASE else ReadPolicy.INDEX
-        admission = AdmissionControl(turn, machine, batches, forwards_writes=forwards_writes)
+        overload = OverloadControl(turn, timers, limits)
+        admission = AdmissionControl(
+            turn, machine, batches, overload, forwards_writes=forwards_writes
+        )
         upgrade = Upgrade(machine, batches, admission)
         return cls(
             machine=machine,
             batches=batches,
-            applier=Applier(machine, batches, settings.pass_over, on_reply),
+            applier=Applier(machine, batches, overload, settings.pass_over, on_reply),
             commit_latency=LatencyHistogram(),
             log_clock=log_clock,
-            reads=ReadBatcher(turn, timers, machine, log_clock, host.background, policy),
-            deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches),
+            reads=ReadBatcher(turn, timers, machine, log_clock, host.background, policy, overload),
+            deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches, overload),
             admission=admission,
+            overload=overload,
             upgrade=upgrade,
             preconditions=PreconditionChecker(turn, admission, upgrade),
             repair_state=RepairState(),

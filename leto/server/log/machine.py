@@ -38,6 +38,11 @@ class Preparation(Protocol):
         """True if the last call of `rewrite_requests` has left requests for a later entry."""
         ...
 
+    @property
+    def current_request(self) -> Request:
+        """The request that `rewrite_requests` is working on."""
+        ...
+
     def rewrite_requests(
         self,
         requests: Iterable[Request],
@@ -46,6 +51,7 @@ class Preparation(Protocol):
         *,
         may_reject: bool,
         may_postpone: bool,
+        is_out_of_time: Callable[[], bool],
     ) -> Steps[list[Request]]:
         """Return the requests to store in the entry instead of `requests`.
 
@@ -58,6 +64,7 @@ class Preparation(Protocol):
                 because it does not fit in memory.
             may_postpone: Whether the result may end before the first request that no longer fits
                 into the entry. `is_partial` then becomes true.
+            is_out_of_time: Tells whether to postpone the remaining requests, if that is allowed.
         """
         ...
 

@@ -385,8 +385,8 @@ class PendingWrite(PendingReply):
     def take_first(self, count: int) -> PendingWrite:
         """Move the first `count` requests to a new pending reply, and return that.
 
-        This is used when only those requests were committed. This object keeps the other requests
-        and its deadline, and the new one is queued just before it on the connection.
+        This is used when only those requests are sent or committed. This object keeps the other
+        requests and its deadline, and the new one is queued just before it on the connection.
 
         If the client has timed out (`encoded_reply` holds an error) or disconnected (it is empty),
         the new object's replies are discarded. After a timeout, this object stays unchanged.
@@ -395,6 +395,7 @@ class PendingWrite(PendingReply):
         first_part.protocol, first_part.transform = self.protocol, self.transform
         first_part.is_tracked, first_part.has_scripts = self.is_tracked, self.has_scripts
         first_part.may_grow, first_part.needs_trial = self.may_grow, self.needs_trial
+        first_part.preconditions = self.preconditions
         if self.encoded_reply is not None:
             first_part.drop()
         elif (client := self.connection.as_client()) is not None:

@@ -18,6 +18,8 @@ Invariants:
        to the split entry, and resends to its new shard the batches that it has not seen.
     7. Nothing is proposed after a partial batch of this node until that batch is applied. Only then
        is its remainder queued again, which later writes must not overtake.
+    8. Nothing is proposed while this node is behind with applying (see `overload`), and nothing but
+       evictions while memory must be freed first. Followers get their batches back if that lasts.
 """
 
 from collections import deque
@@ -37,6 +39,9 @@ from leto.server.log import errors
 from leto.server.log.batches import Batch
 from leto.server.log.entries import decode_requests, encode_entry, replace_requests
 from leto.server.log.log import ReplicatedLog
+from leto.server.log.machine import Preparation
+from leto.server.log.overload import ENTRY_TARGET_US
+from leto.server.log.pending import PendingWrite
 from leto.server.log.preconditions import ANY_LEVEL, Preconditions, rejection_code_of
 from leto.server.log.raft_driver import RaftDriver
 from leto.server.log.storage import Storage
@@ -112,8 +117,12 @@ class Proposer:
         self._admission = log.admission
         self._upgrade = log.upgrade
         self._preconditions = log.preconditions
+        self._overload = log.overload
+        self._applier = log.applier
+        self._deadlines = log.deadlines
         self._unticketed_batches = log.applier.unticketed_batches
         self._forwarded_queue: deque[tuple[NodeId, ForwardedBatch]] = deque()
+        self._return_timer = Timer(host.timers, self._return_waiting_batches)
         self._forwarded_first = False  # true if the last entry could not fit all forwarded batches
         self._is_own_batch_partial = False  # the last entry held only the start of our own batch
         # For detecting duplicates: the sender's process id (incarnation), the batch id and any
@@ -132,10 +141,13 @@ class Proposer:
         return self._build_steps is not None
 
     def end_term(self) -> None:
-        """Drop the forwarded batches and any partly built entry on losing leadership."""
+        """Return the forwarded batches and drop any partly built entry, on losing leadership.
+
+        The senders would also learn this from the log, but would then suspect their scripts.
+        """
+        self._return_forwarded_batches(errors.NOT_PROPOSED)
         self._build_steps = None
         self._step_timer.set(None)
-        self._forwarded_queue.clear()
         self._last_batch_by_node.clear()
 
     def on_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> None:
@@ -172,6 +184,7 @@ class Proposer:
         expire. To linger is to wait briefly for more clients' writes.
         """
         if self._build_steps is not None:
+            self._note_waiting_batches()
             if self._step_timer.deadline is None:  # the pause after the last step is over
                 self._run_build_step()
             return
@@ -185,6 +198,15 @@ class Proposer:
             return  # the log time is unknown until the entries of earlier terms are applied
         if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
             return  # leadership is being transferred; the next leader will propose the batches
+        if self._overload.is_busy and self._is_behind():
+            self._note_waiting_batches()
+            return
+        if self._admission.is_waiting_for_eviction:
+            self._overload.on_backlog()
+            self._note_waiting_batches()
+            if self._batches.has_urgent_write and not self._has_unapplied_partial_batch():
+                self._propose_urgent_writes()
+            return
         if (
             self._is_own_batch_partial or self._has_batch_to_prepare
         ) and self._raft_driver.applied_index < self._raft_driver.status.last_log.index:
@@ -197,17 +219,74 @@ class Proposer:
         ):
             self._check_and_propose()
 
+    def _has_unapplied_partial_batch(self) -> bool:
+        """Return whether the log ends with a partial batch of this node that is not applied yet."""
+        driver = self._raft_driver
+        return self._is_own_batch_partial and driver.applied_index < driver.status.last_log.index
+
+    def _is_behind(self) -> bool:
+        """Return whether so much waits to be applied that a new entry would only add to the wait.
+
+        One entry of fast commands does not count, so the next one is replicated in the meantime.
+        """
+        driver, overload = self._raft_driver, self._overload
+        return (
+            overload.is_in_slow_request
+            or (
+                self._applier.is_mid_entry and driver.status.commit_index - driver.applied_index > 1
+            )
+            or self._batches.in_flight_command_count >= overload.in_flight_commands_max
+        )
+
+    def _note_waiting_batches(self) -> None:
+        """Limit how long the forwarded batches wait, now that they are being held back."""
+        if self._overload.is_stuck:
+            self._return_waiting_batches()
+        elif self._forwarded_queue and self._return_timer.deadline is None:
+            self._return_timer.set_in(self._limits.reply_within_us // 4)
+
+    def _return_waiting_batches(self) -> None:
+        """Send the waiting batches back, so that their senders know that they are not proposed."""
+        self._return_forwarded_batches(errors.OVERLOADED)
+
+    def _return_forwarded_batches(self, error: ErrorReply) -> None:
+        """Empty the queue of forwarded batches, and tell their senders to try again later."""
+        while self._forwarded_queue:
+            sender, batch = self._forwarded_queue.popleft()
+            rejection = BatchRejected(batch.batch_id, RejectionCode.LATER, error.message)
+            self._reject_forwarded(sender, batch, rejection)
+
+    def _propose_urgent_writes(self) -> None:
+        """Propose only the writes that this node has put ahead of all others, such as evictions."""
+        term = self._raft_driver.status.current_term
+        self._propose(EntryDraft(term, self._batches.seal_urgent(term), [], 0), raises_level=False)
+
+    def _reject_on_busy_node(self) -> None:
+        """Reject the queued writes that are too late now, or for which no space is left.
+
+        They have waited behind other writes, which may have used up the space since their arrival.
+        """
+        self._return_timer.set(None)
+        self._deadlines.reject_late_writes()
+        if self._batches.open_batch.may_grow and (error := self._admission.check_space()):
+            self._batches.reject_unsent_if(partial(_reject_if_growing, error))
+
     def _check_and_propose(self) -> None:
         """Reject the queued writes whose preconditions fail, and propose the others."""
         batches = self._batches
+        if self._overload.is_busy:
+            self._reject_on_busy_node()
         needed_level = self._check_forwarded_batches() if self._forwarded_queue else ANY_LEVEL
         if batches.open_batch.preconditions:
             batches.reject_unmet(self._preconditions.check_write)
             needed_level = max(needed_level, batches.open_batch.needed_level)
         if batches.open_batch.command_count or self._forwarded_queue:
-            self._propose(raises_level=self._upgrade.raise_level_if_automatic(needed_level))
+            raises_level = self._upgrade.raise_level_if_automatic(needed_level)
+            self._propose(
+                self._collect_batches(raises_level=raises_level), raises_level=raises_level
+            )
         elif self._log_clock.needs_time_entry:
-            self._propose(raises_level=False)
+            self._propose(self._collect_batches(raises_level=False), raises_level=False)
 
     def _check_forwarded_batches(self) -> int:
         """Reject the queued batches that must not be proposed; return the level that the rest need.
@@ -268,18 +347,18 @@ class Proposer:
             self._linger_timer.set_if_earlier(deadline)
         return deadline is not None
 
-    def _propose(self, *, raises_level: bool) -> None:
-        """Build the next entry from the queued batches, and propose it.
+    def _propose(self, draft: EntryDraft, *, raises_level: bool) -> None:
+        """Build the next entry from the batches of `draft`, and propose it.
 
         An entry that is large, or whose scripts the leader must run first (*preparation*), is built
         by the generator `_build_steps` over several iterations of the event loop. This node's own
         batch gets an identifying header (ticket), unless a member's release is too old for that.
 
         Args:
+            draft: The batches.
             raises_level: Whether the entry raises the log's command level. Its scripts are then
                 prepared as the new level requires.
         """
-        draft = self._collect_batches(raises_level=raises_level)
         self._is_own_batch_partial = False
         batches: list[Body] = [batch.data for _, batch in draft.forwarded_batches]
         if draft.own_batch is not None:
@@ -309,8 +388,10 @@ class Proposer:
         if self._forwarded_first and not raises_level:
             bytes_max -= self._take_forwarded(forwarded, bytes_max)
         if bytes_max > 0 and self._batches.open_batch.command_count:
-            own_batch = self._batches.seal(term)
+            own_batch = self._batches.seal(term, self._overload.window)
             bytes_max -= own_batch.size_bytes
+            if self._batches.open_batch.command_count:
+                self._overload.on_backlog()
         if self._forwarded_queue:
             self._take_forwarded(forwarded, bytes_max)
         self._forwarded_first = bool(self._forwarded_queue)
@@ -325,14 +406,21 @@ class Proposer:
         as soon as the deadline of one of them for entering the log has passed.
         """
         rewritten: list[Rope] = []
-        for _ in self._rewrite_batches(draft, batches, stamp_ms, rewritten):
+        preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
+        for _ in self._rewrite_batches(preparation, draft, batches, rewritten):
+            self._overload.on_backlog()
+            self._overload.on_slow_request(preparation.current_request)
             if self._requeue_if_overdue(draft, stamp_ms):
                 return
             yield
         yield from self._assemble_and_propose(draft, encode_entry(stamp_ms, rewritten), stamp_ms)
 
     def _rewrite_batches(
-        self, draft: EntryDraft, batches: list[Body], stamp_ms: int, rewritten: list[Rope]
+        self,
+        preparation: Preparation,
+        draft: EntryDraft,
+        batches: list[Body],
+        rewritten: list[Rope],
     ) -> Steps[None]:
         """Execute each batch ahead of logging it, and append its rewritten form to `rewritten`.
 
@@ -343,7 +431,6 @@ class Proposer:
         Only if a batch's sender has asked for preparation may its requests be rejected, or be
         postponed to a later entry, which leaves a *partial* batch in this one.
         """
-        preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
         for index, sender_expects_rewrite in enumerate(draft.preparation_flags):
             batch = batches[index]
             is_forwarded = index != draft.own_index
@@ -355,12 +442,16 @@ class Proposer:
                 growth_error,
                 may_reject=sender_expects_rewrite,
                 may_postpone=sender_expects_rewrite,
+                is_out_of_time=partial(self._has_passed, self._turn.now + ENTRY_TARGET_US),
             )
             rewritten.append(
                 replace_requests(encoded_batch, requests, is_partial=preparation.is_partial)
             )
             if not is_forwarded:
                 self._is_own_batch_partial = preparation.is_partial
+
+    def _has_passed(self, time: Micros) -> bool:
+        return self._turn.now > time
 
     def _assemble_and_propose(self, draft: EntryDraft, entry: Rope, stamp_ms: int) -> Steps[None]:
         """Concatenate the entry's chunks and propose it, or requeue it if that took too long.
@@ -490,6 +581,10 @@ class Proposer:
         if last_batch is not None and last_batch[:2] == (batch.incarnation, batch.batch_id):
             self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, rejection
         self._links.send(sender, rejection)
+
+
+def _reject_if_growing(error: ErrorReply, write: PendingWrite) -> ErrorReply | None:
+    return error if write.may_grow else None
 
 
 def _append_deadline_ms(batch: ForwardedBatch) -> int:

@@ -1,7 +1,4 @@
 """Batched linearizable reads of this node's state machine (§6.4).
-A *read barrier* waits until this node has applied every write acknowledged so far. *Log time* is
-the leader's clock, as recorded in the log. A *turn* is one iteration of the event loop; the `Turn`
-object provides the clock.
 
 A *read barrier* is a request to the Raft core that completes when the state machine is recent
 enough. All queued reads share one barrier, and run after it. If the core refuses, the barrier is
@@ -33,7 +30,9 @@ from leto.server.host.turn import Turn
 from leto.server.log.batch_linger import READS, BatchLinger
 from leto.server.log.log_clock import LogClock
 from leto.server.log.machine import Execute, LoggedMachine
+from leto.server.log.overload import OverloadControl
 from leto.server.log.pending import InternalRequester, PendingRead
+from leto.server.log.slow_reads import SlowReadLimiter
 from leto.steps import Incremental, Steps
 
 if TYPE_CHECKING:
@@ -55,6 +54,7 @@ class ReadBatcher:
         log_clock: LogClock,
         background: BackgroundJobs,
         policy: ReadPolicy,
+        overload: OverloadControl,
     ) -> None:
         """Start with no queued reads. `policy` selects ReadIndex or leader leases."""
         self.is_suspended = False  # true while the state machine is partly updated
@@ -62,6 +62,7 @@ class ReadBatcher:
         self._turn = turn
         self._read, self._read_stale = machine.begin_read, machine.begin_stale_read
         self._background_jobs = background
+        self._slow_reads = SlowReadLimiter(turn, timers, overload)
         self._log_clock = log_clock
         log_clock.on_leader_time = self.retry_waiting_reads
         self._stale_reads_until: Micros = 0  # stale reads are expected until then
@@ -153,9 +154,9 @@ class ReadBatcher:
     def execute(self, pending: PendingRead, bytes_max: int) -> bool:
         """Run reads that have passed their barrier; return whether their reply is ready.
 
-        The reads may have to wait for a new barrier or for the log time, or may be answered in the
-        background. Once the replies exceed `bytes_max`, the remaining requests are split off for
-        later.
+        The reads may have to wait for a new barrier, the log time or slow reads, or be answered in
+        the background. Once the replies exceed `bytes_max`, the remaining requests are split off
+        for later.
 
         A read waits for the log time if it uses an expired key that the log has not deleted yet. A
         local read (one without a barrier) treats such keys as missing instead. A large or
@@ -172,6 +173,8 @@ class ReadBatcher:
         ):
             self._waiting_for_log_time.append(pending)
             return False
+        if self._slow_reads.is_limiting and not self._slow_reads.try_start(pending):
+            return False
         read = self._read
         if pending.is_local and self._log_clock.has_expired_key:
             read = self._read_stale
@@ -185,6 +188,7 @@ class ReadBatcher:
             if isinstance(reply, bytes) and len(reply) <= LONG_BYTES:  # the common case
                 size_bytes += len(reply)
             elif isinstance(reply, Incremental) or is_large_reply(reply):
+                self._slow_reads.on_slow_read()
                 if replies and not _is_in_write_batch(pending):
                     must_end_turn = isinstance(reply, Incremental)
                     break
@@ -220,7 +224,7 @@ class ReadBatcher:
             pending.split_off(1, self._turn.now)
         pending.mark_result_final()
         steps = _resolve_in_steps(pending, reply, self.reply_bytes_max)
-        self._background_jobs.add(steps, pending.is_unresolved)
+        self._background_jobs.add(self._slow_reads.track(pending, steps), pending.is_unresolved)
 
     def set_suspended(self, *, is_suspended: bool) -> None:
         """Suspend or resume all reads. They must not run while the state is partly updated."""

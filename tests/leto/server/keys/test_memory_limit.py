@@ -1,7 +1,8 @@
 """A node without -maxmemory refuses writes before the system ends its process."""
 
-from leto.resp import OK
-from leto.server import Limits
+from leto.resp import OK, encode_requests
+from leto.server import Limits, WriteMode
+from leto.server.log import errors
 from leto.server.world import DiskSpaceMeasured, ProcessUsage
 
 MIB = 1 << 20
@@ -61,6 +62,80 @@ def test_eviction_keeps_a_cache_below_the_derived_limit(world):
 
     assert 5 < client.execute("DBSIZE") < 40
     assert not machine.messages("memory full: writes that add data are refused")
+
+
+def test_the_limit_shrinks_to_zero_while_the_process_grows_and_its_data_does_not(world):
+    machine = world.founded(limits=Limits(derives_memory_max=True))
+    client = world.client(machine)
+    measure(machine, 40 * MIB)
+    fill(client, 10)
+    limits = []
+
+    for percent in (80, 85, 88, 91, 94, 96):
+        measure(machine, 256 * MIB * percent // 100)
+        limits.append(limit(client))
+
+    assert limits[0] == limits[1] > limits[2] > limits[3] > limits[4] > 1_000 > limits[5]
+    assert client.execute("SET a b").message.startswith("OOM")
+    measure(machine, 200 * MIB)
+    assert OK == client.execute("SET a b")
+
+
+def test_the_leader_rejects_writes_that_would_end_a_fragmented_follower(world):
+    leader, follower, _ = world.cluster(limits=Limits(derives_memory_max=True))
+    client = world.client(leader)
+    fill(client, 1)
+    for resident_bytes in (40 * MIB, 250 * MIB):
+        measure(follower, resident_bytes)
+
+    measure(leader, 50 * MIB)
+
+    assert client.execute("SET a b").message.startswith("OOM")
+    follower.kill()
+    world.run(3_000)
+    measure(leader, 50 * MIB)
+    assert OK == client.execute("SET a b")
+
+
+def send_burst(world, machine, prefix):
+    """Let 20 clients send 0.8 MB each at once, and return all replies."""
+    clients = [world.client(machine) for _ in range(20)]
+    for number, client in enumerate(clients):
+        keys = [b"%b:%d:%d" % (prefix, number, index) for index in range(8)]
+        client.end.other.receive(encode_requests([(b"SET", key, b"p" * 100_000) for key in keys]))
+    return clients
+
+
+def test_writes_wait_for_eviction_instead_of_failing(world):
+    leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
+    producer, store = world.client(follower), leader.node.status.store
+    settings = "maxmemory 4mb maxmemory-policy allkeys-lru maxmemory-eviction-keys cache:*"
+    assert OK == producer.execute(f"CONFIG SET {settings}")
+    world.run(100)
+    clients = send_burst(world, leader, b"cache") + send_burst(world, follower, b"cache:other")
+    sizes = []
+
+    world.step_until(lambda: sizes.append(store.memory_bytes) or store.evicted_count > 100)
+
+    assert 1 == producer.execute("RPUSH jobs job")
+    world.run(1_000)
+    assert [[OK] * 8] * 40 == [client.received() for client in clients]
+    assert max(sizes) < 13 * MIB
+
+
+def test_queued_writes_get_oom_if_eviction_cannot_free_enough(world):
+    machine = world.founded()
+    settings = "maxmemory 4mb maxmemory-policy allkeys-lru maxmemory-eviction-keys cache:*"
+    admin = world.client(machine)
+    assert OK == admin.execute(f"CONFIG SET {settings}")
+    assert OK == admin.execute("SET cache:a b")
+
+    clients = send_burst(world, machine, b"session")
+    world.run(1_000)
+
+    replies = [reply for client in clients for reply in client.received()]
+    assert (160, {OK, errors.OUT_OF_MEMORY}) == (len(replies), set(replies))
+    assert machine.node.status.store.memory_bytes < 13 * MIB
 
 
 def test_a_script_may_use_only_part_of_the_memory_that_is_left(world):

@@ -7,11 +7,18 @@ from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto.resp import OK, encode_requests
 from leto.server import Limits
+from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log.applier import Applier
 from leto.server.log.batches import WriteBatcher
 from leto.server.log.entries import HEADER
 from leto.server.log.machine import CannotApply
+from leto.server.log.overload import OverloadControl
+
+
+def new_overload():
+    turn = Turn()
+    return OverloadControl(turn, Timers(turn), Limits())
 
 
 @pytest.fixture
@@ -21,7 +28,7 @@ def machine():
 
 @pytest.fixture
 def applier(machine):
-    return Applier(machine, WriteBatcher(Turn(), Limits(), 1))
+    return Applier(machine, WriteBatcher(Turn(), Limits(), 1), new_overload())
 
 
 def batch(stamp_ms, *requests, version=1):
@@ -38,8 +45,8 @@ def test_an_entry_that_cannot_be_applied_is_named_and_can_be_passed_over(machine
     entry = batch(5, (b"SET", b"a", b"1"), version=2)
 
     with pytest.raises(CannotApply, match=r"entry 1 of the log .* -pass-over 1"):
-        Applier(machine, WriteBatcher(Turn(), Limits(), 1)).apply(entry)
-    assert Applier(machine, WriteBatcher(Turn(), Limits(), 1), (1,)).apply(entry)
+        Applier(machine, WriteBatcher(Turn(), Limits(), 1), new_overload()).apply(entry)
+    assert Applier(machine, WriteBatcher(Turn(), Limits(), 1), new_overload(), (1,)).apply(entry)
     assert 0 == machine.key_count
 
 
@@ -58,7 +65,9 @@ def test_a_read_that_was_answered_meanwhile_is_not_done_again(world):
 def test_the_applier_shows_which_entry_it_is_executing(machine):
     seen = []
     batches = WriteBatcher(Turn(), Limits(), 1)
-    applier = Applier(machine, batches, (), lambda *_: seen.append(applier.running_index))
+    applier = Applier(
+        machine, batches, new_overload(), (), lambda *_: seen.append(applier.running_index)
+    )
 
     applier.apply(batch(5, (b"SET", b"a", b"1")))
 

@@ -12,6 +12,7 @@ from leto.server.host.background import BackgroundJobs
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log.log_clock import LogClock
+from leto.server.log.overload import OverloadControl
 from leto.server.log.pending import InternalRequester, PendingRead
 from leto.server.log.reads import ReadBatcher
 from leto.server.settings import Limits
@@ -86,7 +87,10 @@ def read_again_and_again(until_leave):
     timers = Timers(turn)
     machine = KeyValueMachine()
     log_clock = LogClock(turn, timers, machine, Limits())
-    reads = ReadBatcher(turn, timers, machine, log_clock, BackgroundJobs(timers), ReadPolicy.INDEX)
+    overload = OverloadControl(turn, timers, Limits())
+    reads = ReadBatcher(
+        turn, timers, machine, log_clock, BackgroundJobs(timers), ReadPolicy.INDEX, overload
+    )
     comes_at = {
         InternalRequester(): 1,
         InternalRequester(): 3,

@@ -1,0 +1,27 @@
+"""Names for the requests in the log, by which an operator can recognize a slow one.
+
+A name has only declared command names, and never a client's keys or values.
+"""
+
+from collections import Counter
+from itertools import islice
+from typing import Final
+
+from leto.kv import TRANSACTION, decode_requests, find_command, unwrap_envelope
+from leto.kv.requests.envelope import OUTCOME
+from leto.resp import Request
+
+_SAMPLED_COMMANDS_MAX: Final = 100
+
+
+def describe_request(request: Request) -> str:
+    """Return the name of a request's command, or of the commonest one in a transaction."""
+    request = unwrap_envelope(request)
+    if request[0] == TRANSACTION:
+        queued = islice(decode_requests(request[2]), _SAMPLED_COMMANDS_MAX)
+        commonest = Counter(map(describe_request, queued)).most_common(1)
+        return f"a transaction with {commonest[0][0]}" if commonest else "a transaction"
+    if request[0] == OUTCOME:
+        return "a script"
+    command = find_command(request[0])
+    return "an internal command" if command is None else command.name.upper()

@@ -1,0 +1,258 @@
+"""Under overload, a node gets slower, and says truthfully which requests it has not executed.
+
+Time passes while the nodes of these tests work: one `SCAN_LIST` takes 50 ms.
+"""
+
+from collections import Counter
+
+import pytest
+
+from leto.raft import Config
+from leto.resp import OK, ErrorReply, encode_requests
+from leto.server import Limits, OverloadPolicy, WriteMode
+from leto.server.admin.health import find_conditions
+from leto.server.log import errors
+from leto.server.world import DiskSpaceMeasured
+
+SECOND = 1_000_000
+SCAN_US = 50_000
+LIST_LENGTH = 51_000
+SCAN_LIST = (b"LREM", b"backlog", b"0", b"missing")
+SEARCH_LIST = (b"LPOS", b"backlog", b"missing")
+POP = (b"LPOP", b"jobs")
+
+
+class Slow:
+    """A cluster with a long list and 100 jobs, whose nodes share one slow processor."""
+
+    def __init__(self, world, count, policy=OverloadPolicy.REJECT):
+        limits = Limits(overload_policy=policy)
+        self.world = world
+        self.nodes = world.cluster(count, writes=WriteMode.FORWARD, raft=Config(), limits=limits)
+        self.admin = world.client(self.nodes[0])
+        for _ in range(LIST_LENGTH // 1_500):
+            self.admin.execute("RPUSH backlog" + " x" * 1_500)
+        self.admin.execute("RPUSH jobs" + " job" * 100)
+        meter = self.nodes[0].node.status.store.meter
+        work_before = meter.work_done
+        self.admin.execute(b" ".join(SCAN_LIST))
+        self._us_per_work = SCAN_US / (meter.work_done - work_before) / count
+        world.run(100)
+        for machine in self.nodes:
+            self._charge_time(machine)
+
+    def _charge_time(self, machine):
+        handle, meter = machine.handle, machine.node.status.store.meter
+
+        def handle_slowly(event):
+            work_before = meter.work_done
+            handle(event)
+            self.world.now_us += int((meter.work_done - work_before) * self._us_per_work)
+
+        machine.handle = handle_slowly
+
+    def clients(self, count, node=0):
+        return [self.world.client(self.nodes[node]) for _ in range(count)]
+
+    def send(self, client, *requests):
+        client.end.other.receive(encode_requests(requests))
+
+    def run(self, duration_us):
+        until = self.world.now_us + duration_us
+        self.world.step_until(lambda: self.world.now_us >= until)
+
+    def start_transaction(self, duration_us):
+        """Send a transaction that takes this long, and let it run for 0.2 s."""
+        (client,) = self.clients(1)
+        self.send(client, (b"MULTI",), *[SCAN_LIST] * (duration_us // SCAN_US), (b"EXEC",))
+        self.run(SECOND // 5)
+        return client
+
+    def keep_busy(self, clients, requests, duration_us):
+        """Let each client repeat a pipeline whenever it has all replies; count those by kind."""
+        until, outcomes = self.world.now_us + duration_us, Counter()
+        missing = dict.fromkeys(clients, 0)
+        while self.world.now_us < until or any(missing.values()):
+            for client in clients:
+                replies = client.received()
+                outcomes.update(each if isinstance(each, ErrorReply) else OK for each in replies)
+                missing[client] -= len(replies)
+                if not missing[client] and self.world.now_us < until:
+                    missing[client] = len(requests)
+                    self.send(client, *requests)
+            self.run(20_000)
+        return outcomes
+
+
+@pytest.mark.parametrize("count,node", [(1, 0), (3, 0), (3, 1)])
+def test_pops_behind_a_slow_transaction_are_not_executed(world, count, node):
+    slow = Slow(world, count)
+    workers, (reader,) = slow.clients(10, node), slow.clients(1, node)
+    slow.start_transaction(6 * SECOND)
+
+    for worker in workers:
+        slow.send(worker, POP)
+    slow.send(reader, (b"LLEN", b"jobs"))
+    slow.run(4_300_000)
+
+    assert [[errors.OVERLOADED]] * 11 == [client.received() for client in [*workers, reader]]
+    world.run(10_000)
+    assert 100 == slow.admin.execute("LLEN jobs")
+
+
+@pytest.mark.parametrize("node", [0, 1])
+def test_pops_behind_a_transaction_that_ends_in_time_are_executed(world, node):
+    slow = Slow(world, 3)
+    workers = slow.clients(10, node)
+    slow.start_transaction(3 * SECOND)
+
+    for worker in workers:
+        slow.send(worker, POP)
+    slow.run(4 * SECOND)
+
+    assert [[b"job"]] * 10 == [worker.received() for worker in workers]
+
+
+@pytest.mark.parametrize("node", [0, 1])
+def test_with_the_policy_wait_every_request_gets_its_real_reply(world, node):
+    slow = Slow(world, 3)
+    assert OK == slow.admin.execute("CONFIG SET overload-policy wait")
+    world.run(100)
+    worker, reader, departed = slow.clients(3, node)
+    client = slow.start_transaction(6 * SECOND)
+
+    slow.send(worker, POP)
+    slow.send(reader, (b"LLEN", b"backlog"))
+    slow.send(departed, POP)
+    slow.run(SECOND // 10)
+    departed.end.other.close("the client gave up")
+    slow.run(8 * SECOND)
+
+    assert ([b"job"], [LIST_LENGTH]) == (worker.received(), reader.received())
+    assert (0,) * 120 == client.received()[-1]
+    assert 99 == slow.admin.execute("LLEN jobs")
+
+
+def test_with_the_policy_wait_a_node_without_progress_still_times_out(world):
+    leader, *followers = world.cluster(limits=Limits(overload_policy=OverloadPolicy.WAIT))
+    client = world.client(leader)
+    for follower in followers:
+        follower.is_frozen = True
+
+    assert errors.UNKNOWN == client.execute("SET a b", within_ms=4_100)
+
+
+def test_the_policy_is_a_lasting_setting_of_the_cluster(world):
+    leader, follower, _ = world.cluster()
+    client = world.client(leader)
+
+    assert "'reject' or 'wait'" in client.execute("CONFIG SET overload-policy maybe").message
+    assert OK == client.execute("CONFIG SET overload-policy WAIT")
+
+    follower.kill()
+    follower.start()
+    world.run(500)
+    assert b"wait" == world.client(follower).execute("CONFIG GET overload-policy")[1]
+
+
+@pytest.mark.parametrize("policy", OverloadPolicy)
+@pytest.mark.parametrize("count,node", [(1, 0), (3, 1)])
+def test_overload_wastes_no_work_and_ends_with_the_load(world, count, node, policy):
+    slow = Slow(world, count, policy)
+    slow.keep_busy([slow.admin], [SCAN_LIST] * 6, SECOND // 10)
+    started_at = world.now_us
+
+    outcomes = slow.keep_busy(slow.clients(20, node), [SCAN_LIST] * 9, 6 * SECOND)
+
+    assert outcomes[OK] * SCAN_US > 0.8 * (world.now_us - started_at)
+    allowed = {OK} if policy is OverloadPolicy.WAIT else {OK, errors.OVERLOADED}
+    assert set(outcomes) <= allowed
+    ended_at = world.now_us
+    assert (100, ended_at) == (slow.admin.execute("LLEN jobs"), world.now_us)
+
+
+def test_a_pipeline_that_is_split_over_entries_keeps_its_order(world):
+    slow = Slow(world, 3)
+    (client,) = slow.clients(1, node=1)
+    slow.keep_busy([client], [SCAN_LIST] * 6, SECOND // 10)
+    entry_count = len(slow.nodes[0].applied)
+
+    slow.send(client, *[(b"INCR", b"n")] * 500, (b"GET", b"n"), (b"INCR", b"n"))
+    world.run(100)
+
+    assert [*range(1, 501), b"500", 501] == client.received()
+    assert 2 < len(slow.nodes[0].applied) - entry_count < 12  # the window doubles
+
+
+def test_slow_scripts_are_spread_over_entries_and_get_no_unknown(world):
+    slow = Slow(world, 1)
+    (machine,) = slow.nodes
+    handle = machine.handle
+
+    def charge_for_scripts(event):
+        handle(event)
+        world.now_us += 50_000 * machine.node_at_work.is_building_entry
+
+    machine.handle = charge_for_scripts
+    script = (b"EVAL", b"for _ = 1, 1100000 do end return redis.call('INCR', 'n')", b"0")
+
+    outcomes = slow.keep_busy(slow.clients(100), [script], SECOND // 10)
+
+    assert {OK, errors.OVERLOADED} == set(outcomes)
+    assert b"%d" % outcomes[OK] == slow.admin.execute("GET n")
+
+
+def test_many_slow_reads_neither_stop_the_event_loop_nor_waste_work(world):
+    slow = Slow(world, 1)
+    (machine,) = slow.nodes
+    handle, turns_us = machine.handle, []
+
+    def measure(event):
+        started_at = world.now_us
+        handle(event)
+        turns_us.append(world.now_us - started_at)
+
+    machine.handle = measure
+    machine.holds_disk = True  # so that all reads wait for one barrier
+    readers = slow.clients(120)
+    for reader in readers:
+        slow.send(reader, SEARCH_LIST)
+    slow.send(slow.admin, SCAN_LIST)
+    machine.release_disk()
+    world.run(5_000)
+
+    outcomes = Counter(reply for reader in readers for reply in reader.received())
+    assert {None, errors.OVERLOADED} == set(outcomes)
+    assert outcomes[None] > 50
+    assert max(turns_us) < SECOND // 4
+
+
+def test_the_log_and_the_health_checks_name_the_slow_command(world):
+    slow = Slow(world, 1)
+    (machine,) = slow.nodes
+    slow.start_transaction(5 * SECOND)
+
+    slow.run(3_500_000)
+
+    texts = {each.name: each.text for each in find_conditions(machine.node.status)}
+    assert "a transaction with LREM has run for 3." in texts["overloaded"]
+    assert not any("disk" in text for text in texts.values())
+    assert "a transaction with LREM" in machine.messages("overloaded")[0]["cause"]
+    world.run(10_000)
+    assert [] == find_conditions(machine.node.status)
+
+
+@pytest.mark.parametrize("duration_us,is_taken", [(SECOND // 2, False), (3 * SECOND, True)])
+def test_a_snapshot_spares_the_next_restart_a_slow_entry(world, duration_us, is_taken):
+    slow = Slow(world, 1)
+    (machine,) = slow.nodes
+    slow.start_transaction(duration_us)
+    world.run(4_000)
+
+    machine.tell(DiskSpaceMeasured(1 << 40))
+    world.run(1_000)
+
+    machine.kill()
+    machine.start()
+    world.leader()
+    assert is_taken == (machine.node.status.store.meter.work_done < 2 * LIST_LENGTH)
