@@ -20,6 +20,7 @@ Modules, in reading order:
 - `disk_adapter`: runs such a machine in a node, and `machine_directory`: sets up its files
 - `sqlite`: a replicated SQLite database
 - `multiprocess`: one node shared by several worker processes
+- `background_thread` and `socket_paths`: a thread for slow work, and short paths for sockets
 - `blocking`: the same API for threads
 """
 

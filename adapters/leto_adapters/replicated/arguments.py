@@ -50,6 +50,7 @@ def build_settings(
     tls: object,
     pass_over: object,
     initial: object,
+    secret: object,
     repair: object,
     program_version: int,
 ) -> Settings:
@@ -80,7 +81,11 @@ def build_settings(
         _check_initial(initial, join_addresses, is_on_disk=is_on_disk)
     if not isinstance(repair, bool):
         raise _invalid_argument("repair", repair, "True or False")
+    if secret is not None and not (isinstance(secret, str) and secret):
+        raise InvalidSettings("secret=: it must be a text that is not empty")
     return Settings(
+        secret=secret or "",
+        requirepass=secret or "",
         name=name,
         listen=str(listen_address),
         peer_bind=str(listen_address),

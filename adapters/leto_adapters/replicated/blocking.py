@@ -43,6 +43,7 @@ def replicate_blocking(
     role: str | None = None,
     repair: bool = True,
     initial: str | Path | None = None,
+    secret: str | None = None,
 ) -> "Blocking[SharedT]":
     """Start a node that replicates `machine`, and block until it has joined its cluster.
 
@@ -74,6 +75,7 @@ def replicate_blocking(
             role=role,
             repair=repair,
             initial=initial,
+            secret=secret,
         ),
     )
 

@@ -17,7 +17,7 @@ import itertools
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
@@ -40,6 +40,7 @@ from leto.sessions import registered, reply_of
 from leto.wire import ClusterId
 from leto_adapters.directory import DirectoryUnusable
 from leto_adapters.disk import close_deleted_file, sync_descriptor
+from leto_adapters.replicated.background_thread import BackgroundThread
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.machine_directory import RESTORED_FILE, MachineDirectory
 
@@ -86,7 +87,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._directory = MachineDirectory(self._data_path)
         self._reset_bookkeeping()
         self._restart_count = 0  # how often the server has been restarted for a repair
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="leto-machine")
+        self._thread = BackgroundThread("leto-machine")
         self._is_open = False
         # The callbacks that wait for the open transaction to end; None if there is none.
         self._after_commit: list[Callable[[], None]] | None = None
@@ -134,7 +135,11 @@ class DiskAdapter(SessionMachine, MachineFiles):
         if directory.needs_setup:
             await self._set_up(restored_file if restored_file.exists() else initial)
         else:
-            rows = self._machine.open(directory.path)
+            try:
+                rows = self._machine.open(directory.path)
+            except DataDamaged as error:
+                self.mark_damaged(str(error))  # the server then repairs the node, or stops
+                return
             self._is_open = True
             try:
                 self._notes.load(rows)
@@ -235,8 +240,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
 
         def reopen(_result: object) -> None:
             """Close the machine, rename its directory, and set it up again without data."""
-            self._is_open = False
-            self._machine.close()
+            was_open, self._is_open = self._is_open, False
+            if was_open:
+                self._machine.close()
             self._directory.set_aside()
             self._reset_bookkeeping()
             self._open_empty()

@@ -56,6 +56,7 @@ from leto_adapters.directory import DirectoryInUse
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.machine import Machine, attach_caller
 from leto_adapters.replicated.node import RETRY_S, NodeHandle, ReplicatedNode, cancel_when_stopped
+from leto_adapters.replicated.socket_paths import socket_path
 
 ResultT = TypeVar("ResultT")
 StartNode = Callable[[Machine], contextlib.AbstractAsyncContextManager[Machine]]
@@ -71,17 +72,6 @@ _CHUNK_BYTES: Final = 64 << 10
 _MISMATCH_TIMEOUT_S: Final = 5.0
 # A worker with more unread output is disconnected, and restarts from a snapshot.
 _BACKLOG_MAX_BYTES: Final = 64 << 20
-
-
-@contextlib.contextmanager
-def socket_path(directory: Path) -> Iterator[str]:
-    """Yield a short path to the workers' socket, because socket paths are limited to 100 bytes."""
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        descriptor_path = Path(f"/proc/self/fd/{descriptor}")
-        yield str((descriptor_path if descriptor_path.exists() else directory) / SOCKET_NAME)
-    finally:
-        os.close(descriptor)
 
 
 def encode_frame(frame_type: bytes, *parts: bytes) -> bytes:
@@ -497,7 +487,7 @@ async def _follow_or_host_node(
     async with contextlib.AsyncExitStack() as exit_stack:
         while True:
             try:
-                with socket_path(directory) as path:
+                with socket_path(directory, SOCKET_NAME) as path:
                     reader, writer = await asyncio.open_unix_connection(path)
             except OSError:  # no process hosts the node, or it is still starting
                 with contextlib.suppress(DirectoryInUse):  # another process got the lock first
@@ -535,7 +525,7 @@ async def _serve_workers(machine: Machine, directory: Path) -> AsyncGenerator[No
             del connections[writer]
             closed.set_result(None)
 
-    with socket_path(directory) as path:
+    with socket_path(directory, SOCKET_NAME) as path:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)  # noqa: PTH108 - too fast to block the loop
         server = await asyncio.start_unix_server(serve, path)

@@ -106,4 +106,6 @@ class ServerRunner:
                 self._machine.mark_damaged("its commands had other results than on other nodes")
             raise
         except DataDamaged as error:
+            assert isinstance(self._machine, DiskAdapter), "only a machine on disk raises this"
+            self._machine.mark_damaged(str(error))
             return Stop(EXIT_RESTART, str(error))

@@ -66,6 +66,7 @@ def replicate(
     role: str | None = None,
     repair: bool = True,
     initial: str | Path | None = None,
+    secret: str | None = None,
 ) -> AbstractAsyncContextManager[SharedT]: ...
 @overload
 def replicate(
@@ -86,6 +87,7 @@ def replicate(
     role: str | None = None,
     repair: bool = True,
     initial: str | Path | None = None,
+    secret: str | None = None,
 ) -> AbstractAsyncContextManager[DiskNode[DiskT]]: ...
 @overload
 def replicate(
@@ -106,6 +108,7 @@ def replicate(
     role: str | None = None,
     repair: bool = True,
     initial: str | Path | None = None,
+    secret: str | None = None,
 ) -> AbstractAsyncContextManager[ReplicatedNode[MachineT]]: ...
 def replicate(
     machine: Any,
@@ -125,6 +128,7 @@ def replicate(
     role: str | None = None,
     repair: bool = True,
     initial: str | Path | None = None,
+    secret: str | None = None,
 ) -> AbstractAsyncContextManager[Any]:
     """Run a node that replicates `machine` for the duration of an `async with` block.
 
@@ -161,6 +165,8 @@ def replicate(
             requests its role and priority at each start; with None, it keeps those that it has.
         initial: For a state machine on disk, a file with existing data, from which this node starts
             a new cluster. The file is copied. It is ignored once `directory` has data.
+        secret: A text that all nodes share, with which they authenticate each other. It is also the
+            password that commands such as `leto status` need.
         repair: Whether a node with damaged data fetches a new copy from the nodes in `join`.
             Otherwise it stops with `NodeStopped`.
 
@@ -198,6 +204,7 @@ def replicate(
         pass_over=pass_over,
         repair=repair,
         initial=initial,
+        secret=secret,
         program_version=_program_version(machine, machine_wrapper),
     )
     options = NodeOptions(

@@ -85,6 +85,16 @@ class LeaderCommands:
         else:
             on_reply(rejection)
 
+    def send_or_serve(self, request: Request, on_reply: ReplyCallback) -> None:
+        """Pass a request to its entry of `extra_handlers` on the leader, which may be this node."""
+        member = self._status.member
+        if member is None or member.raft_driver.status.leader != member.identity.node_id:
+            self.send_to_leader(request, on_reply)
+        elif handler := self.extra_handlers.get(request[0]):
+            handler(request, self._preconditions_of(ForwardedAdminCommand(0, b"")), on_reply)
+        else:
+            on_reply(errors.LOADING)
+
     def send_to_leader(self, request: Request, on_reply: ReplyCallback) -> None:
         """Forward a request to the leader, or reply with an error if no leader is known."""
         member = self._status.member

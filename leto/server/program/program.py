@@ -191,6 +191,24 @@ class Program:
         """
         self._send_admin_command(on_result, b"LEAVE", name.encode())
 
+    def serve_at_leader(
+        self, name: bytes, handler: Callable[[Request, Callable[[Reply], None]], None]
+    ) -> None:
+        """Serve the requests of `send_to_leader` that start with `name`, while this node leads.
+
+        `handler` gets a request, and a function that sends the reply when it is called in a turn.
+        """
+        self._leader_commands.extra_handlers[name] = lambda request, _, on_reply: handler(
+            request, on_reply
+        )
+
+    def send_to_leader(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
+        """Send a request to the leader's program, without a log entry; see `serve_at_leader`.
+
+        The request or its reply may be lost. `on_reply` may also get an error.
+        """
+        self.schedule(lambda: self._leader_commands.send_or_serve(request, on_reply))
+
     def _send_admin_command(self, on_result: ResultCallback, *request: bytes) -> None:
         """Queue an admin command for the leader, and convert its reply for `on_result`."""
 

@@ -146,7 +146,7 @@ async def test_a_backup_that_cannot_be_written_stops_no_node(
         raise OSError("no space")
 
     async with replicate(Sqlite(), **options["a"]) as db:
-        monkeypatch.setattr("leto_adapters.replicated.sqlite.machine._copy_database", fail)
+        monkeypatch.setattr("leto_adapters.replicated.sqlite.machine.copy_database", fail)
         arguments = [str(tmp_path / "app.backup"), "--address", options["a"]["address"]]
 
         assert 1 == await asyncio.to_thread(backup.main, arguments)

@@ -7,6 +7,7 @@ Modules, in reading order:
 - `database`: `Sqlite`, the object that a program uses
 - `calls`: the encoding of statements, results and errors in the log
 - `machine`: the state machine on disk, which owns the database file
+- `files`: copies and syncs database files
 - `writer`: executes commands, and rejects those that would make replicas differ
 - `schema`: what the writer knows about the tables, for its checks
 - `early_commits`: lets the writer commit before Leto asks for it

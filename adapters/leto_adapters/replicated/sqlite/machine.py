@@ -11,7 +11,6 @@ Invariants:
     2. The file with the highest N is the state; all other files in the directory are leftovers.
 """
 
-import os
 import re
 import sqlite3
 from collections.abc import Callable, Mapping
@@ -23,9 +22,9 @@ from typing import Final
 from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.directory import sync_directory
-from leto_adapters.disk import sync_descriptor
 from leto_adapters.replicated.sqlite.calls import COMPARE, NO_RESULT, VOTE, DecodedCall
 from leto_adapters.replicated.sqlite.comparison import Comparison, digest_database
+from leto_adapters.replicated.sqlite.files import copy_database, sync_file
 from leto_adapters.replicated.sqlite.import_checks import check_import
 from leto_adapters.replicated.sqlite.readers import Readers, begin_reading, connect_read_only
 from leto_adapters.replicated.sqlite.versions import ANY_VERSION, OtherSqliteVersion
@@ -33,8 +32,6 @@ from leto_adapters.replicated.sqlite.writer import Writer
 
 _DATABASE_NAME: Final = re.compile(r"database-(\d+)\.db")
 _INCOMING_NAME: Final = "incoming.partial"
-# A copy is synced in pieces, because one large sync would delay those of the log for seconds.
-_PAGES_PER_SYNC: Final = 4096
 
 
 class SqliteMachine:
@@ -126,7 +123,7 @@ class SqliteMachine:
 
     def sync(self) -> None:
         """Sync the WAL. SQLite itself syncs the database file before it overwrites the WAL."""
-        _sync_file(Path(f"{self._path}-wal"))
+        sync_file(Path(f"{self._path}-wal"))
         sync_directory(self._directory)
 
     def freeze(self) -> Callable[[Path], None]:
@@ -142,7 +139,7 @@ class SqliteMachine:
     def _write_frozen(self, frozen_connection: sqlite3.Connection, file: Path) -> None:
         """Copy the state that a connection's read transaction sees to `file`, and close it."""
         try:
-            _copy_database(frozen_connection, file)
+            copy_database(frozen_connection, file)
         finally:
             try:
                 with closing(frozen_connection):
@@ -162,10 +159,10 @@ class SqliteMachine:
         incoming = self._directory / _INCOMING_NAME
         with closing(connect_read_only(file)) as source:
             begin_reading(source)
-            _copy_database(source, incoming)
+            copy_database(source, incoming)
         if not self._writer.read_notes():  # this node has not started yet
             check_import(incoming, foreign_keys=self._foreign_keys)
-        _sync_file(incoming)
+        sync_file(incoming)
         self.comparison = None
         self._file_number += 1
         incoming.rename(self._path)
@@ -190,22 +187,3 @@ class SqliteMachine:
             is_database = _DATABASE_NAME.match(file.name) or file.name.startswith(_INCOMING_NAME)
             if is_database and not file.name.startswith(self._path.name):
                 file.unlink(missing_ok=True)
-
-
-def _copy_database(source: sqlite3.Connection, file: Path) -> None:
-    """Copy a database to a new file, which needs no WAL or journal beside it."""
-    file.touch(mode=0o600)
-    with closing(sqlite3.connect(file, isolation_level=None)) as target:
-        target.execute("pragma journal_mode = off")
-        source.backup(target, pages=_PAGES_PER_SYNC, progress=lambda *_: _sync_file(file))
-    with closing(sqlite3.connect(file, isolation_level=None)) as target:
-        target.execute("pragma journal_mode = delete")  # the copied header may say WAL
-
-
-def _sync_file(path: Path) -> None:
-    """Make a file durable. Closing it drops this process's locks on it, so it must need none."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        sync_descriptor(descriptor)
-    finally:
-        os.close(descriptor)
