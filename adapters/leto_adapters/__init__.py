@@ -26,6 +26,8 @@ Tools for operators:
 Libraries for programs:
 
 - `replicated`: a Python object that is replicated on every host
+- `database`: a replicated SQLite database for `sqlite3`, Django and SQLAlchemy, which finds
+  SQLite's C functions with `sqlite_api`
 - `client`: locks, queues and counters on a cluster
 - `leases` and `threads`: the lease renewal and the blocking wrappers that both libraries use
 - `driving`: building blocks for your own driver around `leto.raft.Node`

@@ -13,7 +13,8 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 - `split` splits a shard, and `move` replaces a member.
 
 They share `subcommand` (flags, error reporting and a blocking client), `shards` (discovery of
-shards and their leaders), `backup_file` (the backup format), `disk_backup` (backups of state
+shards and their leaders), `backup_file` (the backup format),
+`databases` (checks and exports of SQLite), `disk_backup` (backups of state
 machines on disk), `stored_node` (offline reading) and
 `new_node` (the directory of a new cluster).
 """
@@ -29,7 +30,7 @@ COMMANDS: Final[Mapping[str, str]] = {
     "split": "Turn some members into a new shard, which owns half of the data.",
     "move": "Replace a member of a shard with a new node.",
     "import": "Copy all keys of a Redis server, or of its files, into a running cluster.",
-    "export": "Write all keys of a running cluster to a dump.rdb for redis-server.",
+    "export": "Write all keys of a running cluster to a dump.rdb, or a database to a SQLite file.",
     "check": "Check a backup, an archive, or the data directory of a stopped node.",
     "inspect": "Print the log of a stopped node, or of an archive.",
     "certs": "Create a CA, and certificates for nodes and clients.",

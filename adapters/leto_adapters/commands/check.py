@@ -19,6 +19,7 @@ from leto_adapters.archive.folders import Folder, find_folders, format_time
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup
 from leto_adapters.commands.backup_file import read_backup
+from leto_adapters.commands.databases import check_machine
 from leto_adapters.commands.histories import describe_folder, read_archive_history
 from leto_adapters.commands.stored_node import (
     describe_damage,
@@ -134,9 +135,11 @@ def check_directory(path: Path) -> Mapping[str, object]:
             raise Failed(f"{path} is not the data directory of a node")
         snapshot = recovered.head.snapshot
         loaded_snapshot = None if snapshot is None else read_snapshot(directory, snapshot)
+        machine = check_machine(path)
     if isinstance(loaded_snapshot, Corrupt):
         raise Failed(describe_damage(path, loaded_snapshot))
-    return _describe_node(recovered, loaded_snapshot)
+    summary = _describe_node(recovered, loaded_snapshot)
+    return summary if machine is None else {**summary, "machine": machine}
 
 
 def _describe_node(recovered: Recovered, machine: KeyValueMachine | None) -> Mapping[str, object]:

@@ -20,6 +20,7 @@ from leto.resp.quoting import quote_arg
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup, fetch_backup
 from leto_adapters.commands.backup_file import Description, atomic_write
+from leto_adapters.commands.databases import export_sqlite
 
 LISTED_KEYS_MAX: Final = 20
 
@@ -73,8 +74,18 @@ def main(arguments: Sequence[str]) -> int:
         " newer, redis-7 for Redis 7 or Valkey 8, and valkey for Valkey 9. The default is redis."
         " The formats redis-7 and valkey leave out some details of streams",
     )
+    parser.add_argument(
+        "--from",
+        dest="directory",
+        type=Path,
+        metavar="DIR",
+        help="write the replicated SQLite database in this data directory to an ordinary SQLite"
+        " file instead; its node may be running",
+    )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
+    if options.directory is not None:
+        return subcommand.run("export", lambda: export_sqlite(options.directory, options.file))
     rdb_format = RdbDialect(options.format)
 
     def write_files(

@@ -1,0 +1,55 @@
+"""A replicated SQLite database behind Python's own `sqlite3`, for Django and SQLAlchemy too.
+
+A transaction runs once, in the application's SQLite, on any host. Leto replicates the pages that it
+has changed. So any SQL works, and transactions are strictly serializable.
+
+Modules, in reading order:
+
+- `opening`: `connect`, `start_node` and `stop_node`
+- `errors`: the exceptions
+- `connection`: the subclasses of `sqlite3`'s connection and cursor
+- `vfs`: the callbacks through which SQLite uses the file
+- `file`: turns SQLite's locks, reads and commits into requests to the node
+- `overlay`: the pages that a transaction has written
+- `forks`: keeps all this safe when a process forks
+- `node`: the node that the processes of a host share
+- `storage`: the replicated pages
+- `django` and `sqlalchemy`: the backend and the dialect
+"""
+
+from typing import TYPE_CHECKING
+
+from leto.lazy_imports import lazy_attributes
+from leto_adapters.database.errors import (
+    Conflict,
+    DatabaseReplaced,
+    NotCommitted,
+    OutcomeUnknown,
+    PageDamaged,
+    Unavailable,
+)
+
+if TYPE_CHECKING:
+    from leto_adapters.database.connection import Connection
+    from leto_adapters.database.opening import connect, start_node, stop_node
+else:  # these need cffi, which the commands that read a store do not
+    __getattr__ = lazy_attributes(
+        globals(),
+        Connection="leto_adapters.database.connection:Connection",
+        connect="leto_adapters.database.opening:connect",
+        start_node="leto_adapters.database.opening:start_node",
+        stop_node="leto_adapters.database.opening:stop_node",
+    )
+
+__all__ = [
+    "Conflict",
+    "Connection",
+    "DatabaseReplaced",
+    "NotCommitted",
+    "OutcomeUnknown",
+    "PageDamaged",
+    "Unavailable",
+    "connect",
+    "start_node",
+    "stop_node",
+]

@@ -1,0 +1,285 @@
+"""The subclasses of `sqlite3`'s connection and cursor, through which every call passes.
+
+They close four gaps between Python's `sqlite3` and a file whose commits can fail:
+
+- `sqlite3` drops the error of a commit that happens when it resets a statement. So each call checks
+  for an error of the file, and a write with RETURNING runs to its end at once.
+- `sqlite3` sometimes waits for SQLite's mutex while it holds the GIL, which a callback of the file
+  needs. So each call first takes a lock of the connection.
+- An unfinished cursor keeps its snapshot, so later statements would pass no read barrier. So its
+  remaining rows are buffered before another statement starts outside of a transaction.
+- SQLite reports any error of the file as "disk I/O error". The real exception replaces that.
+"""
+
+# ruff: noqa: SLF001 - the two classes share their state, and hide it from programs' subclasses
+
+import re
+import sqlite3
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import cache, lru_cache, wraps
+from typing import Any, Final, Self, TypeVar
+
+from leto_adapters.database.errors import Conflict
+from leto_adapters.database.file import DatabaseFile, Intent
+from leto_adapters.database.vfs import calls
+
+ResultT = TypeVar("ResultT")
+
+_NO_ROW: Final = object()
+_ATTEMPTS_MAX: Final = 3  # of a statement that is a transaction of its own
+_WRITE: Final = re.compile(
+    r"(?:\s|--[^\n]*\n|/\*(?>.*?\*/))*+"
+    r"(?:insert|update|delete|replace|create|drop|alter|vacuum|reindex|analyze"
+    r"|begin\s+(?:immediate|exclusive))\b",
+    re.IGNORECASE | re.DOTALL,
+)
+_START_LENGTH: Final = 200  # how much of a statement is matched against `_WRITE`
+# The other methods that enter SQLite. `interrupt` is missing, because it must not wait.
+_LOCKED_METHODS: Final = (
+    *("backup", "close", "rollback", "serialize", "load_extension", "enable_load_extension"),
+    *("create_aggregate", "create_collation", "create_function", "create_window_function"),
+    *("set_authorizer", "set_progress_handler", "set_trace_callback"),
+    *("getconfig", "setconfig", "getlimit", "setlimit"),
+)
+
+
+@lru_cache(maxsize=256)
+def _is_write(start_of_sql: str) -> bool:
+    """Guess whether a statement writes. A wrong guess only costs time."""
+    return _WRITE.match(start_of_sql) is not None
+
+
+@cache
+def combine(own_class: type, factory: type) -> type:
+    """Return a class with the methods of a program's subclass, which call those of `own_class`."""
+    if issubclass(factory, own_class):
+        return factory
+    if issubclass(own_class, factory):
+        return own_class
+    return type(factory.__name__, (factory, own_class), {"__module__": factory.__module__})
+
+
+class Connection(sqlite3.Connection):
+    """A `sqlite3.Connection` to the replicated database. `connect` creates one."""
+
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:  # noqa: ANN401 - those of `sqlite3`
+        if calls.opening is None:
+            raise TypeError("use leto_adapters.database.connect to open a connection")
+        self._leto_file: DatabaseFile = calls.opening
+        self._leto_lock = threading.RLock()
+        self._leto_unfinished = weakref.WeakSet[Cursor]()
+        self._leto_shares_barrier = False
+        super().__init__(*arguments, **keywords)
+
+    def share_read_barrier(self, is_shared: bool = True, /) -> None:  # noqa: FBT001, FBT002
+        """Let the following reads outside of transactions share one read barrier, or end that.
+
+        Such a read sees every write that was acknowledged before this call, and this connection's
+        own writes. It may miss what other hosts write later. Call this at the start of each
+        request of a web application. Transactions always pass their own barrier.
+        """
+        with self._leto_lock:
+            self._leto_shares_barrier, self._leto_file.has_passed_barrier = is_shared, False
+
+    def _call(self, intent: Intent, method: Callable[..., ResultT], *arguments: object) -> ResultT:
+        """Call into SQLite, and raise the error that the file has met, even if SQLite does not."""
+        file = self._leto_file
+        with self._leto_lock:
+            outer_intent, outer_error = file.intent, calls.error  # a SQL function may have called
+            file.intent, calls.error = intent, None
+            try:
+                return method(*arguments)
+            finally:
+                error, calls.error = calls.error, outer_error
+                if outer_intent is Intent.UNCHECKED:
+                    file.end_call()
+                file.intent = outer_intent
+                if error is not None:
+                    raise error from None
+
+    def _finish_cursors(self) -> None:
+        """Buffer the remaining rows of all cursors, so that none of them keeps a snapshot."""
+        if self._leto_file.is_locked and self._leto_file.intent is Intent.UNCHECKED:
+            for cursor in list(self._leto_unfinished):
+                cursor._buffer_rows()
+            self._leto_unfinished.clear()
+
+    def cursor(self, factory: Any = sqlite3.Cursor) -> Any:  # noqa: ANN401 - the factory's type
+        """Return a cursor. `factory` must be a subclass of `sqlite3.Cursor`."""
+        if not (isinstance(factory, type) and issubclass(factory, sqlite3.Cursor)):
+            raise TypeError("factory must be a subclass of sqlite3.Cursor")
+        return super().cursor(combine(Cursor, factory))
+
+    def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:  # noqa: ANN401
+        return super().cursor(Cursor).execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> sqlite3.Cursor:
+        return super().cursor(Cursor).executemany(sql, parameters)
+
+    def executescript(self, script: str, /) -> sqlite3.Cursor:
+        return super().cursor(Cursor).executescript(script)
+
+    def commit(self) -> None:
+        self._end_transaction(super().commit)
+
+    def __exit__(self, *exception: object) -> Any:  # noqa: ANN401 - always False
+        return self._end_transaction(super().__exit__, *exception)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if name in {"isolation_level", "autocommit"}:  # setting them may commit
+            self._end_transaction(super().__setattr__, name, value)
+        else:
+            super().__setattr__(name, value)
+
+    def _end_transaction(self, method: Callable[..., ResultT], *arguments: object) -> ResultT:
+        with self._leto_lock:
+            self._finish_cursors()
+            return self._call(Intent.READ, method, *arguments)
+
+    def blobopen(self, *arguments: Any, readonly: bool = False, **keywords: Any) -> sqlite3.Blob:  # noqa: ANN401
+        """Open a blob. To write it, a transaction must be open, whose commit can report errors."""
+        with self._leto_lock:
+            if not self.in_transaction:
+                if not readonly:
+                    raise sqlite3.NotSupportedError("a blob can be written only in a transaction")
+                self._finish_cursors()
+            blobopen = super().blobopen
+            return self._call(
+                Intent.READ if readonly else Intent.WRITE,
+                lambda: blobopen(*arguments, readonly=readonly, **keywords),
+            )
+
+    def deserialize(self, data: Any, /, *, name: str = "main") -> None:  # noqa: ANN401
+        """Load an attached database. The main one would silently stop being replicated."""
+        if name.lower() == "main":
+            raise sqlite3.NotSupportedError("deserialize cannot replace the replicated database")
+        deserialize = super().deserialize
+        self._call(Intent.READ, lambda: deserialize(data, name=name))
+
+
+def _locked(method: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(method)
+    def call(self: Connection, /, *arguments: object, **keywords: object) -> object:
+        with self._leto_lock:
+            if method.__name__ in {"backup", "serialize"} and not self.in_transaction:
+                self._finish_cursors()
+            return self._call(Intent.READ, lambda: method(self, *arguments, **keywords))
+
+    return call
+
+
+for _name in _LOCKED_METHODS:
+    if hasattr(sqlite3.Connection, _name):
+        setattr(Connection, _name, _locked(getattr(sqlite3.Connection, _name)))
+
+
+class Cursor(sqlite3.Cursor):
+    """A cursor of a `Connection`."""
+
+    connection: Connection
+    _leto_rows: deque[Any] | None = None  # the remaining rows, once they are buffered
+    _leto_error: Exception | None = None  # what has ended the buffered rows
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Self:  # noqa: ANN401
+        """Execute a statement. One that is its own transaction is repeated after a conflict."""
+        connection = self.connection
+        with connection._leto_lock:
+            attempts_left = 1 if connection.in_transaction else _ATTEMPTS_MAX
+            while True:
+                try:
+                    return self._run(super().execute, sql, parameters)
+                except Conflict:
+                    attempts_left -= 1
+                    if not attempts_left or connection.in_transaction:
+                        raise
+
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
+        with self.connection._leto_lock:
+            return self._run(super().executemany, sql, parameters)
+
+    def executescript(self, script: str, /) -> Self:
+        connection = self.connection
+        with connection._leto_lock:
+            self._forget_statement()
+            connection._finish_cursors()
+            connection._call(Intent.READ, super().executescript, script)
+        return self
+
+    def _run(self, method: Callable[[str, Any], object], sql: str, parameters: object) -> Self:
+        connection = self.connection
+        file, is_in_transaction = connection._leto_file, connection.in_transaction
+        self._forget_statement()
+        if not is_in_transaction:
+            connection._finish_cursors()
+        if isinstance(sql, str) and _is_write(sql[:_START_LENGTH]):  # type: ignore[redundant-expr]  # `sqlite3` reports it
+            intent = Intent.WRITE
+        elif connection._leto_shares_barrier and not is_in_transaction:
+            intent = Intent.SHARED_BARRIER_READ
+        else:
+            intent = Intent.READ
+        connection._call(intent, method, sql, parameters)
+        if file.is_writing and not connection.in_transaction:
+            self._leto_rows = deque(connection._call(intent, super().fetchall))  # this commits
+        elif file.is_locked and self.description is not None:
+            connection._leto_unfinished.add(self)
+        return self
+
+    def _forget_statement(self) -> None:
+        """Reset a statement whose rows were not all fetched, without reading them."""
+        self._leto_rows = self._leto_error = None
+        if self in self.connection._leto_unfinished:
+            self.connection._leto_unfinished.discard(self)
+            self.connection._call(Intent.READ, super().execute, "")
+
+    def _buffer_rows(self) -> None:
+        """Read the remaining rows. An error is raised when the program reaches it."""
+        if self._leto_rows is None:
+            self._leto_rows = rows = deque[Any]()
+            try:
+                self.connection._call(Intent.READ, rows.extend, iter(super().__next__, _NO_ROW))
+            except sqlite3.Error as error:
+                self._leto_error = error
+
+    def _take_buffered(self, count: int) -> list[Any]:
+        """Return up to `count` buffered rows, or all of them if it is negative."""
+        rows = self._leto_rows
+        assert rows is not None, "the rows are buffered"
+        taken = [rows.popleft() for _ in range(len(rows) if count < 0 else min(count, len(rows)))]
+        if len(taken) != count and (error := self._leto_error) is not None:
+            self._leto_error = None
+            raise error
+        return taken
+
+    def __next__(self) -> Any:  # noqa: ANN401 - a row
+        with self.connection._leto_lock:
+            if self._leto_rows is None:
+                return self.connection._call(Intent.READ, super().__next__)
+            return next(iter(self._take_buffered(1)))
+
+    def fetchone(self) -> Any:  # noqa: ANN401 - a row
+        with self.connection._leto_lock:
+            if self._leto_rows is None:
+                return self.connection._call(Intent.READ, super().fetchone)
+            return next(iter(self._take_buffered(1)), None)
+
+    def fetchmany(self, size: int | None = None) -> list[Any]:
+        size = self.arraysize if size is None else size
+        with self.connection._leto_lock:
+            if self._leto_rows is None:
+                return self.connection._call(Intent.READ, super().fetchmany, size)
+            return self._take_buffered(size)
+
+    def fetchall(self) -> list[Any]:
+        with self.connection._leto_lock:
+            if self._leto_rows is None:
+                return self.connection._call(Intent.READ, super().fetchall)
+            return self._take_buffered(-1)
+
+    def close(self) -> None:
+        with self.connection._leto_lock:
+            self.connection._call(Intent.READ, super().close)
+            self._leto_rows = self._leto_error = None
+            self.connection._leto_unfinished.discard(self)

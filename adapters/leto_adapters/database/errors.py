@@ -1,0 +1,43 @@
+"""The errors of the replicated database, which are subclasses of those of `sqlite3`."""
+
+import sqlite3
+
+
+class NotCommitted(sqlite3.OperationalError):
+    """An error after which the transaction has certainly not been committed.
+
+    Roll it back; it is then safe to run it again. This class itself is raised if the write lock
+    does not become free in time, or if the cluster rejects the commit, as it does with a full disk.
+    """
+
+    sqlite_errorcode = sqlite3.SQLITE_BUSY
+    sqlite_errorname = "SQLITE_BUSY"
+
+
+class Conflict(NotCommitted):
+    """An error raised if another transaction has committed first, as one may after a failover."""
+
+
+class Unavailable(NotCommitted):
+    """An error raised if this host's node, or a majority of the nodes, does not respond in time."""
+
+
+class DatabaseReplaced(NotCommitted):
+    """An error raised on a connection that was opened before the database was restored."""
+
+
+class OutcomeUnknown(sqlite3.OperationalError):
+    """An error raised if a commit got no answer in time. It may still take effect."""
+
+    sqlite_errorcode = sqlite3.SQLITE_IOERR_FSYNC
+    sqlite_errorname = "SQLITE_IOERR_FSYNC"
+
+
+class PageDamaged(sqlite3.DatabaseError):
+    """An error raised if this host's copy of a page does not match its checksum.
+
+    A node that has peers then fetches a new copy of the database.
+    """
+
+    sqlite_errorcode = sqlite3.SQLITE_CORRUPT
+    sqlite_errorname = "SQLITE_CORRUPT"

@@ -1,0 +1,303 @@
+"""The database file as one connection's SQLite sees it.
+
+SQLite's own calls drive a transaction:
+
+    SHARED lock      pass a read barrier, and begin a snapshot of the store
+    RESERVED lock    wait for the cluster's write lock; fail if the snapshot is no longer current
+    write, truncate  change a private overlay
+    commit           propose the overlay, and wait for the verdict
+    unlock           drop the overlay and the snapshot
+
+A statement that will write takes the write lock before its snapshot, which then stays current.
+
+Invariants:
+    1. A transaction reads one version, and commits only if that is still the current one. So the
+       log is a serial execution, and each version is a file that SQLite itself has produced.
+    2. Nothing is visible before it is committed, so a crash leaves nothing to undo.
+"""
+
+import os
+import sqlite3
+from enum import Enum, auto
+from pathlib import Path
+from typing import Final
+
+from leto.server.log.machine_files import MACHINE_DIRECTORY
+from leto_adapters.database.errors import Conflict, DatabaseReplaced, PageDamaged
+from leto_adapters.database.node.link import Link
+from leto_adapters.database.node.protocol import NodeState, RequestType
+from leto_adapters.database.overlay import Overlay
+from leto_adapters.database.storage.commits import ID_BYTES, PAGES_PER_PART, CommitPart
+from leto_adapters.database.storage.store import Head, Snapshot
+from leto_adapters.database.storage.tree import EMPTY_PAGE, PAGE_BYTES, page_count
+
+UNLOCKED: Final = 0
+SHARED: Final = 1
+
+# SQLite reads these bytes of the header to learn whether the pages in its cache are still valid.
+_CHANGE_COUNTER: Final = slice(24, 40)
+_FILE_FORMAT: Final = slice(18, 20)
+_ROLLBACK_JOURNAL_FORMAT: Final = b"\1\1"
+
+
+class Intent(Enum):
+    """What the connection knows about the call into SQLite that is in progress."""
+
+    UNCHECKED = auto()  # there is none, or one that bypasses the connection's methods
+    READ = auto()  # it may write all the same
+    SHARED_BARRIER_READ = auto()  # as READ, and an earlier call's read barrier is enough
+    WRITE = auto()
+
+
+class SnapshotOutdated(Exception):
+    """The signal that a transaction cannot write, because another one has committed meanwhile."""
+
+
+class DatabaseFile:
+    """One connection's view of the replicated database in `directory`.
+
+    Attributes:
+        intent: What the current call is expected to do.
+        has_passed_barrier: Whether any read barrier was passed since the connection reset this.
+        snapshot: The reader of the store.
+    """
+
+    def __init__(self, directory: Path, link: Link, *, is_stale: bool) -> None:
+        self.intent = Intent.UNCHECKED
+        self.has_passed_barrier = False
+        self.snapshot = Snapshot()
+        self.size_bytes = 0
+        self._directory = directory
+        self._link = link
+        self._barrier = RequestType.STALE if is_stale else RequestType.BARRIER
+        self._overlay = Overlay(directory)
+        self._lock_level = UNLOCKED
+        self._cluster_id: int | None = None
+        self._store_file = directory
+        self._base = Head()  # the version that the transaction has read; only its root may be old
+        self._new_id: bytes | None = None  # set while this file holds the write lock
+        self._has_call_passed_barrier = False
+        self._retries_as_writer = False
+        self._failure: Exception | None = None  # ends the transaction, until SQLite unlocks
+        self._cached_id: bytes | None = None  # the version whose pages SQLite has in its cache
+        self._cached_counter = b""
+
+    @property
+    def is_locked(self) -> bool:
+        """True while SQLite has a transaction or a statement open on this file."""
+        return self._lock_level != UNLOCKED
+
+    @property
+    def is_writing(self) -> bool:
+        """True while SQLite has a write transaction open on this file."""
+        return self._lock_level > SHARED
+
+    def end_call(self) -> None:
+        """Release the write lock if the call has not written after all."""
+        self._has_call_passed_barrier = self._retries_as_writer = False
+        if self._new_id is not None and self._lock_level <= SHARED:
+            self._release_write_lock()
+
+    # --- locks ---------------------------------------------------------------------------
+
+    def lock(self, level: int) -> None:
+        """Raise SQLite's lock to `level`.
+
+        Raises:
+            NotCommitted: The cluster is unavailable, or the write lock is not free.
+            SnapshotOutdated: SQLite tries again if the transaction has read nothing yet.
+        """
+        if level == SHARED:
+            self._begin()
+        elif self._new_id is None and self._take_write_lock() != self._base.number:
+            self._release_write_lock()
+            self._retries_as_writer = True
+            raise SnapshotOutdated
+        self._lock_level = level
+
+    def _begin(self) -> None:
+        """Begin a snapshot that has every commit from before the call."""
+        self._overlay.clear()  # in case a signal has interrupted `unlock`
+        self._failure = None
+        if self._new_id is None and (self.intent is Intent.WRITE or self._retries_as_writer):
+            self._retries_as_writer = False
+            self._take_write_lock()
+        elif not (
+            self._has_call_passed_barrier
+            or (self.has_passed_barrier and self.intent is Intent.SHARED_BARRIER_READ)
+        ):
+            self._pass_barrier()
+        try:
+            self._base = self._begin_snapshot()
+        except sqlite3.OperationalError:  # the node has just replaced its store
+            self._pass_barrier()
+            self._base = self._begin_snapshot()
+        self.size_bytes = self._base.size_bytes
+
+    def _begin_snapshot(self) -> Head:
+        try:
+            return self.snapshot.begin(self._store_file)
+        except PageDamaged:
+            self._link.notify(RequestType.DAMAGE, b"0")
+            raise
+
+    def _pass_barrier(self) -> None:
+        self._on_barrier_passed(self._link.request(self._barrier))
+
+    def _take_write_lock(self) -> int:
+        """Wait for the write lock, and return the number of the current version."""
+        new_id = os.urandom(ID_BYTES)
+        state = self._link.request(RequestType.LOCK, new_id)
+        self._new_id = new_id
+        self._on_barrier_passed(state)
+        return state.version_number
+
+    def _release_write_lock(self) -> None:
+        self._link.notify(RequestType.UNLOCK)
+        self._new_id = None
+
+    def _on_barrier_passed(self, state: NodeState) -> None:
+        """Read the store that the node uses, from now on."""
+        if self._cluster_id not in (None, state.cluster_id):
+            # SQLite might mistake the new schema for the one that it has parsed.
+            raise DatabaseReplaced("the database has been restored: open a new connection")
+        self._cluster_id = state.cluster_id or None
+        if state.store_name != self._store_file.name:
+            self._store_file = self._directory / MACHINE_DIRECTORY / state.store_name
+        self.has_passed_barrier = True
+        self._has_call_passed_barrier = self.intent is not Intent.UNCHECKED
+
+    def unlock(self, level: int) -> None:
+        """Lower SQLite's lock to `level`, which ends a write transaction."""
+        # A statement that first reads the schema keeps the write lock for its real work.
+        if self._new_id is not None and self._lock_level > SHARED:
+            self._release_write_lock()
+        self._lock_level = level
+        self._overlay.clear()
+        if level == UNLOCKED:
+            self.snapshot.end()
+
+    # --- reading and writing -------------------------------------------------------------
+
+    def read(self, size: int, offset: int) -> bytes:
+        """Return bytes of the file; fewer at its end."""
+        if not self._lock_level:
+            return b""  # SQLite guesses the page size when it opens a file
+        if offset == _CHANGE_COUNTER.start and offset + size == _CHANGE_COUNTER.stop:
+            return self._read_change_counter()
+        end = min(offset + size, self.size_bytes)
+        first, start = divmod(offset, PAGE_BYTES)
+        data = b"".join(map(self._page, range(first, page_count(end))))
+        return data[start : start + max(end - offset, 0)]
+
+    def _read_change_counter(self) -> bytes:
+        """Return bytes that differ from the cached ones unless the version is the same.
+
+        The counter in the file is not enough, because a commit that has failed has changed it too.
+        """
+        if self._cached_id != self._base.version_id:
+            self._cached_id, self._cached_counter = self._base.version_id, b""
+            return os.urandom(_CHANGE_COUNTER.stop - _CHANGE_COUNTER.start)
+        self._cached_counter = self._cached_counter or self._page(0)[_CHANGE_COUNTER]
+        return self._cached_counter
+
+    def _page(self, number: int) -> bytes:
+        if self._failure is not None:
+            raise self._failure
+        if (page := self._overlay.get(number)) is not None:
+            return page
+        if number >= page_count(self._base.size_bytes):
+            return EMPTY_PAGE
+        try:
+            while (page := self.snapshot.read(number)) is None:
+                self._resume_snapshot()
+        except PageDamaged:
+            self._link.notify(RequestType.DAMAGE, b"%d" % number)
+            raise
+        return page
+
+    def _resume_snapshot(self) -> None:
+        """Begin the snapshot again after a commit or a fork has ended it."""
+        if self._begin_snapshot().version_id != self._base.version_id:
+            self.snapshot.end()
+            raise Conflict("the database has changed while this transaction or blob was open")
+
+    def write(self, data: bytes, offset: int) -> None:
+        """Write bytes to the overlay."""
+        if self._failure is not None:
+            raise self._failure
+        end = offset + len(data)
+        while data:
+            number, start = divmod(offset, PAGE_BYTES)
+            piece, data = data[: PAGE_BYTES - start], data[PAGE_BYTES - start :]
+            offset += len(piece)
+            if len(piece) < PAGE_BYTES:
+                old = self._page(number)
+                piece = old[:start] + piece + old[start + len(piece) :]
+            self._overlay.put(number, piece)
+        self.size_bytes = max(self.size_bytes, end)
+
+    def truncate(self, size_bytes: int) -> None:
+        """Set the size of the file."""
+        self.size_bytes = size_bytes
+        self._overlay.truncate(page_count(size_bytes))
+
+    # --- committing ----------------------------------------------------------------------
+
+    def commit(self) -> None:
+        """Replicate the overlay, and return when it is durable on a majority and visible here.
+
+        Raises:
+            NotCommitted: The transaction has had no effect.
+            OutcomeUnknown: It may have.
+        """
+        if self._failure is not None:
+            raise self._failure
+        if not self._overlay:
+            return
+        assert self._new_id is not None, "SQLite writes only with a RESERVED lock"
+        header = self._page(0)
+        if header[_FILE_FORMAT] != _ROLLBACK_JOURNAL_FORMAT:  # it would ask for WAL mode
+            self.write(_ROLLBACK_JOURNAL_FORMAT, _FILE_FORMAT.start)
+        self._cached_id = None
+        self._failure = Conflict("the commit has failed while this cursor or blob was open")
+        self.snapshot.end()  # it would keep a large transaction in the store's WAL
+        self._send_overlay(self._new_id)
+        self._base = Head(self._base.number + 1, self._new_id, self.size_bytes)
+        self._cached_id, self._cached_counter = self._new_id, header[_CHANGE_COUNTER]
+        self._new_id = self._failure = None  # the node has released the write lock
+        self._overlay.clear()
+
+    def _send_overlay(self, new_id: bytes) -> None:
+        numbers = self._overlay.numbers()
+        for part_number, start in enumerate(range(0, len(numbers), PAGES_PER_PART)):
+            part_numbers = numbers[start : start + PAGES_PER_PART]
+            part = CommitPart(
+                base_number=self._base.number,
+                base_id=self._base.version_id,
+                new_id=new_id,
+                part_number=part_number,
+                is_last=part_numbers[-1] == numbers[-1],
+                size_bytes=self.size_bytes,
+                pages={number: self._overlay.get(number) or EMPTY_PAGE for number in part_numbers},
+            )
+            state = self._link.commit(part)
+            if state.store_name != self._store_file.name:
+                self._store_file = self._store_file.with_name(state.store_name)
+
+    # --- the end -------------------------------------------------------------------------
+
+    def on_forked(self) -> None:
+        """Give up, in the child, what belongs to the parent: the socket and an open transaction."""
+        self._link.close()
+        self.has_passed_barrier = False
+        if self._lock_level:
+            self._failure = sqlite3.ProgrammingError(
+                "this transaction belongs to the parent process: roll it back after the fork"
+            )
+
+    def close(self) -> None:
+        """Release the write lock, the snapshot and the overlay."""
+        self._link.close()
+        self.snapshot.close()
+        self._overlay.clear()

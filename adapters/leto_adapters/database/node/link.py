@@ -1,0 +1,168 @@
+"""A connection's blocking socket to its host's node.
+
+The node may move to another process at any time. The link then reconnects and repeats its request,
+which is safe for all of them.
+"""
+
+import os
+import socket
+import time
+from contextlib import suppress
+from typing import Final
+
+from leto_adapters.database.errors import Conflict, NotCommitted, OutcomeUnknown, Unavailable
+from leto_adapters.database.node.hosting import Host
+from leto_adapters.database.node.protocol import (
+    FRAME_HEADER,
+    SOCKET_NAME,
+    TIMEOUTS,
+    NodeState,
+    ReplyType,
+    RequestType,
+    encode_frame,
+)
+from leto_adapters.database.storage.commits import CommitPart, Verdict
+from leto_adapters.replicated.socket_paths import socket_path
+
+_RETRY_S: Final = 0.02
+_GRACE_S: Final = 2.0  # for the node's own reply to a request that has timed out
+_LOCK_TIMEOUT_MIN_S: Final = 0.1  # even a free lock needs a message from the leader
+_NO_SIGNAL: Final[int] = getattr(socket, "MSG_NOSIGNAL", 0)
+
+
+class Link:
+    """The requests of one connection.
+
+    Args:
+        host: This process's view of the node.
+        timeout_s: How long a request waits for the node and for a majority.
+        lock_timeout_s: How long it then waits for the write lock.
+    """
+
+    def __init__(self, host: Host, timeout_s: float, lock_timeout_s: float) -> None:
+        self._host = host
+        self._timeout_s = timeout_s
+        self._lock_timeout_s = max(lock_timeout_s, _LOCK_TIMEOUT_MIN_S)
+        self._socket: socket.socket | None = None
+
+    def request(self, request_type: RequestType, body: bytes = b"") -> NodeState:
+        """Send a request that changes no data, and return the node's state after it.
+
+        Raises:
+            NotCommitted: The request has failed.
+        """
+        state, _ = self._repeat_until_answered(request_type, body, can_commit=False)
+        return state
+
+    def commit(self, part: CommitPart) -> NodeState:
+        """Send a part of a commit, and return the node's state once it has been applied.
+
+        Raises:
+            NotCommitted: The transaction has not committed, and never will.
+            OutcomeUnknown: It may have committed, or may still do so.
+        """
+        state, was_repeated = self._repeat_until_answered(
+            RequestType.COMMIT, part.encode(), can_commit=part.is_last
+        )
+        verdict = Verdict(state.verdict)
+        if verdict is Verdict.FORGOTTEN and was_repeated:
+            raise OutcomeUnknown("the commit may have taken effect before the connection was lost")
+        if verdict is not (Verdict.COMMITTED if part.is_last else Verdict.STAGED):
+            raise Conflict("another transaction has committed first: run this one again")
+        return state
+
+    def notify(self, request_type: RequestType, body: bytes = b"") -> None:
+        """Send a request that has no reply, unless the node is gone."""
+        if self._socket is not None:
+            try:
+                frame = encode_frame(request_type, TIMEOUTS.pack(0, 0) + body)
+                self._socket.sendall(frame, _NO_SIGNAL)
+            except OSError:
+                self.close()
+
+    def _repeat_until_answered(
+        self, request_type: RequestType, body: bytes, *, can_commit: bool
+    ) -> tuple[NodeState, bool]:
+        """Return the node's state, and whether an earlier attempt may have committed."""
+        deadline, may_have_committed = time.monotonic() + self._timeout_s, False
+        while True:
+            reply_type, payload = self._attempt(request_type, body, deadline)
+            if reply_type is ReplyType.OK:
+                return NodeState.decode(payload), may_have_committed
+            may_have_committed |= can_commit and reply_type is ReplyType.UNKNOWN
+            is_final = reply_type in {ReplyType.LOCKED, ReplyType.REJECTED}
+            if is_final or time.monotonic() + _RETRY_S >= deadline:
+                raise _error_for(
+                    reply_type, payload.decode(), may_have_committed=may_have_committed
+                )
+            time.sleep(_RETRY_S)
+
+    def _attempt(
+        self, request_type: RequestType, body: bytes, deadline: float
+    ) -> tuple[ReplyType, bytes]:
+        """Send a request once, and return its reply, or one that describes what went wrong."""
+        if self._socket is None and not self._connect():
+            failure = self._host.failure
+            if failure is None:
+                return ReplyType.UNAVAILABLE, self._host.describe_wait().encode()
+            return ReplyType.REJECTED, f"this host's node cannot run: {failure}".encode()
+        assert self._socket is not None, "it has just connected"
+        remaining_s = max(deadline - time.monotonic(), _RETRY_S)
+        lock_timeout_s = self._lock_timeout_s if request_type is RequestType.LOCK else 0
+        try:
+            self._socket.settimeout(remaining_s + lock_timeout_s + _GRACE_S)
+            payload = TIMEOUTS.pack(remaining_s, lock_timeout_s) + body
+            self._socket.sendall(encode_frame(request_type, payload), _NO_SIGNAL)
+            return _receive_reply(self._socket)
+        except OSError as error:
+            self.close()
+            return ReplyType.UNKNOWN, f"this host's node has not answered ({error})".encode()
+        except BaseException:  # such as Ctrl-C; the reply must not reach a later request
+            self.close()
+            raise
+
+    def _connect(self) -> bool:
+        self._host.start()
+        connection = socket.socket(socket.AF_UNIX)
+        try:
+            with suppress(FileNotFoundError, ConnectionError, BlockingIOError, TimeoutError):
+                with socket_path(self._host.directory, SOCKET_NAME) as path:
+                    connection.settimeout(_GRACE_S)
+                    connection.connect(path)
+                self._socket = connection
+        except OSError as error:
+            reason = os.strerror(error.errno) if error.errno else error
+            raise Unavailable(
+                f"cannot reach the node in {self._host.directory}: {reason}"
+            ) from None
+        finally:
+            if self._socket is None:
+                connection.close()
+        return self._socket is not None
+
+    def close(self) -> None:
+        """Close the socket, which releases the write lock. The next request reconnects."""
+        connection, self._socket = self._socket, None
+        if connection is not None:
+            connection.close()
+
+
+def _receive_reply(connection: socket.socket) -> tuple[ReplyType, bytes]:
+    received = b""
+    while chunk := connection.recv(4096):
+        received += chunk
+        if len(received) >= FRAME_HEADER.size:
+            size, type_byte = FRAME_HEADER.unpack_from(received)
+            if len(received) == FRAME_HEADER.size + size:
+                return ReplyType(type_byte), received[FRAME_HEADER.size :]
+    raise ConnectionResetError("its process has ended")
+
+
+def _error_for(reply_type: ReplyType, reason: str, *, may_have_committed: bool) -> Exception:
+    if may_have_committed:
+        return OutcomeUnknown(f"the commit may or may not take effect: {reason}")
+    if reply_type is ReplyType.LOCKED:
+        return NotCommitted(f"database is locked: {reason}")
+    if reply_type is ReplyType.REJECTED:
+        return NotCommitted(reason)
+    return Unavailable(f"the database is unavailable: {reason}")

@@ -1,0 +1,67 @@
+"""The requests that a connection sends to its host's node, over a Unix socket in the directory.
+
+A frame is `u32 size | type | payload`. The payload of a request starts with two timeouts in
+seconds: one for the cluster, and one for the write lock. Each request except `UNLOCK` and `DAMAGE`
+gets one reply. The payload of `OK` is a `NodeState`, and that of the other replies is a reason.
+"""
+
+from enum import Enum
+from struct import Struct
+from typing import Final, NamedTuple
+
+SOCKET_NAME: Final = "connections"
+FRAME_HEADER: Final = Struct(">Ic")
+TIMEOUTS: Final = Struct(">dd")
+_STATE: Final = Struct(">QQc")
+
+
+class RequestType(Enum):
+    """The types of requests, with what follows the timeouts."""
+
+    STALE = b"S"  # ask for the state, without a read barrier
+    BARRIER = b"B"
+    LOCK = b"L"  # the new version's id: pass a read barrier, and take the write lock
+    UNLOCK = b"U"  # closing the socket, or the last part of a commit, has the same effect
+    COMMIT = b"C"  # a `CommitPart`
+    DAMAGE = b"D"  # the number of a page that seems damaged
+
+
+class ReplyType(Enum):
+    """The types of replies."""
+
+    OK = b"O"
+    LOCKED = b"L"  # the write lock has not become free
+    REJECTED = b"R"  # the commit was not applied, and repeating it will not help
+    UNAVAILABLE = b"N"  # the request had no effect, and may succeed later
+    UNKNOWN = b"?"  # the commit may be applied
+
+
+class NodeState(NamedTuple):
+    """What a node reports after a request.
+
+    Attributes:
+        cluster_id: The cluster. A restore creates a new one.
+        version_number: The last version that is visible on this host.
+        verdict: The value of the `Verdict` of a commit.
+        store_name: The name of the store's file.
+    """
+
+    cluster_id: int
+    version_number: int
+    verdict: bytes
+    store_name: str
+
+    def encode(self) -> bytes:
+        """Return the payload of an `OK` reply."""
+        return _STATE.pack(*self[:-1]) + self.store_name.encode()
+
+    @classmethod
+    def decode(cls, payload: bytes) -> "NodeState":
+        """Decode the payload of an `OK` reply."""
+        cluster_id, version_number, verdict = _STATE.unpack_from(payload)
+        return cls(cluster_id, version_number, verdict, payload[_STATE.size :].decode())
+
+
+def encode_frame(frame_type: RequestType | ReplyType, payload: bytes) -> bytes:
+    """Return a frame with its header."""
+    return FRAME_HEADER.pack(len(payload), frame_type.value) + payload

@@ -1,0 +1,150 @@
+"""The arguments that describe a host's node, and their translation for `replicate`."""
+
+import json
+import os
+import re
+import secrets
+import socket
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Final, TypedDict, Unpack
+
+import attrs
+
+from leto.raft import Config
+from leto.server.settings import InvalidSettings
+from leto_adapters.certificates import Tls
+from leto_adapters.database.storage.machine import PageMachine
+from leto_adapters.directory import sync_directory
+from leto_adapters.disk import sync_descriptor
+from leto_adapters.replicated import replicate
+from leto_adapters.replicated.disk_node import DiskNode
+
+_RECORD_FILE: Final = "node.json"
+
+
+class NodeArguments(TypedDict, total=False):
+    """The keyword arguments that describe a node; see `connect`."""
+
+    address: str | None
+    peers: str | Sequence[str]
+    advertise: str | None
+    name: str | None
+    secret: str | None
+    tls: Tls | None
+    initial: str | os.PathLike[str] | None
+    config: Config | None
+
+
+@attrs.frozen(kw_only=True)
+class NodeSettings:
+    """A node's directory, and the values of `NodeArguments`."""
+
+    directory: Path
+    address: str | None = None
+    peers: tuple[str, ...] = ()
+    advertise: str | None = None
+    name: str | None = None
+    secret: str | None = attrs.field(default=None, repr=False)
+    tls: Tls | None = attrs.field(default=None, eq=False)
+    initial: Path | None = attrs.field(default=None, eq=False)
+    config: Config | None = None
+
+    @classmethod
+    def of(
+        cls, directory: str | os.PathLike[str], **arguments: Unpack[NodeArguments]
+    ) -> "NodeSettings":
+        """Return the settings, or raise `InvalidSettings` if `directory` or `peers` is invalid."""
+        path: object = directory
+        if not isinstance(path, str | os.PathLike) or os.fspath(path) in {"", ":memory:"}:
+            raise InvalidSettings(f"directory={directory!r}: it must be the path of a directory")
+        peers: object = arguments.get("peers") or ()
+        peers = peers.split(",") if isinstance(peers, str) else peers
+        if not isinstance(peers, Sequence) or not all(isinstance(peer, str) for peer in peers):
+            raise InvalidSettings(f"peers={peers!r:.200}: it must be a list of addresses")
+        initial = arguments.get("initial")
+        return cls(
+            directory=Path(directory).resolve(),
+            address=arguments.get("address") or None,
+            peers=tuple(peer.strip() for peer in peers if peer.strip()),
+            advertise=arguments.get("advertise") or None,
+            name=arguments.get("name") or None,
+            secret=arguments.get("secret") or None,
+            tls=arguments.get("tls"),
+            initial=Path(initial).resolve() if initial else None,
+            config=arguments.get("config"),
+        )
+
+    def validate(self) -> None:
+        """Raise `InvalidSettings` if a node cannot run with these settings."""
+        if self.directory.is_file():
+            raise InvalidSettings(
+                f"{self.directory} is a file: pass a new directory, and this file as initial="
+            )
+        if self.peers and self.address is None:
+            raise InvalidSettings("peers= needs address=, the host:port on which this node listens")
+        try:
+            self.replicate(PageMachine())
+        except InvalidSettings as error:
+            raise InvalidSettings(str(error).replace("join=", "peers=")) from None
+
+    @property
+    def can_host(self) -> bool:
+        """False if the directory's node has an address, and these settings do not name one."""
+        return self.address is not None or not self._read_record().get("has_address")
+
+    def replicate(self, machine: PageMachine) -> AbstractAsyncContextManager[DiskNode[PageMachine]]:
+        """Return the context that runs the node.
+
+        A node must listen somewhere. Without an address it takes a free port on the loopback
+        address, and a secret that nobody knows.
+        """
+        join = sorted({*self.peers, self.advertise or self.address or ""})
+        return replicate(
+            machine,
+            name=self._node_name,
+            directory=self.directory,
+            address=self.address or _free_loopback_address(),
+            advertise=self.advertise,
+            join=join if len(join) > 1 else None,
+            secret=self.secret if self.address else secrets.token_hex(),
+            tls=self.tls,
+            initial=self.initial,
+            config=self.config,
+            patience_s=None,
+        )
+
+    def record(self) -> None:
+        """Store the node's name, which must outlast a change of its address."""
+        record = {"name": self._node_name, "has_address": self.address is not None}
+        if record != self._read_record():
+            self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            partial = self.directory / f"{_RECORD_FILE}.{os.getpid()}.partial"
+            with partial.open("w") as file:
+                json.dump(record, file)
+                file.flush()
+                sync_descriptor(file.fileno())
+            partial.replace(self.directory / _RECORD_FILE)
+            sync_directory(self.directory)
+
+    @property
+    def _node_name(self) -> str:
+        name = self.name or self._read_record().get("name")
+        return name if isinstance(name, str) else _name_for(self.advertise or self.address)
+
+    def _read_record(self) -> dict[str, object]:
+        try:
+            return dict(json.loads((self.directory / _RECORD_FILE).read_bytes()))
+        except (OSError, ValueError, TypeError):
+            return {}
+
+
+def _name_for(address: str | None) -> str:
+    return "local" if address is None else re.sub(r"[^\w.-]+", "-", str(address)).strip("-")[-64:]
+
+
+def _free_loopback_address() -> str:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{probe.getsockname()[1]}"

@@ -1,0 +1,106 @@
+"""`connect`, and the functions that start and stop a node without a connection."""
+
+import math
+import os
+import sqlite3
+from pathlib import Path
+from typing import Any, Final, Unpack
+
+from leto.server.settings import InvalidSettings
+from leto_adapters.database.connection import Connection, combine
+from leto_adapters.database.file import DatabaseFile
+from leto_adapters.database.forks import register_fork_handlers
+from leto_adapters.database.node.hosting import hosts_lock, start_host, stop_hosts
+from leto_adapters.database.node.link import Link
+from leto_adapters.database.node.settings import NodeArguments, NodeSettings
+from leto_adapters.database.vfs import calls, uri_for
+
+NODE_ARGUMENTS: Final = frozenset(NodeArguments.__annotations__)
+
+# The file itself waits for the write lock. SQLite only repeats a write whose snapshot was outdated.
+_BUSY_TIMEOUT_S: Final = 0.01
+
+register_fork_handlers()
+
+
+def connect(
+    directory: str | os.PathLike[str],
+    *,
+    timeout: float = 5.0,
+    cluster_timeout: float = 15.0,
+    stale: bool = False,
+    factory: type = Connection,
+    **arguments: Any,  # noqa: ANN401 - those of a node and of `sqlite3`
+) -> Connection:
+    """Open a connection to the replicated database, and start this host's node if none runs.
+
+    All processes on a host that use `directory` share one node. It runs in a thread of one of them,
+    and moves to another when that one exits. This function does not wait for the cluster; the first
+    statement does.
+
+    Args:
+        directory: The node's data directory, which is created if necessary.
+        timeout: How many seconds a transaction waits for the write lock.
+        cluster_timeout: How many seconds a statement or commit waits for a majority of the nodes.
+        stale: Whether reads ask no other node. They then work without a majority, and may miss
+            recent writes of other hosts.
+        factory: A subclass of `sqlite3.Connection`, as in `sqlite3.connect`.
+        **arguments: Those of `start_node`, and other keyword arguments of `sqlite3.connect`. A
+            process that passes no address uses the node that another one runs, if that has one.
+
+    Returns:
+        A `sqlite3.Connection`.
+
+    Raises:
+        InvalidSettings: An argument is invalid.
+        sqlite3.NotSupportedError: This Python hides SQLite's C interface.
+    """
+    for name, seconds in (("timeout", timeout), ("cluster_timeout", cluster_timeout)):
+        if not (isinstance(seconds, int | float) and 0 <= seconds < math.inf):  # type: ignore[redundant-expr]  # from a settings file
+            raise InvalidSettings(f"{name}={seconds!r:.200}: it must be a number of seconds")
+    node_arguments: Any = {name: arguments.pop(name) for name in NODE_ARGUMENTS & arguments.keys()}
+    settings = NodeSettings.of(directory, **node_arguments)
+    arguments |= {"uri": True, "timeout": _BUSY_TIMEOUT_S, "factory": combine(Connection, factory)}
+    with hosts_lock:
+        uri = uri_for(settings.directory)
+        link = Link(start_host(settings), cluster_timeout, timeout)
+        calls.opening = DatabaseFile(settings.directory, link, is_stale=bool(stale))
+        try:
+            connection: Connection = sqlite3.connect(uri, **arguments)
+        finally:
+            calls.opening = None
+    return connection
+
+
+def start_node(directory: str | os.PathLike[str], **arguments: Unpack[NodeArguments]) -> None:
+    """Run this host's node in the background, or stand by to take it over from another process.
+
+    `connect` does this too. Call it when a server starts, so that an idle host has a vote.
+
+    Args:
+        directory: The node's data directory, which is created if necessary.
+        **arguments: Any of the following.
+
+            - `address`: the `host:port` on which the node listens for its peers.
+            - `peers`: the addresses of the other nodes, or of all, as a list or separated by
+              commas. A new cluster starts once all of them run. Without peers, the node is a
+              cluster of one.
+            - `secret`: a text that all nodes share, with which they authenticate each other.
+            - `initial`: an ordinary database file, with which this node starts a new cluster.
+            - `name`: the node's name. By default, it is derived from its first address.
+            - `advertise`, `tls` and `config`: as for `replicate`.
+
+    Raises:
+        InvalidSettings: An argument is invalid.
+    """
+    if unknown := arguments.keys() - NODE_ARGUMENTS:
+        raise TypeError(f"start_node() got an unexpected keyword argument {min(unknown)!r}")
+    start_host(NodeSettings.of(directory, **arguments))
+
+
+def stop_node(directory: str | os.PathLike[str]) -> None:
+    """Stop running the node of a directory in this process, as the process does when it exits.
+
+    A later statement of a connection starts it again.
+    """
+    stop_hosts(Path(directory).resolve())

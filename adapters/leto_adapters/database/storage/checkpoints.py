@@ -1,0 +1,68 @@
+"""The checkpoints that keep the store's WAL small, without blocking the node's event loop.
+
+A reader that keeps a snapshot makes the WAL grow, so one checkpoint can take seconds. A thread
+therefore does the work. But SQLite reuses the WAL only if all of it has been copied when a write
+begins. So once the thread has caught up, the writer itself copies the little that is left.
+"""
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from leto.server.world import LogLevel
+from leto_adapters import logs
+from leto_adapters.replicated.background_thread import BackgroundThread
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
+
+_CHANGES_PER_CHECKPOINT: Final = 2000  # rows, most of which fill a page
+_FRAMES_FOR_WARNING: Final = 1 << 18  # 1 GiB
+
+
+class Checkpoints:
+    """The checkpoints of the store at `file`, which `writer` changes."""
+
+    def __init__(self, file: Path, writer: sqlite3.Connection) -> None:
+        self._file = file
+        self._writer = writer
+        self._thread = BackgroundThread("leto-checkpoint")
+        self._running: Future[bool] | None = None
+        self._changes_at_start = 0
+        self._has_warned = False
+
+    def on_committed(self) -> None:
+        """Start or finish a checkpoint, if one is due.
+
+        Raises:
+            sqlite3.Error: The last checkpoint has failed.
+        """
+        if self._running is None:
+            if self._writer.total_changes - self._changes_at_start >= _CHANGES_PER_CHECKPOINT:
+                self._changes_at_start = self._writer.total_changes
+                self._running = self._thread.submit(self._checkpoint)
+        elif self._running.done():
+            finished, self._running = self._running, None
+            backlog = self._writer.total_changes - self._changes_at_start
+            if finished.result() and backlog <= 2 * _CHANGES_PER_CHECKPOINT:
+                self._writer.execute("pragma wal_checkpoint(passive)").fetchall()
+
+    def _checkpoint(self) -> bool:
+        """Copy the WAL to the database file as far as readers allow; return whether that is all."""
+        with closing(sqlite3.connect(self._file)) as connection:
+            connection.execute("pragma fullfsync = on")  # on macOS, an ordinary sync is not durable
+            [(_, frames, copied)] = connection.execute("pragma wal_checkpoint(passive)").fetchall()
+        is_held_back = frames - copied > _FRAMES_FOR_WARNING
+        if is_held_back and not self._has_warned:
+            logs.log(
+                LogLevel.WARNING,
+                "a transaction or cursor on this host has been open for long, and uses disk space",
+                file=f"{self._file}-wal",
+            )
+        self._has_warned = is_held_back
+        return bool(0 <= frames == copied)
+
+    def close(self) -> None:
+        """Wait for a running checkpoint, and end the thread."""
+        self._thread.shutdown()

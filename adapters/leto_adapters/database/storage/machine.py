@@ -1,0 +1,237 @@
+"""The state machine whose one command replaces pages if the database has not changed meanwhile.
+
+It runs none of the application's SQL, so replicas are identical whatever their version of SQLite.
+
+Invariants:
+    1. A store gets its name only when it is complete and durable.
+    2. Staged parts never change a row that the current version uses.
+"""
+
+import os
+import sqlite3
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from leto_adapters.database.errors import PageDamaged
+from leto_adapters.database.storage.checkpoints import Checkpoints
+from leto_adapters.database.storage.commits import CommitPart, Verdict
+from leto_adapters.database.storage.copies import copy_store, import_file
+from leto_adapters.database.storage.store import (
+    HEAD_KEY,
+    Head,
+    Snapshot,
+    create_store,
+    find_store,
+    read_head,
+    store_number,
+)
+from leto_adapters.database.storage.tree import PageTree, page_count
+from leto_adapters.directory import DirectoryUnusable, sync_directory
+from leto_adapters.replicated.disk_adapter import DataDamaged
+from leto_adapters.replicated.sqlite.files import sync_file
+from leto_adapters.replicated.sqlite.integrity import is_corruption
+
+_HISTORY_SLOTS: Final = 1 << 16
+_WAL_BYTES_KEPT: Final = 32 << 20
+_INCOMING_NAME: Final = "pages-incoming.partial"
+
+
+class Visible(NamedTuple):
+    """What readers can see: a store, and its last committed version."""
+
+    file: Path
+    head: Head
+
+
+class PageMachine:
+    """The `DiskMachine` of the replicated database.
+
+    Attributes:
+        visible: The state as of the last commit.
+        on_new_version: Called with a version's id once it is visible.
+        on_damage: Called from any thread with the reason if a copy has found a damaged page.
+    """
+
+    visible: Visible
+    _store: sqlite3.Connection
+    _tree: PageTree
+    _checkpoints: Checkpoints
+    _head: Head
+
+    def __init__(self) -> None:
+        self.on_new_version: Callable[[bytes], None] = lambda _version_id: None
+        self.on_damage: Callable[[str], None] = lambda _reason: None
+
+    def open(self, directory: Path) -> Mapping[bytes, bytes]:
+        """Open or create the store, and return Leto's notes.
+
+        Raises:
+            DirectoryUnusable: The directory belongs to a `Sqlite`.
+            DataDamaged: The store cannot be opened.
+        """
+        if old_database := next(directory.glob("database-*.db"), None):
+            raise DirectoryUnusable(
+                f"{directory.parent} belongs to a Sqlite: choose a new directory, and pass"
+                f" {old_database} as the initial file",
+                may_pass=False,
+            )
+        file = find_store(directory)
+        if file is None:
+            with closing(create_store(directory / _INCOMING_NAME)) as store:
+                Head().write(store)
+                store.commit()
+            file = _name_incoming(directory, 1)
+        try:
+            notes = self._open_store(file)
+        except sqlite3.DatabaseError as error:
+            if not is_corruption(error):
+                raise
+            raise DataDamaged(f"{file.name} cannot be opened: {error}") from error
+        _delete_leftovers(file)
+        return notes
+
+    def _open_store(self, file: Path) -> Mapping[bytes, bytes]:
+        store = sqlite3.connect(file, check_same_thread=False)
+        try:
+            store.executescript(f"""
+                pragma journal_mode = wal;
+                pragma synchronous = normal;
+                pragma fullfsync = on;
+                pragma wal_autocheckpoint = 0;
+                pragma journal_size_limit = {_WAL_BYTES_KEPT};
+            """)
+            head = read_head(store)
+            notes = dict(store.execute("select * from notes where key != ?", [HEAD_KEY]))
+        except BaseException:
+            store.close()
+            raise
+        self._store, self._tree, self._head = store, PageTree(store), head
+        self._checkpoints = Checkpoints(file, store)
+        self.visible = Visible(file, head)
+        return notes
+
+    def apply(self, command: bytes, now_ms: int) -> bytes:  # noqa: ARG002 - of `DiskMachine`
+        """Apply a part of a commit. Return the verdict, and the root for the nodes to compare."""
+        try:
+            verdict = self._apply(CommitPart.decode(command))
+        except sqlite3.DatabaseError as error:
+            if not is_corruption(error):
+                raise
+            raise DataDamaged(str(error)) from error
+        return verdict.value + b"%x" % self._head.root
+
+    def _apply(self, part: CommitPart) -> Verdict:
+        head = self._head
+        if part.base_id != head.version_id:
+            return self._verdict_from_history(part)
+        is_continued = part.new_id == head.staged_id
+        expected_part_number = head.staged_part_count if is_continued else 0
+        if part.part_number != expected_part_number:
+            # Either the part is repeated, or another transaction has replaced the earlier parts.
+            return Verdict.STAGED if part.part_number < expected_part_number else Verdict.CONFLICT
+        has_shrunk = part.is_last and part.size_bytes < head.size_bytes
+        root = self._tree.write(
+            head.staged_root if is_continued else head.root,
+            part.pages,
+            truncate_to=page_count(part.size_bytes) if has_shrunk else None,
+            keep_root=None if part.is_last and not is_continued else head.root,
+        )
+        if not part.is_last:
+            self._head = head._replace(
+                staged_id=part.new_id, staged_part_count=part.part_number + 1, staged_root=root
+            )
+            return Verdict.STAGED
+        number = head.number + 1
+        self._head = Head(number, part.new_id, part.size_bytes, root)
+        self._store.execute(
+            "replace into history values (?, ?, ?)", (number % _HISTORY_SLOTS, number, part.new_id)
+        )
+        return Verdict.COMMITTED
+
+    def _verdict_from_history(self, part: CommitPart) -> Verdict:
+        """Return whether a transaction whose base version is no longer current has committed."""
+        number = part.base_number + 1
+        successors = self._store.execute(
+            "select id from history where slot = ? and number = ?",
+            (number % _HISTORY_SLOTS, number),
+        ).fetchall()
+        if not successors:
+            return Verdict.FORGOTTEN
+        return Verdict.COMMITTED if successors == [(part.new_id,)] else Verdict.CONFLICT
+
+    def commit(self, notes: Mapping[bytes, bytes | None]) -> None:
+        """Commit the applied parts with Leto's notes, which makes them visible."""
+        for key, value in notes.items():
+            if value is None:
+                self._store.execute("delete from notes where key = ?", (key,))
+            else:
+                self._store.execute("replace into notes values (?, ?)", (key, value))
+        file, previous = self.visible
+        if self._head is not previous:
+            self._head.write(self._store)
+        self._store.commit()
+        self.visible = Visible(file, self._head)
+        if self._head.number != previous.number:
+            self.on_new_version(self._head.version_id)
+        self._checkpoints.on_committed()
+
+    def sync(self) -> None:
+        """Sync the WAL. SQLite itself syncs the store's file before it overwrites the WAL."""
+        file = self.visible.file
+        sync_file(Path(f"{file}-wal"))
+        sync_directory(file.parent)
+
+    def freeze(self) -> Callable[[Path], None]:
+        """Begin a snapshot, and return the function that copies what it sees."""
+        snapshot = Snapshot()
+        try:
+            snapshot.begin(self.visible.file)
+        except PageDamaged as error:
+            raise DataDamaged(str(error)) from error
+        return partial(self._write_frozen, snapshot)
+
+    def _write_frozen(self, snapshot: Snapshot, file: Path) -> None:
+        try:
+            with closing(snapshot):
+                copy_store(snapshot, file)
+        except PageDamaged as error:
+            self.on_damage(str(error))
+            raise
+
+    def install(self, file: Path) -> Mapping[bytes, bytes]:
+        """Replace the state by a copy of a store or of an ordinary database; return its notes."""
+        old_file, old_store, old_checkpoints = self.visible.file, self._store, self._checkpoints
+        import_file(file, old_file.with_name(_INCOMING_NAME))
+        notes = self._open_store(_name_incoming(old_file.parent, store_number(old_file) + 1))
+        old_checkpoints.close()
+        old_store.close()
+        _delete_leftovers(self.visible.file)
+        return notes
+
+    def close(self) -> None:
+        """Discard an open transaction, and close the store."""
+        self._checkpoints.close()
+        self._store.close()
+
+
+def _name_incoming(directory: Path, number: int) -> Path:
+    """Make a new store durable, give it its final name, and return that."""
+    incoming, file = (
+        directory / _INCOMING_NAME,
+        directory / f"pages-{number}-{os.urandom(8).hex()}.db",
+    )
+    sync_file(incoming)
+    incoming.rename(file)
+    sync_directory(directory)
+    return file
+
+
+def _delete_leftovers(current: Path) -> None:
+    """Delete older stores and unfinished copies, once the name of the current one is durable."""
+    sync_directory(current.parent)
+    for file in sorted(current.parent.glob("pages-*")):
+        if not file.name.startswith(current.name):
+            file.unlink(missing_ok=True)

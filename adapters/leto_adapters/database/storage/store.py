@@ -1,0 +1,148 @@
+"""The tables of the store, and snapshots of it.
+
+    blocks    the pages and their checksums; see `tree`
+    history   the ids of recent versions, which tell a repeated commit whether it has succeeded
+    notes     Leto's notes, and the `Head`
+
+The store's file is `pages-N-RANDOM.db`. Each copy that a node installs gets the next N, and the one
+with the highest N is the state. No name is used twice, so a reader that still has an old file open
+can tell that from the name.
+"""
+
+import re
+import sqlite3
+import threading
+from pathlib import Path
+from struct import Struct
+from typing import Final, NamedTuple
+
+from xxhash import xxh3_64_digest
+
+from leto_adapters.database.errors import PageDamaged
+from leto_adapters.database.storage.commits import ID_BYTES
+from leto_adapters.database.storage.tree import PageTree
+from leto_adapters.replicated.sqlite.integrity import is_corruption
+from leto_adapters.replicated.sqlite.readers import connect_read_only
+
+APPLICATION_ID: Final = 0x4C65746F  # "Leto"
+HEAD_KEY: Final = b"pages:head"
+NO_ID: Final = bytes(ID_BYTES)
+
+STORE_NAME: Final = re.compile(r"pages-(\d+)-[0-9a-f]+\.db")
+_SCHEMA: Final = f"""
+    pragma journal_mode = off;
+    pragma synchronous = off;
+    pragma application_id = {APPLICATION_ID};
+    create table blocks (key integer primary key, content blob);
+    create table history (slot integer primary key, number integer, id blob);
+    create table notes (key blob primary key, value blob) without rowid;
+"""
+_HEAD: Final = Struct(f">Q{ID_BYTES}sQQ{ID_BYTES}sIQ")
+
+
+class Head(NamedTuple):
+    """The current version of the database, and the large transaction that is being staged."""
+
+    number: int = 0
+    version_id: bytes = NO_ID
+    size_bytes: int = 0
+    root: int = 0
+    staged_id: bytes = NO_ID
+    staged_part_count: int = 0
+    staged_root: int = 0
+
+    def write(self, store: sqlite3.Connection) -> None:
+        """Store the head with a checksum, in the open transaction."""
+        packed = _HEAD.pack(*self)
+        store.execute(
+            "replace into notes values (?, ?)", (HEAD_KEY, packed + xxh3_64_digest(packed))
+        )
+
+
+def read_head(store: sqlite3.Connection) -> Head:
+    """Return a store's head, or raise `PageDamaged`."""
+    try:
+        rows = store.execute(
+            "select cast(value as blob) from notes where key = ?", (HEAD_KEY,)
+        ).fetchall()
+    except sqlite3.DatabaseError as error:
+        if not is_corruption(error):
+            raise
+        rows = []
+    stored = rows[0][0] or b"" if rows else b""
+    if stored[_HEAD.size :] != xxh3_64_digest(stored[: _HEAD.size]):
+        raise PageDamaged("the root of this host's copy of the database is damaged")
+    return Head._make(_HEAD.unpack_from(stored))
+
+
+def create_store(file: Path) -> sqlite3.Connection:
+    """Create a store without a head. Its writes are neither atomic nor synced."""
+    file.unlink(missing_ok=True)
+    file.touch(mode=0o600)
+    store = sqlite3.connect(file)
+    store.executescript(_SCHEMA)
+    return store
+
+
+def find_store(machine_directory: Path) -> Path | None:
+    """Return the current store among the files of a state machine, or None if there is none."""
+    files = [file for file in machine_directory.iterdir() if STORE_NAME.fullmatch(file.name)]
+    return max(files, key=store_number, default=None)
+
+
+def store_number(file: Path) -> int:
+    """Return the N in the name of a store."""
+    return int(file.name.split("-")[1])
+
+
+class Snapshot:
+    """A reader of a store, which sees one version from `begin` to `end`.
+
+    Attributes:
+        lock: Held during each method. A fork holds it too, to close the store in all threads.
+        head: The version that the snapshot sees, or None if it has not begun.
+    """
+
+    store: sqlite3.Connection
+    tree: PageTree
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.head: Head | None = None
+        self._file: Path | None = None
+
+    def begin(self, file: Path) -> Head:
+        """Begin to read the last commit of a store, and return its head."""
+        with self.lock:
+            if file is not self._file and file != self._file:
+                self.close()
+                self.store = connect_read_only(file)
+                self.tree, self._file = PageTree(self.store), file
+            self.end()
+            self.store.execute("begin")
+            try:
+                self.head = read_head(self.store)
+            except BaseException:
+                self.close()
+                raise
+            return self.head
+
+    def read(self, number: int) -> bytes | None:
+        """Return a page, or None if the snapshot has ended."""
+        with self.lock:
+            return None if self.head is None else self.tree.read(self.head.root, number)
+
+    def end(self) -> None:
+        """Release the version, so that the store's WAL can be reused."""
+        with self.lock:
+            self.head = None
+            if self._file is not None and self.store.in_transaction:
+                self.store.commit()
+
+    def close(self) -> None:
+        """End the snapshot, and close the store until the next `begin`."""
+        with self.lock:
+            self.head = None
+            if self._file is not None:
+                self._file = None
+                self.store.close()

@@ -1,0 +1,95 @@
+"""The addresses of C functions of the SQLite library that Python's `sqlite3` uses.
+
+The replicated database and the simulator both register a VFS, for which `sqlite3` has no function.
+Most Pythons export SQLite's symbols. Some, such as uv's, hide them but can load extensions, and
+SQLite passes a table of its functions to each extension. `sqlite_api.c` is such an extension, which
+the package's build compiles.
+"""
+
+import ctypes
+import sqlite3
+from contextlib import closing, suppress
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import Final
+
+EXTENSION: Final = Path(__file__).with_name("sqlite-api.so")
+
+# The positions in the structure `sqlite3_api_routines`, which only ever grows at its end.
+_POSITIONS: Final = {"vfs_find": 141, "vfs_register": 142, "vfs_unregister": 143, "randomness": 148}
+
+
+def function_address(name: str) -> int:
+    """Return the address of a function, such as `"vfs_find"` for `sqlite3_vfs_find`.
+
+    Raises:
+        sqlite3.NotSupportedError: There is no way to find the functions in this Python.
+    """
+    return _addresses()[name]
+
+
+@cache
+def _addresses() -> dict[str, int]:
+    with suppress(AttributeError, OSError):
+        addresses = exported_addresses()
+        if _belong_to_sqlite3(addresses):
+            return addresses
+    if not hasattr(sqlite3.Connection, "enable_load_extension"):
+        remedy = "and cannot load extensions: use another build of Python"
+    elif not EXTENSION.exists():
+        remedy = "and Leto was installed without a C compiler: install one, and then Leto again"
+    else:
+        return addresses_from_extension(EXTENSION)
+    raise sqlite3.NotSupportedError(f"this Python hides the functions of SQLite, {remedy}")
+
+
+def exported_addresses() -> dict[str, int]:
+    """Look the functions up among the symbols that the module `_sqlite3` can see."""
+    library = ctypes.CDLL(getattr(import_module("_sqlite3"), "__file__", None))
+    return {
+        name: ctypes.cast(getattr(library, f"sqlite3_{name}"), ctypes.c_void_p).value or 0
+        for name in _POSITIONS
+    }
+
+
+def addresses_from_extension(extension: Path) -> dict[str, int]:
+    """Load the compiled `sqlite_api.c` into SQLite, and read the table that it was given."""
+    library = ctypes.CDLL(str(extension))  # keeps it loaded after the connection has closed
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.enable_load_extension(True)  # noqa: FBT003 - positional only
+        connection.load_extension(str(extension))
+    table = ctypes.POINTER(ctypes.c_void_p).in_dll(library, "leto_sqlite_api")
+    return {name: table[position] for name, position in _POSITIONS.items()}
+
+
+class _VfsStart(ctypes.Structure):
+    """The structure `sqlite3_vfs`, with only its name spelled out."""
+
+    _fields_ = (
+        ("numbers", ctypes.c_int * 3),
+        ("next", ctypes.c_void_p),
+        ("name", ctypes.c_char_p),
+        ("data_and_methods", ctypes.c_void_p * 17),
+    )
+
+
+def _belong_to_sqlite3(addresses: dict[str, int]) -> bool:
+    """Return whether `sqlite3` sees a VFS that these functions register.
+
+    A process can contain a second SQLite, whose symbols are the only visible ones.
+    """
+    pointer = ctypes.POINTER(_VfsStart)
+    find = ctypes.CFUNCTYPE(pointer, ctypes.c_char_p)(addresses["vfs_find"])
+    register = ctypes.CFUNCTYPE(ctypes.c_int, pointer, ctypes.c_int)(addresses["vfs_register"])
+    unregister = ctypes.CFUNCTYPE(ctypes.c_int, pointer)(addresses["vfs_unregister"])
+    probe = _VfsStart.from_buffer_copy(find(None).contents)
+    probe.name = b"leto-probe"
+    register(probe, 0)
+    try:
+        sqlite3.connect("file::memory:?vfs=leto-probe", uri=True).close()
+    except sqlite3.OperationalError:
+        return False
+    finally:
+        unregister(probe)
+    return True

@@ -1,0 +1,178 @@
+"""The state machine alone: its tree of pages, its commits, and its copies."""
+
+import random
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from leto_adapters.database import PageDamaged
+from leto_adapters.database.storage import checkpoints, machine
+from leto_adapters.database.storage.commits import CommitPart, Verdict
+from leto_adapters.database.storage.copies import export_database, verify_store
+from leto_adapters.database.storage.machine import PageMachine
+from leto_adapters.database.storage.store import Snapshot
+from leto_adapters.database.storage.tree import EMPTY_PAGE, PAGE_BYTES
+
+
+class Replica:
+    def __init__(self, directory):
+        directory.mkdir()
+        self.directory, self.machine = directory, PageMachine()
+        self.machine.open(directory)
+
+    def parts(self, new_id, *batches, page_count=1 << 20):
+        head = self.machine.visible.head
+        return [
+            CommitPart(
+                base_number=head.number,
+                base_id=head.version_id,
+                new_id=new_id.ljust(16),
+                part_number=number,
+                is_last=number == len(batches) - 1,
+                size_bytes=page_count * PAGE_BYTES,
+                pages={page: text.ljust(PAGE_BYTES) for page, text in batch.items()},
+            )
+            for number, batch in enumerate(batches)
+        ]
+
+    def apply(self, *parts):
+        verdicts = [Verdict(self.machine.apply(part.encode(), 0)[:1]) for part in parts]
+        self.machine.commit({})
+        return verdicts
+
+    def read(self, *numbers):
+        with closing(Snapshot()) as snapshot:
+            snapshot.begin(self.machine.visible.file)
+            return [snapshot.read(number).rstrip(b" \0") for number in numbers]
+
+    def edit_store(self, sql, *parameters):
+        with closing(sqlite3.connect(self.machine.visible.file)) as store, store:
+            return store.execute(sql, parameters).fetchall()
+
+    def copy_to(self, other):
+        self.machine.freeze()(self.directory.with_suffix(".copy"))
+        return other.machine.install(self.directory.with_suffix(".copy"))
+
+
+@pytest.fixture
+def replicas(tmp_path):
+    replicas = Replica(tmp_path / "a"), Replica(tmp_path / "b")
+    yield replicas
+    for replica in replicas:
+        replica.machine.close()
+
+
+@pytest.fixture
+def replica(replicas):
+    return replicas[0]
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_readers_see_whole_transactions_through_staging_truncation_and_copies(replicas, seed):
+    rng, model, (replica, other) = random.Random(seed), {}, replicas
+    numbers = [0, 1, 2, 255, 256, 257, 511, 65535, 65536, 65537, 1 << 24]
+    for step in range(60):
+        page_count = rng.choice([*[1 << 25] * 20, *(number + 1 for number in numbers)])
+        batches = [
+            {n: rng.randbytes(4).hex().encode() for n in rng.sample(numbers, 3) if n < page_count}
+            for _ in range(rng.choice([1, 1, 2, 3]))
+        ]
+        *staged, last = replica.parts(b"%d" % step, *batches, page_count=page_count)
+        assert [Verdict.STAGED] * len(staged) == replica.apply(*staged)
+        if rng.random() < 0.2:
+            replica.copy_to(other)
+            replica, other = other, replica
+        assert [model.get(number, b"") for number in numbers] == replica.read(*numbers)
+        if rng.random() < 0.8:
+            assert [Verdict.COMMITTED] == replica.apply(last)
+            model = {number: text for number, text in model.items() if number < page_count}
+            for batch in batches:
+                model |= batch
+
+
+def test_a_repeated_commit_gets_its_first_verdict(replica, monkeypatch):
+    monkeypatch.setattr(machine, "_HISTORY_SLOTS", 2)
+    [winner], [loser] = replica.parts(b"winner", {0: b"won"}), replica.parts(b"loser", {0: b"lost"})
+
+    assert [Verdict.COMMITTED, Verdict.CONFLICT] * 2 == replica.apply(winner, loser, winner, loser)
+    for new_id in (b"second", b"third"):
+        replica.apply(*replica.parts(new_id, {1: new_id}))
+    assert [Verdict.FORGOTTEN] * 2 == replica.apply(winner, loser)
+    assert [b"won"] == replica.read(0)
+
+
+def test_the_parts_of_two_transactions_never_mix(replica):
+    first = replica.parts(b"first", {0: b"a"}, {1: b"a"}, {2: b"a"})
+    second = replica.parts(b"second", {1: b"b"}, {3: b"b"})
+
+    verdicts = replica.apply(first[0], first[1], first[1], second[0], first[2], second[1])
+
+    assert [*[Verdict.STAGED] * 4, Verdict.CONFLICT, Verdict.COMMITTED] == verdicts
+    assert [b"", b"b", b"", b"b"] == replica.read(0, 1, 2, 3)
+
+
+@pytest.mark.parametrize("damage", ["garbled", "missing", "outdated", "outdated with its checksum"])
+def test_a_wrong_page_is_neither_read_nor_copied(replicas, damage):
+    replica, other = replicas
+    replica.apply(*replica.parts(b"old", {7: b"old"}))
+    old_rows = replica.edit_store("select * from blocks order by key desc")
+    replica.apply(*replica.parts(b"new", {7: b"new"}))
+    reports = []
+    replica.machine.on_damage = reports.append
+    if damage == "garbled":
+        replica.edit_store(
+            "update blocks set content = ? where key = ?", EMPTY_PAGE, old_rows[0][0]
+        )
+    elif damage == "missing":
+        replica.edit_store("delete from blocks where key = ?", old_rows[0][0])
+    else:
+        for row in old_rows[: 1 if damage == "outdated" else 2]:
+            replica.edit_store("replace into blocks values (?, ?)", *row)
+
+    for use in (
+        lambda: replica.read(7),
+        lambda: verify_store(replica.machine.visible.file),
+        lambda: replica.copy_to(other),
+    ):
+        with pytest.raises(PageDamaged):
+            use()
+    assert 1 == len(reports)
+
+
+def test_a_small_transaction_is_compressed(replica):
+    [part] = replica.parts(b"id", {0: b"header", 1: b"row"})
+
+    assert len(part.encode()) < 300
+
+
+def test_the_wal_is_reused_once_a_long_reader_has_ended(replica, monkeypatch):
+    monkeypatch.setattr(checkpoints, "_CHANGES_PER_CHECKPOINT", 20)
+
+    def write_and_measure(name):
+        for step in range(100):
+            replica.apply(*replica.parts(b"%b %d" % (name, step), {0: b"%d" % step}))
+            if running := replica.machine._checkpoints._running:
+                running.result()
+        return replica.edit_store("pragma wal_checkpoint(passive)")[0][1]
+
+    with closing(Snapshot()) as snapshot:
+        snapshot.begin(replica.machine.visible.file)
+        frames_with_reader = write_and_measure(b"first")
+
+    assert write_and_measure(b"second") < frames_with_reader / 5
+
+
+def test_an_ordinary_database_is_imported_with_its_wal_and_exported(replica, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "app #1.db")) as running:
+        running.executescript("""
+            pragma page_size = 512; pragma journal_mode = wal;
+            create table _leto_notes (key, value); create table t (v); insert into t values (1)""")
+        assert {} == replica.machine.install(tmp_path / "app #1.db")
+
+    with (tmp_path / "exported.db").open("wb") as file:
+        export_database(replica.machine.visible.file, file.write)
+
+    with closing(sqlite3.connect(tmp_path / "exported.db")) as exported:
+        assert [("t", 1)] == exported.execute("select name, v from sqlite_master, t").fetchall()
+        assert [("ok",)] == exported.execute("pragma integrity_check").fetchall()
