@@ -350,6 +350,10 @@ def _wrap_description(description: str) -> Sequence[str]:
 
 # --- the config file -----------------------------------------------------------------------
 
+# For these paths and addresses, `false` means none, and not a file or host that is called "no".
+_OPTIONAL_PLACES: Final = frozenset(
+    {"advertise", "announce", "archive", "http", "join", "unixsocket"}
+)
 _BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF16_LE, "utf-16"),
@@ -398,7 +402,8 @@ def _flag_values_from_toml(entries: Mapping[str, object], path: Path) -> dict[st
         name = _resolve_flag_name(key, path)
         if name in values:
             raise WrongOption(f"-config {path}: {name} is set twice")
-        values[name] = _to_flag_value(value, f"-config {path}: {key}")
+        is_turned_off = value is False and name in _OPTIONAL_PLACES
+        values[name] = "" if is_turned_off else _to_flag_value(value, f"-config {path}: {key}")
     return values
 
 

@@ -48,6 +48,14 @@ def test_a_boolean_is_not_the_name_of_a_directory(tmp_path):
         settings_from(tmp_path, "archive = true")
 
 
+def test_false_turns_off_other_paths_and_addresses_too(tmp_path):
+    (tmp_path / "settings.toml").write_text("unixsocket = false\nhttp = false\nrepair = false")
+
+    values = read_options([f"-config={tmp_path}/settings.toml"], {}).values
+
+    assert ["", "", "no"] == [values[name] for name in ("unixsocket", "http", "repair")]
+
+
 def make_folder(archive, name, cluster_id, record, node_id=1):
     """Create a folder whose files were last written at the time 0."""
     folder = Folder.for_node(archive, name, cluster_id, node_id)
