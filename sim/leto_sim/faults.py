@@ -446,6 +446,18 @@ class CorruptKey(OnNode):
     """A silent change of one key's value on this node only, as after a memory error."""
 
 
+class CorruptResults(OnNode):
+    """A program whose state machine returns wrong results from now on. Its node must stop."""
+
+
+@attrs.frozen
+class SlowMachine(OnNode):
+    """A state machine that takes `entry_us` more to apply each entry."""
+
+    entry_us: Micros
+    for_us: Micros
+
+
 @attrs.frozen
 class AdvanceAllClocks:
     """A jump of all wall clocks to `by_ms` past the log's time; the leader stops gracefully."""
@@ -506,10 +518,23 @@ MachineFault: TypeAlias = (
     | ResetConnections
     | JumpClock
     | CorruptKey
+    | CorruptResults
+    | SlowMachine
 )
 """The server-level faults that affect one machine."""
 ServerFault: TypeAlias = CommonFault | MachineFault | CutAllPower | AdvanceAllClocks | SendCommand
 """All faults of the server level."""
+DelayingFault: TypeAlias = (
+    LinkFault
+    | Isolate
+    | IsolateLeaderAndRestart
+    | IsolateLeaderWithJoiner
+    | Pause
+    | Freeze
+    | SlowDown
+    | SlowMachine
+)
+"""The faults that can hold up messages between running servers."""
 AnyFault: TypeAlias = Fault | ServerFault
 """Every fault. Each kind of system supports some of them, and rejects the others."""
 

@@ -17,8 +17,8 @@ from leto_sim.world.result import RunResult
 from leto_sim.world.scenario import AnyScenario
 
 ALL_LEVELS: Final[Mapping[str, str]] = {
-    "node": "leto_sim.node_level.run:LEVEL",
-    "server": "leto_sim.server_level.level:LEVEL",
+    "node": "leto_sim.node_level.level:LEVEL",
+    "server": "leto_sim.walks.server.timed_level:LEVEL",
     "raft-walk": "leto_sim.walks.raft.walk:RaftWalk",
     "wal-walk": "leto_sim.walks.wal.walk:WalWalk",
     "kv-walk": "leto_sim.walks.kv.walk:KeyValueWalk",

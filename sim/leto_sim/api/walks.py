@@ -32,7 +32,8 @@ def walk_machine(
 
     Args:
         machine: A factory of state machines, such as the class.
-        workload: The clients' commands, as for `simulate`. Its queries and its model are not used.
+        workload: The clients' commands and queries, as for `simulate`. If it has a model, the
+            cluster's history must be linearizable.
         invariants: Your own properties, checked in the cluster in addition to Leto's.
         seeds: The seeds. Each one gives a walk of both kinds.
 

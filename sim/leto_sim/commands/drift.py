@@ -11,10 +11,9 @@ from leto.raft.leases import DRIFT_TOLERANCE
 from leto_sim.commands.arguments import add_count_flag
 from leto_sim.faults import LEADER, Direction, DriftClock, Isolate, PlannedFault
 from leto_sim.node_level.disk import DiskSpeed
+from leto_sim.node_level.level import LEVEL
 from leto_sim.node_level.network import NetworkConditions
-from leto_sim.node_level.run import CoreSystem
 from leto_sim.node_level.scenario import Scenario
-from leto_sim.runs.run import TimedRun
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS, TRUE_RATE
 
@@ -91,7 +90,7 @@ def measure(drifts: Iterable[float], seeds: Iterable[int]) -> list[DriftResult]:
     seeds = list(seeds)
     measured: list[DriftResult] = []
     for drift in drifts:
-        results = [TimedRun(CoreSystem(drift_scenario(seed, drift))).run() for seed in seeds]
+        results = [LEVEL.create_run(drift_scenario(seed, drift)).run() for seed in seeds]
         broken = sum(result.violation is not None for result in results)
         measured.append(DriftResult(drift=drift, runs=len(seeds), broken=broken))
     return measured

@@ -78,8 +78,8 @@ def draw_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedFault, ...]:
 
 def draw_server_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedServerFault, ...]:
     """Draw the fault plan of a server-level run, sorted by time."""
-    # `CorruptKey` is injected after the fault phase.
-    excluded = {f.AddNode, f.LoseQuorum, f.CorruptKey}
+    # Silent corruption would excuse the nodes from being compared for the rest of the run.
+    excluded = {f.AddNode, f.LoseQuorum, f.CorruptKey, f.CorruptResults}
     fault_types = [
         fault_type for fault_type in get_args(f.ServerFault) if fault_type not in excluded
     ]
@@ -264,6 +264,7 @@ _FIELD_GENERATORS: Final[Mapping[str, FieldGenerator]] = {
     "down_us": _timeout_fraction(0.05, 0.3, 1, 3),
     "for_us": _timeout_fraction(0.05, 0.3, 1, 3, 6),
     "event_us": _timeout_fraction(0.001, 0.01, 0.1),
+    "entry_us": _timeout_fraction(0.001, 0.01),
     "delay_us": _timeout_fraction(0.01, 0.05, 0.2),
     "delay_tail_us": _timeout_fraction(0.01, 0.1, 0.5),
     "period_us": _timeout_fraction(0.1, 0.5, 1.5),

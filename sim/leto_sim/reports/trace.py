@@ -63,6 +63,7 @@ class Journal:
         self.events = 0
         self.fault_counts = Counter[str]()  # how many faults of each kind were injected
         self.fault_lines: list[TraceLine] = []  # their trace lines, if the run is traced
+        self.operations: list[ClientOperation] = []  # see `begin_operation`
         self.is_traced = traced
         self.halt_at: int | None = None
         # Returns what the digest includes of a Raft node's event or write.
@@ -115,6 +116,25 @@ class Journal:
             self.listener(line)
         if self.halt_at is not None and self.events >= self.halt_at:
             raise Halted
+
+    def begin_operation(self, client: str, text: str) -> Callable[[str | None], None]:
+        """Record a request that no history has, for the page of a traced run.
+
+        Return the function that takes its result, or None if the client gives up.
+        """
+        position, now = len(self.operations), self._scheduler.now
+        begun = ClientOperation(client=client, text=text, position=position, invoked_us=now)
+        self.operations.append(begun)
+
+        def end(result: str | None) -> None:
+            now = self._scheduler.now
+            self.operations[position] = (
+                attrs.evolve(begun, given_up_us=now)
+                if result is None
+                else attrs.evolve(begun, returned_us=now, result=result)
+            )
+
+        return end
 
     def on_entries_written(self, entries: Iterable[Entry], event: int) -> None:
         """Remember the event at which each entry first entered a log (traced runs only)."""

@@ -4,6 +4,8 @@
 - `run`: the runner, which executes a scenario's plan on a system.
 - `system`: what is simulated. `cluster_system` is the base of the systems that are Raft clusters,
   and has their common ending.
-- `clients`: the groups of clients that a cluster can have. `answers` has their errors.
+- `clients`: the groups of clients that a cluster can have. `workload_clients` are those that
+  follow a `Workload`, and `answers` has their errors.
+- `limit_table`, `limits`: the constants of Leto's modules that a run can shrink, and how it does.
 - `system_under_test`, `invariants`: the user's state machine, workload, invariants and faults.
 """

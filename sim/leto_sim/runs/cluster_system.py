@@ -1,13 +1,14 @@
-"""The phases of a simulated run, for both bare Raft nodes and whole servers.
+"""A simulated Raft cluster, of bare cores or of whole servers, and the ending of all its runs.
 
-1. Fault phase: faults are injected while clients work.
-2. Recovery phase: a permanently lost quorum is replaced by a forced recovery. Some runs then heal
-   only a random quorum, which must make progress alone. Finally everything is healed, and the
-   cluster must elect, commit, answer and converge within a bounded virtual time.
-3. Final checks: the nodes' contents and the clients' history are checked.
+Whatever the plan was, a run ends in three stages:
 
-Subclasses supply the machines, the clients and their histories: see `node_level.run` and
-`server_level.level`.
+1. `recover`: a permanently lost quorum is replaced by a forced recovery. Some runs then heal only a
+   random quorum, which must make progress alone. Finally everything is healed, and the cluster must
+   make progress within a bounded virtual time.
+2. `quiesce`: the clients stop, every request must be answered, and the nodes must converge.
+3. `check`: the clients make their final requests, and the nodes' contents are checked.
+
+Subclasses supply the machines. The clients are separate objects: see `clients.ClientGroup`.
 """
 
 import re
@@ -26,11 +27,10 @@ from leto.raft.configuration import Configuration, MemberRole
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
 from leto.resp import Reply
-from leto_sim.aliases import find_method
-from leto_sim.checkers.forced_recovery import ForcedRecovery
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.checkers.memory import IdleMemoryCheck
 from leto_sim.checkers.state_machine import content_of, format_bytes
+from leto_sim.nemesis.cluster_view import NodeView
 from leto_sim.nemesis.nemesis import Nemesis
 from leto_sim.nemesis.operator import Operator, World, can_lead
 from leto_sim.reports.text import (
@@ -39,15 +39,13 @@ from leto_sim.reports.text import (
     describe_node,
     describe_stall,
     summarize_node,
-    to_client_operation,
 )
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.answers import Answer, NotApplied
+from leto_sim.runs.clients import ClientGroup
 from leto_sim.runs.invariants import CustomFaultRunner, InvariantChecker
 from leto_sim.runs.system import System
 from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.workloads import CommandWorkload, HistoryEntry, Propose, sent_requests
-from leto_sim.workloads.client import Client
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import Evidence, PropertyViolated, RunResult, Violation
 from leto_sim.world.time import MS, format_duration
@@ -57,6 +55,7 @@ SAME_CONTENT: Final = "state machines agree in the end"
 _NODE_ID: Final = re.compile(r"\b\d{12,20}\b")  # no other number in a message is this long
 _NODE_NAME: Final = re.compile(r"\bid\d+\b")
 _CATCH_UP_EVENTS_MAX: Final = 10_000
+_SHORT_WAIT_POLLS: Final = 400  # most waits are shorter, and need not watch the progress
 _EVENTS_PER_POLL: Final = 20
 _MEMORY_CHECK_INTERVAL_US: Final = 200 * MS
 _IDLE_BACKOFF_STEP_US: Final = 7 * MS  # added to the pause before each idle memory poll
@@ -65,45 +64,79 @@ _EXTRA_NODE_PROBABILITY: Final = (
 )
 
 
-class ClusterSystem(System, ABC):
-    """One simulation of a scenario, from the first fault to the final checks."""
+@attrs.frozen(kw_only=True)
+class SlowChecks:
+    """The checks that short runs can leave out, because they take longer than the run itself.
 
-    _can_join_under_load = True  # whether a new node can catch up while clients are active
-    _progress_timeout_us: Micros  # the longest wait without progress in the recovery phase
+    Attributes:
+        busy_memory: Whether to check the nodes' memory bounds periodically.
+        healthy_cluster: Whether to watch the healed cluster, for a stable leader and for memory
+            that idle nodes do not release.
+    """
+
+    busy_memory: bool = True
+    healthy_cluster: bool = True
+
+
+ALL_CHECKS: Final = SlowChecks()
+
+
+class ClusterSystem(System, ABC):
+    """A cluster with its nemesis, its operator and its clients.
+
+    Attributes:
+        clients: The groups of clients. Whoever creates the system adds them.
+        heals_quorum_first: Whether the ending first heals only a quorum, if that is possible.
+        has_healed_quorum_first: Whether it has done so.
+        progress_timeout_us: The longest wait without progress, once the faults have ended.
+    """
+
+    progress_timeout_us: Micros
     _extensions_max = 1  # while nodes make progress, wait up to this many timeouts
-    _quorum_only_probability: float  # the fraction of runs that first heal only a quorum
+    _calls_per_poll = 1  # of the scheduler, during a short wait
 
     def __init__(
-        self, world: World, system: SystemUnderTest, nemesis: Nemesis[Any], operator: Operator[Any]
+        self,
+        world: World,
+        under_test: SystemUnderTest,
+        nemesis: Nemesis[Any],
+        slow_checks: SlowChecks,
     ) -> None:
-        """Connect the run's parts, and start the periodic checks of invariants and memory.
-
-        `world` holds the simulated machines, `nemesis` injects the faults, and `operator` makes
-        membership changes and repairs as an administrator would.
-        """
+        """Connect the parts, and start the periodic checks of invariants and memory."""
         super().__init__(world.scenario.seed, world.scheduler, world.journal)
-        self._world = world
         self.scenario = world.scenario
-        self.operator = operator
-        self.under_test = system
+        self.checkers = world.checker_set
+        self.operator: Operator[Any] = nemesis.operator
+        self.under_test = under_test
         self.nemesis = nemesis
         self.view = nemesis  # the `ClusterView` that users get
+        self.clients = list[ClientGroup]()
+        self.heals_quorum_first = self.has_healed_quorum_first = False
+        self._world = world
+        self._slow_checks = slow_checks
         self._healed_quorum: Collection[str] = ()  # names of the nodes, while only they are healed
-        self._custom_faults = CustomFaultRunner(system.faults, world, nemesis)
-        self._invariants = InvariantChecker(system.invariants, nemesis)
-        if system.invariants:
-            world.checker_set.on_change = self._invariants.check_elapsed
+        self._custom_faults = CustomFaultRunner(under_test.faults, world, nemesis)
+        self._invariants = InvariantChecker(under_test.invariants, nemesis)
+        if under_test.invariants:
+            self.add_change_listener(self._invariants.check_elapsed)
         self._check_memory_periodically(0)
 
-    def finish(self) -> None:
-        self._run_recovery_phase()
-        self._run_final_checks()
+    def add_change_listener(self, listener: Callable[[], None]) -> None:
+        """Call `listener` whenever a node's role, term, log or applied index has changed."""
+        earlier = self.checkers.on_change
+
+        def call_both() -> None:
+            assert earlier is not None, "otherwise the listener is called directly"
+            earlier()
+            listener()
+
+        self.checkers.on_change = listener if earlier is None else call_both
 
     def result(self, error: PropertyViolated | None = None) -> RunResult:
         """Return the result of the run so far, with the cluster's statistics."""
         if error is not None:
             self._on_violation()
-        checkers = self._world.checker_set
+        checkers = self.checkers
         return attrs.evolve(
             super().result(error),
             elections=checkers.elections,
@@ -147,13 +180,14 @@ class ClusterSystem(System, ABC):
 
     # --- Inspection ---------------------------------------------------------------------
 
-    @abstractmethod
     def history_lines(self) -> Iterator[str]:
-        """Yield the clients' history in the format of `leto_sim.lincheck.history`."""
+        for group in self.clients:
+            yield from group.history_lines()
 
-    @abstractmethod
     def operations(self) -> Iterator[ClientOperation]:
-        """Yield all client operations, answered or not, for display."""
+        yield from super().operations()
+        for group in self.clients:
+            yield from group.operations()
 
     def describe_nodes(self) -> Mapping[str, Sequence[str]]:
         """Return a multi-line description of each node, by name."""
@@ -192,10 +226,10 @@ class ClusterSystem(System, ABC):
     @property
     def is_converged(self) -> bool:
         """True if all running nodes have applied the whole log, and no change is in progress."""
-        return self._are_nodes_caught_up and not self.view.is_changing
+        return self.are_nodes_caught_up and not self.view.is_changing
 
     @property
-    def _are_nodes_caught_up(self) -> bool:
+    def are_nodes_caught_up(self) -> bool:
         """True if there is a leader, and all nodes that are up have applied the same last index."""
         indexes: set[Index] = set()
         for status in self._statuses:
@@ -238,7 +272,11 @@ class ClusterSystem(System, ABC):
         del words, name, on_reply
         raise ValueError('Redis commands need level="server"')
 
-    # --- Fault phase and recovery phase -------------------------------------------------
+    # --- Timed plans ---------------------------------------------------------------------
+
+    def start_clients(self) -> None:
+        for group in self.clients:
+            group.start()
 
     def run_fault_phase(self) -> None:
         """Process events until the scenario's duration or event limit is reached."""
@@ -249,38 +287,64 @@ class ClusterSystem(System, ABC):
             scheduler.now, _, perform, arguments = heappop(queue)
             perform(*arguments)
 
-    def _run_recovery_phase(self) -> None:
-        """Heal the cluster in stages, require progress after each, and stop the clients.
+    # --- The ending ---------------------------------------------------------------------
 
-        The stages are: finishing a forced recovery, if a quorum is permanently lost; in some runs,
-        healing only a quorum; and healing everything.
+    def finish(self) -> None:
+        """Run all stages of the ending."""
+        self.recover()
+        self.quiesce()
+        self.check()
 
-        `lose_quorum(())` names no victims, and so cancels any loss of quorum that is still pending.
-        """
+    def recover(self) -> None:
+        """Heal the cluster in stages, and require progress after each."""
         self._custom_faults.heal()
+        for group in self.clients:
+            group.on_faults_ended()
         self.view.heal_links()
-        self.operator.lose_quorum(())
+        self.operator.lose_quorum(())  # no victims: cancel any pending loss of quorum
         if self.operator.is_recovering:
             self.nemesis.heal_all()
             self.run_until(
                 lambda: not self.operator.is_recovering, "the forced recovery does not finish"
             )
-        rng = stream(self.scenario.seed, "core")
-        if quorum := self._choose_quorum(rng):
-            self._healed_quorum = quorum
+        rng = stream(self.seed, "ending")
+        if self.heals_quorum_first and (quorum := self._choose_quorum(rng)):
+            self._healed_quorum, self.has_healed_quorum_first = quorum, True
             self.nemesis.heal_quorum(quorum, rng)
-            self._await_progress()
+            self.await_progress()
             self._healed_quorum = ()
         self.nemesis.heal_all()
-        self._await_progress()
-        self._run_after_healing()
-        if not self._can_join_under_load:
-            self._stop_clients()
-            self.run_until(self._are_clients_answered, "clients are not answered")
-        self.run_until(lambda: self.operator.is_idle, "a membership change does not finish")
-        self._check_liveness()
-        self._stop_clients()
-        self.run_until(self._are_clients_answered, "clients are not answered")
+        self._await_pending_changes()
+        self.await_progress()
+        if self._slow_checks.healthy_cluster:
+            self._check_liveness()
+
+    def quiesce(self) -> None:
+        """Stop the clients, and wait until they are answered and the nodes have converged."""
+        for group in self.clients:
+            group.stop()
+        self._lift_limits()
+        for group in self.clients:
+            group.await_answers()
+        self.settle()
+
+    def check(self) -> None:
+        """Run the final checks of the clients, the nodes' contents, memory and invariants."""
+        for group in self.clients:
+            group.check()
+        self.settle()
+        self.check_nodes()
+
+    def check_nodes(self) -> None:
+        """Check the contents and the memory of the idle nodes, and the user's invariants."""
+        self._check_contents()
+        if self._slow_checks.healthy_cluster:
+            self._check_idle_nodes()
+        self._invariants.check_all()
+
+    def check_history(self) -> None:
+        for group in self.clients:
+            group.check_history()
 
     def _choose_quorum(self, rng: Random) -> Collection[str]:
         """Choose the nodes to heal first: a random quorum, maybe with extras. Empty to skip this.
@@ -289,9 +353,9 @@ class ClusterSystem(System, ABC):
         message. All their voters must be eligible to lead; otherwise the only log that can win an
         election might belong to a node that may not.
         """
-        if rng.random() > self._quorum_only_probability or not self.operator.has_no_pending_change:
+        if not self.operator.has_no_pending_change:
             return ()
-        hosts, checkers = list(self.operator.machine_states()), self._world.checker_set
+        hosts, checkers = list(self.operator.machine_states()), self.checkers
         logs = [host.durable_state.log for host in hosts]
         logs += [host.memory_log for host in hosts if host.memory_log is not None]
         configurations = checkers.configurations.committed_and_pending(logs)
@@ -315,48 +379,50 @@ class ClusterSystem(System, ABC):
                 chosen = without_host
         return [host.name for host in chosen]
 
-    @abstractmethod
-    def _await_progress(self) -> None:
-        """Wait until a request made from now on is committed."""
+    def await_progress(self) -> None:
+        """Run until a request made from now on is committed."""
+        for group in self.clients:
+            group.await_progress()
 
-    def _run_after_healing(self) -> None:
-        """Run the level's own checks of the healed cluster, while the clients still work."""
+    def _await_pending_changes(self) -> None:
+        """Run until the healed cluster has finished the changes that would disturb its clients."""
 
     def _check_liveness(self) -> None:
         """Let clients work without faults for a while, and check that the cluster is healthy."""
 
-    @abstractmethod
-    def _stop_clients(self) -> None: ...
+    def _lift_limits(self) -> None:
+        """Undo the settings with which the cluster may reject the clients' final requests."""
 
-    @abstractmethod
-    def _are_clients_answered(self) -> bool: ...
-
-    # --- Final checks -------------------------------------------------------------------
-
-    @abstractmethod
-    def _run_final_checks(self) -> None: ...
+    def _check_contents(self) -> None:
+        """Check the state machines of the converged nodes."""
+        self.compare_contents()
 
     def _on_violation(self) -> None:
         """React to a violated property, which may have interrupted an event."""
 
-    def _await_catch_up(self) -> bool:
+    def await_catch_up(self) -> bool:
         """Wait for all nodes to apply what is committed now; return whether they did in time.
 
         They may not, because clients can write faster than a snapshot is transferred.
         """
         commit_index, event_limit = (
-            self._world.checker_set.committed_log.last.index,
+            self.checkers.committed_log.last.index,
             self.journal.events + _CATCH_UP_EVENTS_MAX,
         )
         while not all(
-            node.is_running and node.last_applied >= commit_index for node in self.view.nodes
+            node.is_running and node.last_applied >= commit_index for node in self._members
         ):
             if self.journal.events > event_limit:
                 return False
-            self._run_for(10 * MS)
+            self.run_for(10 * MS)
         return True
 
-    def _await_agreement(self) -> None:
+    @property
+    def _members(self) -> Sequence[NodeView]:
+        """The nodes that must converge."""
+        return self.view.nodes
+
+    def settle(self) -> None:
         """Wait until every node is running and has applied the whole log."""
         self.run_until(
             lambda: self.is_converged and all(node.is_running for node in self.view.nodes),
@@ -367,29 +433,31 @@ class ClusterSystem(System, ABC):
     def _make_idle_check(self) -> IdleMemoryCheck:
         """Return the check that nodes release their memory once they get no more requests."""
 
-    def _check_idle_memory(self) -> None:
+    def _check_idle_nodes(self) -> None:
         """Wait for idle nodes to release their memory; it is a violation if they do not."""
         deadline, idle_check, pause_us = (
-            self.scheduler.now + self._progress_timeout_us,
+            self.scheduler.now + self.progress_timeout_us,
             self._make_idle_check(),
             0,
         )
         while not idle_check.has_passed:
             pause_us += _IDLE_BACKOFF_STEP_US
-            self._run_for(pause_us)
+            self.run_for(pause_us)
             idle_check.poll()
             if self.scheduler.now > deadline:
                 idle_check.raise_violation()
 
     def compare_contents(self) -> None:
         """Raise `PropertyViolated` unless all running state machines have equal contents."""
-        contents = [(node.name, content_of(node.machine)) for node in self.view.running]
+        contents = [
+            (node.name, content_of(node.machine)) for node in self._members if node.is_running
+        ]
         for (name, content), (other_name, other_content) in pairwise(contents):
             if content != other_content:
                 contrast = f"{format_bytes(content, other_content)}, {other_name} {format_bytes(other_content, content)}"
                 raise PropertyViolated(SAME_CONTENT, f"{name} holds {contrast}")
 
-    def _run_for(self, duration_us: Micros) -> None:
+    def run_for(self, duration_us: Micros) -> None:
         """Process events until `duration_us` of virtual time has passed."""
         end = self.scheduler.now + duration_us
         while self.scheduler.now < end:
@@ -401,7 +469,12 @@ class ClusterSystem(System, ABC):
         The timeout restarts whenever the nodes make progress, up to a limit. `failure_text` begins
         the violation's explanation.
         """
-        scheduler, timeout_us = self.scheduler, self._progress_timeout_us
+        scheduler, timeout_us = self.scheduler, self.progress_timeout_us
+        for _ in range(_SHORT_WAIT_POLLS):
+            if is_reached():
+                return
+            for _ in range(self._calls_per_poll):
+                scheduler.step()
         progress, deadline = self._total_progress(), scheduler.now + timeout_us
         hard_deadline = scheduler.now + self._extensions_max * timeout_us
         while not is_reached():
@@ -429,8 +502,12 @@ class ClusterSystem(System, ABC):
         )
 
     def _check_memory_periodically(self, check_count: int) -> None:
-        """Check one host's memory bounds, and schedule the check of the next host."""
-        self._check_memory(check_count)
+        """Check one host's memory bounds, and schedule the check of the next host.
+
+        The timer runs even without the check, so that the scheduler's queue is never empty.
+        """
+        if self._slow_checks.busy_memory:
+            self._check_memory(check_count)
         self.scheduler.after(
             _MEMORY_CHECK_INTERVAL_US, self._check_memory_periodically, check_count + 1
         )
@@ -445,111 +522,8 @@ class ClusterSystem(System, ABC):
         return _NODE_ID.sub(lambda match: name_of(NodeId(int(match.group()))), explanation)
 
 
-class WorkloadSystem(ClusterSystem):
-    """A run whose clients follow a `Workload`, and record one shared history."""
-
-    history: list[HistoryEntry]
-    _clients: Sequence[Client[Any, Any]]
-
-    def history_lines(self) -> Iterator[str]:
-        """Yield the history that remains valid after the last forced recovery."""
-        *_, history = split_at_recoveries(
-            self.history, self._world.checker_set.forced_recoveries.recoveries
-        )
-        return self.under_test.workload.write(history)
-
-    def operations(self) -> Iterator[ClientOperation]:
-        """Yield all requests that were sent, whether finished or still pending, for display."""
-        still_open = [entry for client in self._clients for entry in client.unsettled_requests()]
-        for entry in [*sent_requests(self.history), *sent_requests(still_open)]:
-            yield to_client_operation(entry, self.under_test.workload)
-
-    def _stop_clients(self) -> None:
-        for client in self._clients:
-            client.is_stopped = True
-
-    def _are_clients_answered(self) -> bool:
-        return all(client.is_idle for client in self._clients)
-
-    def _run_final_checks(self) -> None:
-        """Do the final reads, then check contents, memory, invariants and the clients' history.
-
-        The history is checked separately for each period between forced recoveries.
-
-        `find_method` also accepts `judge`, the name that a workload's `check` had in earlier
-        releases.
-        """
-        self._await_agreement()
-        for client in self._clients[:1]:
-            client.submit_final_reads()
-        self.run_until(self._are_clients_answered, "the final reads are not answered")
-        self._await_agreement()
-        self.compare_contents()
-        self._check_idle_memory()
-        self._invariants.check_all()
-        recoveries = self._world.checker_set.forced_recoveries.recoveries
-        for period_history, ending_recovery in zip(
-            split_at_recoveries(self.history, recoveries), [*recoveries, None], strict=True
-        ):
-            find_method(self.under_test.workload, "check", "judge")(
-                self._with_positions(period_history, ending_recovery)
-            )
-
-    def _with_positions(
-        self, history: Sequence[HistoryEntry], until: ForcedRecovery | None
-    ) -> Sequence[HistoryEntry]:
-        """Annotate commands with their positions in the committed log, if a model can use them.
-
-        `until` selects the log as it was just before that forced recovery; None means the final
-        log.
-        """
-        workload = self.under_test.workload
-        if not isinstance(workload, CommandWorkload) or workload.model is None:
-            return history
-        entries_data = self._world.checker_set.safety.commands(until)
-        committed_commands = (
-            command for entry_data in entries_data for command in self._commands_in(entry_data)
-        )
-        return workload.with_positions(history, committed_commands)
-
-    def _commands_in(self, data: bytes) -> Sequence[bytes]:
-        """Return the workload's commands in the data of a log entry."""
-        return (data,)
-
-
 def _is_transitional(configuration: Configuration) -> bool:
     """Return whether the leader will replace this configuration by itself."""
     return configuration.is_joint or any(
         member.role is MemberRole.JOINING for member in configuration.members
     )
-
-
-def split_at_recoveries(
-    history: Sequence[HistoryEntry], recoveries: Sequence[ForcedRecovery]
-) -> Iterator[Sequence[HistoryEntry]]:
-    """Yield the history as of each forced recovery, and finally as of the end of the run.
-
-    In each part, requests that were pending at the recovery count as unanswered. In the later
-    parts, reads of discarded entries are dropped, and discarded writes count as unanswered.
-    """
-    for recovery in recoveries:
-        at_us, before_recovery, still_valid = (
-            recovery.at_us,
-            list[HistoryEntry](),
-            list[HistoryEntry](),
-        )
-        for entry in history:
-            was_answered = entry.returned is not None and entry.returned <= at_us
-            given_up = at_us if entry.given_up is None else entry.given_up
-            unanswered = attrs.evolve(
-                entry, returned=None, result=None, given_up=given_up, index=None
-            )
-            if entry.invoked <= at_us:
-                before_recovery.append(entry if was_answered else unanswered)
-            if entry.index is None or not recovery.discards_index(entry.index) or not was_answered:
-                still_valid.append(entry)
-            elif isinstance(entry.request, Propose):  # a retry may apply it again
-                still_valid.append(unanswered)
-        yield before_recovery
-        history = still_valid
-    yield history

@@ -82,6 +82,9 @@ class TimedRun(Run):
         super().__init__(system.scenario, system)
         self.level = system.level
 
+    def start(self) -> None:
+        self.system.start_clients()
+
     def execute(self) -> None:
         self.system.run_fault_phase()
 

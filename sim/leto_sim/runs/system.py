@@ -58,7 +58,7 @@ class System:
 
     def operations(self) -> Iterator[ClientOperation]:
         """Yield all client operations, answered or not, for display."""
-        return iter(())
+        return iter(self.journal.operations)
 
     def describe_nodes(self) -> Mapping[str, Sequence[str]]:
         """Return a multi-line description of each node, by name."""

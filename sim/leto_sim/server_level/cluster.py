@@ -199,7 +199,6 @@ class ServerCluster:
         ] = {}  # with their event numbers, for reports
         self.clients: dict[str, Process] = {}
         self.event_recorder = EventRecorder(self.journal)
-        self.latest_unix_ms = 0  # the cluster's clock at its highest; it can go back
         self.machines: list[ServerMachine] = []  # the machines in use
         self.removed: list[ServerMachine] = []  # removed from the cluster; must notice and stop
         self.addresses: list[str] = []  # the client addresses of all current and former machines

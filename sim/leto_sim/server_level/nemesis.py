@@ -105,6 +105,13 @@ class ServerNemesis(Nemesis[ServerMachine]):
                 self.operator.send_command(
                     self.cluster.addresses, args, is_acknowledged, corrupt_key
                 )
+            case f.CorruptResults():
+                if machine.incarnation and machine.incarnation.user_state_machine:
+                    machine.incarnation.user_state_machine.returns_wrong_results = True
+                    machine.may_stop = True
+            case f.SlowMachine(_, entry_us, for_us):
+                machine.entry_us = entry_us
+                self.after(for_us, setattr, machine, "entry_us", 0)
             case f.JumpClock(_, by_ms):
                 machine.clock.unix_offset_ms += by_ms
             case _:
@@ -116,13 +123,15 @@ class ServerNemesis(Nemesis[ServerMachine]):
         This is the reply callback of the write that created the key; `reply` is not examined.
         Setting `may_differ` makes the checkers tolerate the divergence.
         """
+        if self._has_fault_phase_ended or name not in self._node_names:
+            return
         incarnation = self.machine(name).incarnation
         store = incarnation and incarnation.server.status.machine
         if isinstance(store, KeyValueMachine) and store.type_of(0, CORRUPTED_KEY).text == "hash":
             self.cluster.checker_set.safety.may_differ = True
             store.apply((b"HSET", CORRUPTED_KEY, b"field", b"wrong"), store.stamp_ms)
         else:  # the node does not have the key yet
-            self.cluster.scheduler.after(20 * MS, self._corrupt_key, name, reply)
+            self.after(20 * MS, self._corrupt_key, name, reply)
 
     def resolve_victim(self, victim: f.Victim) -> str | None:
         """Return the victim's name, also for the receiver or sender of a snapshot in transfer."""
@@ -223,7 +232,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
     def heal_node(self, name: str) -> None:
         """Undo all faults of the named node, and start it if it is down."""
         machine = self.machine(name)
-        machine.failing_startup_count = 0
+        machine.failing_startup_count = machine.entry_us = 0
         if machine.disk_queue:
             machine.disk_queue.cannot_read, machine.disk_queue.on_rename_or_delete = False, None
         self.set_clock_rate(name, TRUE_RATE)

@@ -71,7 +71,6 @@ class ObservedCluster(Protocol[MachineT]):
     reply_checker: ReplyChecker
     command_level_checker: CommandLevelChecker
     cluster_id: int | None
-    latest_unix_ms: int
 
     def machine_at(self, host: str) -> MachineT | None: ...
 
@@ -380,9 +379,6 @@ class ServerIncarnation:
         self._checkers.safety.on_applied(self, entries)
         self._applied_until = entries[-1].id.index
         self._cluster.reply_checker.on_applied(entries)
-        state_machine = self.server.status.machine
-        unix_ms = state_machine.stamp_ms + state_machine.correction_ms
-        self._cluster.latest_unix_ms = max(self._cluster.latest_unix_ms, unix_ms)
         if self.user_state_machine is not None:
             self.user_state_machine.compare(self, entries, self._checkers.determinism)
         else:

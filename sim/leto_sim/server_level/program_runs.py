@@ -1,11 +1,8 @@
-"""Simulation runs whose clients are programs with embedded servers, which replicate a user's state
-machine or object. `run_until` fails the run with the given message if its condition is not reached
-in time.
-"""
+"""Clusters of servers that are embedded in programs, and replicate a state machine or an object."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from leto.machine import StateMachine
 from leto.raft import Config
@@ -13,10 +10,11 @@ from leto.raft.actions import Readable
 from leto.raft.events import ReadPolicy
 from leto.server.program import NotDone, NotLeader, Unknown
 from leto.server.world import ClockTicked
-from leto_sim.faults import LEADER
+from leto_sim.faults import LEADER, CorruptResults
 from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
-from leto_sim.runs.cluster_system import WorkloadSystem
+from leto_sim.runs.clients import ClientGroup
 from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.runs.workload_clients import WorkloadClients
 from leto_sim.server_level.objects import Callers, ReferenceObject
 from leto_sim.server_level.program_clients import (
     ProgramClient,
@@ -30,20 +28,48 @@ from leto_sim.workloads import Propose
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.randomness import stream
 from leto_sim.world.scenario import evolve_nested
-from leto_sim.world.time import SECOND
 
 _TRAILING_ENTRIES: Final = 10  # entries kept in the log after a snapshot
 
 
-class MachineSystem(WorkloadSystem, ServerSystem):
-    """A server-level run that replicates a user's state machine."""
+class _Programs(WorkloadClients):
+    """The programs that send a workload through their embedded servers."""
 
-    def _start_clients(self) -> None:
-        """Start the programs, with a client profile derived from the scenario's Redis workload.
+    def __init__(self, system: ServerSystem, pool: ProgramClientPool) -> None:
+        super().__init__(system, pool.history)
+        self._pool = pool
 
-        `patience_us` is the reply timeout of the scenario's Redis clients.
-        """
-        workload, behaviour = self._scenario.workload, self._scenario.client_behaviour
+    def start(self) -> None:
+        names = [f"p{index + 1}" for index in range(self._pool.profile.clients)]
+        self.paced_clients = [ProgramClient(name, self._pool) for name in names]
+        for client in self.paced_clients:
+            client.schedule_next()
+
+    def await_progress(self) -> None:
+        """Run until another entry is committed, unless the clients have never proposed one."""
+        checkers = self._system.checkers
+        commits_before = checkers.commits
+        self._system.run_until(
+            lambda: checkers.commits > commits_before or not self._pool.has_proposed,
+            "nothing is committed",
+        )
+
+    def _are_answered(self) -> bool:
+        return self._pool.is_idle and super()._are_answered()
+
+    def _commands_in(self, data: bytes) -> Sequence[bytes]:
+        return commands_in(data)
+
+
+class MachineSystem(ServerSystem):
+    """Servers that replicate a user's state machine."""
+
+    def __init__(
+        self, scenario: ServerScenario, under_test: SystemUnderTest, **options: Any
+    ) -> None:
+        """Create the servers, and programs that are like the scenario's Redis clients."""
+        super().__init__(scenario, under_test, **options)
+        workload, behaviour = scenario.workload, scenario.client_behaviour
         profile = ClientProfile(
             clients=workload.clients,
             keys=workload.keys,
@@ -53,55 +79,26 @@ class MachineSystem(WorkloadSystem, ServerSystem):
             patience_us=behaviour.patience_us,
         )
         self.client_pool = ProgramClientPool(self.cluster, self.under_test, profile)
-        self.history = self.client_pool.history
-        self._clients = [
-            ProgramClient(f"p{index + 1}", self.client_pool) for index in range(profile.clients)
-        ]
-        for client in self._clients:
-            client.schedule_next()
+        self.clients.append(_Programs(self, self.client_pool))
 
-    def _await_progress(self) -> None:
-        """Run until another entry is committed, unless the clients have never proposed one."""
-        checkers, commits_before = self.cluster.checker_set, self.cluster.checker_set.commits
-        self.run_until(
-            lambda: checkers.commits > commits_before or not self.client_pool.has_proposed,
-            "nothing is committed",
-        )
+    def check_divergence_stops_node(self) -> None:
+        """Make the leader compute wrong results, and check that it stops.
 
-    def _run_after_healing(self) -> None:
-        """Make one node, preferably the leader, compute wrong results, and check that it stops.
-
-        Setting `may_stop` marks the exit as expected. The server has stopped once its host no
-        longer has the same `incarnation`.
+        Call this while the clients work in a healed cluster. Without a majority that has caught up,
+        a correct node could be the one to stop, so nothing is done then.
         """
-        machines, rng = self.cluster.machines, stream(self._scenario.seed, "work")
-        can_compare = len(machines) >= NODES_TO_OUTVOTE_ONE and self.client_pool.has_proposed
-        # Without a majority that has caught up, a correct node could be the one to stop.
-        if not (can_compare and self.cluster.is_fully_formed and self._await_catch_up()):
-            return
-        machine = self.nemesis.machine(
-            self.nemesis.resolve_victim(LEADER) or rng.choice(self.node_names)
+        cluster = self.cluster
+        can_compare = (
+            len(cluster.machines) >= NODES_TO_OUTVOTE_ONE and self.client_pool.has_proposed
         )
-        incarnation, machine.may_stop = machine.incarnation, True
-        if incarnation is not None and incarnation.user_state_machine is not None:
-            incarnation.user_state_machine.returns_wrong_results = True
+        if can_compare and self.await_catch_up() and cluster.is_fully_formed and cluster.leader:
+            leader = cluster.leader
+            machine = cluster.machine_of(leader)
+            self.nemesis.log_and_inject(CorruptResults(LEADER))
             self.run_until(
-                lambda: machine.incarnation is not incarnation,
+                lambda: machine.incarnation is not leader,
                 f"{machine.name}, whose results differ, does not stop",
             )
-
-    def _are_clients_answered(self) -> bool:
-        """Return whether every request of the programs has been answered."""
-        return self.client_pool.is_idle and super()._are_clients_answered()
-
-    def _run_final_checks(self) -> None:
-        """Run the common final checks, and check that each acknowledged write was applied."""
-        super()._run_final_checks()
-        self.cluster.reply_checker.check_acknowledged_applied()
-
-    def _commands_in(self, data: bytes) -> Sequence[bytes]:
-        """Return the user's commands in a log entry's data."""
-        return commands_in(data)
 
     # --- Requests from a user's test, made through a node's embedded server ---
 
@@ -156,53 +153,52 @@ class MachineSystem(WorkloadSystem, ServerSystem):
         return NotApplied("the node does not become the leader", next(names, None))
 
 
+class _ObjectCallers(ClientGroup):
+    """The programs that call the commands of a replicated object."""
+
+    _callers: Callers
+
+    def __init__(self, system: ServerSystem) -> None:
+        self._system = system
+
+    def start(self) -> None:
+        self._callers = Callers(self._system.cluster, stream(self._system.seed, "callers"))
+
+    def await_progress(self) -> None:
+        """Run until one more call has returned a result."""
+        callers = self._callers
+        count_before = callers.result_count
+        self._system.run_until(lambda: callers.result_count > count_before, "no call succeeds")
+
+    def stop(self) -> None:
+        self._callers.is_over = True
+
+    def await_answers(self) -> None:
+        self._system.run_until(lambda: self._callers.is_idle, "clients are not answered")
+
+    def check(self) -> None:
+        """Check each running node's object against the outcomes of all calls."""
+        for machine in self._system.cluster.machines:
+            if machine.incarnation is not None:
+                self._callers.check(machine.incarnation)
+
+
 class ObjectSystem(ServerSystem):
-    """A server-level run in which programs call the commands of a replicated object."""
+    """Servers that replicate an object."""
 
     def __init__(
-        self, scenario: ServerScenario, parts: SystemUnderTest, *, traced: bool = False
+        self, scenario: ServerScenario, under_test: SystemUnderTest, **options: Any
     ) -> None:
-        """Set up a run of the system `parts`, with enough log entries kept after a snapshot."""
+        """Create the servers, with enough log entries kept after a snapshot."""
         # A node resubmits its open calls after each snapshot that it receives. Keep enough entries
         # after a snapshot that it can eventually catch up from the log.
         trailing = {
             "trailing_entries": _TRAILING_ENTRIES,
             "trailing_bytes": Config().trailing_bytes,
         }
-        super().__init__(evolve_nested(scenario, {"config": trailing}), parts, traced=traced)
-
-    def _start_clients(self) -> None:
-        """Use a replicated object as the reference model, and start the programs' calls."""
-        self.cluster.checker_set.safety.set_reference(ReferenceObject)
-        self._callers = Callers(self.cluster, stream(self._scenario.seed, "callers"))
-
-    def _await_progress(self) -> None:
-        """Run until one more call has returned a result."""
-        count_before = self._callers.result_count
-        self.run_until(lambda: self._callers.result_count > count_before, "no call succeeds")
-
-    def _run_after_healing(self) -> None:
-        """Make one node take a snapshot, crash, and restart from it."""
-        self._run_for(SECOND)
-        self.nemesis.take_snapshot(self.node_names[0])
-        self._run_for(SECOND)
-        self.nemesis.crash(self.node_names[0])
-        self.nemesis.heal_all()
-
-    def _stop_clients(self) -> None:
-        """Make the programs start no further calls."""
-        self._callers.is_over = True
-
-    def _are_clients_answered(self) -> bool:
-        return self._callers.is_idle
+        super().__init__(evolve_nested(scenario, {"config": trailing}), under_test, **options)
+        self.checkers.safety.set_reference(ReferenceObject)
+        self.clients.append(_ObjectCallers(self))
 
     def compare_contents(self) -> None:
-        """Check each running node's object against the outcomes of all calls."""
-        for machine in self.cluster.machines:
-            if machine.incarnation is not None:
-                self._callers.check(machine.incarnation)
-
-    def _run_final_checks(self) -> None:
-        """Wait until the nodes agree, and check each node's object against the calls' outcomes."""
-        self._await_agreement()
-        self.compare_contents()
+        """Compare nothing: the callers check each node's object against their calls."""

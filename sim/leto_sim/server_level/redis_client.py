@@ -65,7 +65,6 @@ class RequestSource:
     """The base class of a `RequestSupplier` that supplies requests until the run stops it."""
 
     is_over: bool = attrs.field(default=False, init=False)  # set by the run: start nothing new
-    is_done: bool = attrs.field(default=True, init=False)  # False while a request needs a retry
 
     def __call__(self) -> Sequence[ClientRequest]:
         """Return the next pipeline of requests, which is empty if there is nothing to send now."""
@@ -163,7 +162,6 @@ class RedisClient:
         self._is_reading_paused = False
         self._master_address: str | None = None  # the master's address from a Sentinel's last reply
         self._has_sent_quit = False  # the server should now close the connection
-        self.is_paused = False  # while True, it sends no new requests
         self._actions: list[world.ServerAction] = []
         self._now: Micros = 0
 
@@ -235,14 +233,12 @@ class RedisClient:
         """Send the source's next pipeline, then randomly disconnect, stop reading or send more.
 
         `abandon_chance`, `doze_chance` and `hurry_chance` are the probabilities of these three, and
-        `farewell_chance` that of appending QUIT. A source that `is_over` starts nothing new, but
-        may retry a request until it `is_done`.
+        `farewell_chance` that of appending QUIT. A source that `is_over` sends nothing.
         """
         behaviour, source = self._behaviour, self._source
         has_capacity = len(self._outstanding) < behaviour.outstanding_max
-        is_stopping = self.is_paused or getattr(source, "is_over", False)
-        has_ended = is_stopping and getattr(source, "is_done", True)
-        requests = source() if has_capacity and not (self.is_paused or has_ended) else ()
+        is_stopping = getattr(source, "is_over", False)
+        requests = source() if has_capacity and not is_stopping else ()
         if not requests:
             self._schedule_next_action(
                 SECOND if is_stopping else behaviour.idle_us or behaviour.think_us

@@ -8,7 +8,7 @@ server's own code.
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
-from typing import Final, Literal, TypeAlias
+from typing import Final
 
 import attrs
 
@@ -25,11 +25,6 @@ ONLY_REQUESTED_APPLIED: Final = "only writes sent by clients are applied, each a
 IN_CLIENT_ORDER: Final = "a client's commands take effect in the order they were sent"
 NO_LATE_WRITES: Final = "a write enters the log within 15 seconds or never"
 WRITE_DEADLINE_US: Final = 15 * SECOND
-
-# The log position and token of a missing value.
-_NOT_IN_LOG: Final[tuple[int, bytes | None]] = (-1, None)
-
-AccessKind: TypeAlias = Literal["write", "read", "stale read"]
 
 
 def token_of(value: object) -> bytes | None:
@@ -214,75 +209,3 @@ class ReplyChecker:
         """Return whether the write of `argument` was applied, or True if it has no token."""
         token = token_of(argument)
         return token is None or token in self._applied
-
-
-@attrs.define(eq=False)
-class KeyAccess:
-    """One read or write of a key, as recorded by `ClientOrderChecker`."""
-
-    kind: AccessKind
-    connection: int
-    token: bytes | None = None  # the token written or read; None if the key was missing
-    is_acknowledged: bool = False
-
-    def on_outcome(self, outcome: RequestOutcome, value: object) -> None:
-        """Record whether the access was acknowledged and, for a read, the token that it saw."""
-        self.is_acknowledged = outcome is RequestOutcome.ACKNOWLEDGED
-        if self.is_acknowledged and self.kind != "write":
-            self.token = token_of(value)
-
-
-class ClientOrderChecker:
-    """A checker that one client's commands take effect in the order in which it sent them.
-
-    It covers keys that are only written with SET. A read must see at least the client's earlier
-    writes and the values of its earlier reads; for a stale read, only those on the same connection
-    count. The linearizability check misses this, because it treats a pipeline's commands as
-    concurrent.
-    """
-
-    def __init__(self, client: str) -> None:
-        self._client = client
-        self._accesses: dict[bytes, list[KeyAccess]] = {}  # by key, in the order sent
-
-    def record_access(
-        self, key: bytes, kind: AccessKind, connection: int, token: bytes | None = None
-    ) -> KeyAccess:
-        """Record that the client sends a read or write; return the record to complete later."""
-        access = KeyAccess(kind, connection, token)
-        self._accesses.setdefault(key, []).append(access)
-        return access
-
-    def check(self, position_of: Callable[[bytes], int | None]) -> None:
-        """Check that no access goes back in log order, and no read sees a write sent after it.
-
-        `position_of` returns a token's rank in the log, or None if it was never applied. An access
-        without a token is a read of a missing key, which ranks before all writes.
-        """
-        for accesses in self._accesses.values():
-            latest_seen = _NOT_IN_LOG  # the latest log position seen so far, and its token
-            latest_on_connection, connection = _NOT_IN_LOG, 0  # likewise, on this connection
-            later_writes = {access.token for access in accesses if access.kind == "write"}
-            for access in accesses:
-                if access.connection != connection:
-                    latest_on_connection, connection = _NOT_IN_LOG, access.connection
-                if access.kind == "write":
-                    later_writes.discard(access.token)
-                position = _NOT_IN_LOG[0] if access.token is None else position_of(access.token)
-                if position is None or not access.is_acknowledged:
-                    continue  # other checks report tokens that are in no log
-                min_position, seen_token = (
-                    latest_on_connection if access.kind == "stale read" else latest_seen
-                )
-                if position < min_position or (
-                    access.kind != "write" and access.token in later_writes
-                ):
-                    message = f"{self._client}: the {access.kind} of {access.token!r} took effect out of order"
-                    message += (
-                        "" if seen_token is None else f", although {seen_token!r} was already seen"
-                    )
-                    raise PropertyViolated(IN_CLIENT_ORDER, message)
-                latest_seen, latest_on_connection = (
-                    max(latest_seen, (position, access.token)),
-                    max(latest_on_connection, (position, access.token)),
-                )

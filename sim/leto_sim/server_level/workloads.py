@@ -3,32 +3,26 @@ Calling a client returns its next pipeline. A token is a unique string that iden
 the history records operations for the linearizability check.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Sequence
+from math import inf
 from random import Random
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 
 from leto.resp import ErrorReply, Reply, Simple
-from leto.sessions import SESSION_TTL_MS
 from leto_sim.lincheck import strings
 from leto_sim.lincheck.strings import KeyCommand, KeyReply, Verb
 from leto_sim.server_level.history import History
 from leto_sim.server_level.redis_client import (
     CONNECTION_LOST,
     ONE_REPLY,
-    ClientBehaviour,
     ClientRequest,
     RequestSource,
     request_outcome_of,
 )
-from leto_sim.server_level.reply_checker import ClientOrderChecker, RequestOutcome
-from leto_sim.workloads import EXACTLY_ONCE
+from leto_sim.server_level.reply_checker import RequestOutcome
 from leto_sim.world.result import PropertyViolated
-from leto_sim.world.time import MS
-
-OutcomeCallback: TypeAlias = Callable[[RequestOutcome, KeyReply], None]
 
 _VERB_MIXES: Final = ("SET", "SET APPEND DEL", "INCR INCR INCR DEL", "SET APPEND INCR DEL", "GET")
 _KEYLESS_COMMANDS: Final = (
@@ -36,10 +30,6 @@ _KEYLESS_COMMANDS: Final = (
     "CLUSTER SLOTS",  # from then on this connection gets MOVED instead of being proxied
 )
 _HALF: Final = 0.5
-_SHARE_OF_STALE_READS: Final = 0.2
-_LONG_PIPELINE_FACTOR: Final = 12  # some clients send ordered pipelines this many times as long
-_DUPLICATE_PROBABILITY: Final = 0.1  # probability of also resending an acknowledged request
-_CLOSE_PROBABILITY: Final = 0.02  # probability of closing a session that has no pending request
 
 
 @attrs.frozen(kw_only=True)
@@ -54,14 +44,14 @@ class Workload:
     echoes: float = 0.05  # the share of keyless commands, such as ECHO and INFO
     value_bytes: int = 10  # padding after the token
     life_ms_max: int = 2_000
-    ordered: float = 0.0  # the share of pipelines that repeatedly read and write one key
-    counters: int = 0  # clients that increment counters in sessions, with retries
+    ordered: float = 0.0  # if not 0, a client checks that its pipelines take effect in order
+    counters: int = 0  # clients that write in sessions, with retries
     replica_readers: int = 0  # clients that make stale reads from one node
     anything: int = 0  # clients that send random commands
     is_alone: bool = False  # these fuzzers are the only data clients, so they may delete anything
     operators: int = 0  # clients that change settings, leaders and roles
     expiries: int = 0  # clients that check expiry, if most clocks are accurate
-    tallies: int = 16  # counter keys; several, since a long history of one key is slow to check
+    tallies: int = 16  # no longer used; files of earlier releases may set it
 
     @property
     def has_only_fuzzers(self) -> bool:
@@ -69,40 +59,20 @@ class Workload:
         return self.is_alone
 
 
-def expiring_keys(workload: Workload) -> Sequence[bytes]:
-    """Return the keys that are written with a TTL."""
-    return [b"p%d" % key for key in range(workload.keys)]
-
-
-def ordered_keys(workload: Workload) -> Sequence[bytes]:
-    """Return the keys that are only written with SET, so that each value has a log position."""
-    return [b"o%d" % key for key in range(min(workload.keys, 2))]
-
-
-def counter_keys(workload: Workload) -> Sequence[bytes]:
-    """Return the keys that session clients increment; `tallies` is their number."""
-    return [b"s%d" % key for key in range(workload.tallies)] if workload.counters else []
-
-
 def persistent_keys(workload: Workload) -> Sequence[bytes]:
     """Return all keys of the workload that never expire."""
-    plain_keys = [b"k%d" % key for key in range(workload.keys)]
-    return [*plain_keys, *ordered_keys(workload), *counter_keys(workload)]
+    return [b"k%d" % key for key in range(workload.keys)]
 
 
 def recorded_key_request(
     history: History,
     key: bytes,
     command: KeyCommand,
-    on_outcome: OutcomeCallback = lambda *_: None,
     *,
     token: bytes | None = None,  # identifies a write; contained in its argument
     client: str = "",
 ) -> ClientRequest:
-    """Record the start of an operation, and return a request whose reply completes the record.
-
-    `on_outcome` is then called with the outcome and the result.
-    """
+    """Record the start of an operation, and return a request whose reply completes the record."""
     invoked, reply_checker = history.begin_operation(key, command, client), history.reply_checker
     if token is not None:
         reply_checker.on_request(token)
@@ -127,7 +97,6 @@ def recorded_key_request(
             is_error = isinstance(result, strings.ErrorReply)
             reply_checker.on_outcome(token, RequestOutcome.UNKNOWN if is_error else outcome)
         history.end_operation(invoked, outcome, result)
-        on_outcome(outcome, result)
 
     args = (command.verb.value.encode(), key)
     return ClientRequest((*args, command.argument) if token is not None else args, on_reply)
@@ -151,68 +120,35 @@ def _as_key_reply(verb: Verb, reply: Reply) -> KeyReply:
 class RandomKeyClient(RequestSource):
     """A client that sends random pipelines of string commands, and records them in the history."""
 
-    def __init__(self, name: str, workload: Workload, history: History, rng: Random) -> None:
-        """Create a client with a random mix of commands (`_verbs`).
-
-        An ordered pipeline reads and writes a single key, to check that the client's commands take
-        effect in order.
-        """
+    def __init__(
+        self,
+        name: str,
+        workload: Workload,
+        history: History,
+        rng: Random,
+        pipelines_max: float = inf,
+    ) -> None:
+        """Create a client with a random mix of commands, which stops after `pipelines_max`."""
         super().__init__()
-        self.order_checker = ClientOrderChecker(name)
+        self._pipelines_left = pipelines_max
         self._name = name
         self._workload = workload
         self._history = history
         self._rng = rng
         self._token_count = 0
-        self._connection_count = 0
         self._verbs = [Verb(arg) for arg in rng.choice(_VERB_MIXES).split()]
-        self._ordered_pipeline_max = max(
-            2, rng.choice((1, _LONG_PIPELINE_FACTOR)) * workload.pipeline_max
-        )
 
     def __call__(self) -> Sequence[ClientRequest]:
-        """Return the next pipeline: an ordered one on a single key, or commands on distinct keys.
+        """Return the next pipeline of commands on distinct keys.
 
         The keys are distinct because the history treats a pipeline's commands as concurrent.
         """
         rng, workload = self._rng, self._workload
-        if rng.random() < workload.ordered:
-            return list(self._ordered_pipeline(rng.choice(ordered_keys(workload))))
+        self._pipelines_left -= 1
+        self.is_over |= self._pipelines_left <= 0
         size = rng.randint(1, workload.pipeline_max)
         keys = rng.sample(range(workload.keys), min(size, workload.keys))
         return [self._draw_request(key) for key in keys]
-
-    def connected(self, _address: str) -> None:
-        """Count a new connection, because stale reads are ordered only within one connection."""
-        self._connection_count += 1
-
-    def _ordered_pipeline(self, key: bytes) -> Iterator[ClientRequest]:
-        """Yield reads, stale reads and writes of one key, recorded for the order checker.
-
-        A client that only reads is never redirected to the leader, so it exercises followers.
-        """
-        for _ in range(self._rng.randint(2, self._ordered_pipeline_max)):
-            roll = self._rng.random()
-            if roll < _SHARE_OF_STALE_READS:
-                yield ClientRequest((b"READONLY",))
-                yield self._stale_read(key)
-                yield ClientRequest((b"READWRITE",))
-            elif roll < _HALF or self._verbs == [Verb.GET]:
-                access = self.order_checker.record_access(key, "read", self._connection_count)
-                yield self._key_request(key, Verb.GET, access.on_outcome)
-            else:
-                token = self._new_token()
-                access = self.order_checker.record_access(
-                    key, "write", self._connection_count, token
-                )
-                yield self._key_request(key, Verb.SET, access.on_outcome, token)
-
-    def _stale_read(self, key: bytes) -> ClientRequest:
-        """Return a GET for READONLY mode, which only the order checker records."""
-        access = self.order_checker.record_access(key, "stale read", self._connection_count)
-        return ClientRequest(
-            (b"GET", key), lambda reply: access.on_outcome(request_outcome_of(reply), reply)
-        )
 
     def _draw_request(self, key_index: int) -> ClientRequest:
         """Return a keyless command, a command on a persistent key, or one on an expiring key.
@@ -256,124 +192,14 @@ class RandomKeyClient(RequestSource):
 
         return ClientRequest(args, on_reply)
 
-    def _key_request(
-        self,
-        key: bytes,
-        verb: Verb,
-        on_outcome: OutcomeCallback = lambda *_: None,
-        token: bytes | None = None,
-    ) -> ClientRequest:
+    def _key_request(self, key: bytes, verb: Verb) -> ClientRequest:
         """Return a request that is recorded in the history; SET and APPEND get a unique token."""
-        if token is None and verb in (Verb.SET, Verb.APPEND):
-            token = self._new_token()
+        token = self._new_token() if verb in (Verb.SET, Verb.APPEND) else None
         argument = b"" if token is None else token + b"-" * self._workload.value_bytes
         command = KeyCommand(verb, argument)
-        return recorded_key_request(
-            self._history, key, command, on_outcome, token=token, client=self._name
-        )
+        return recorded_key_request(self._history, key, command, token=token, client=self._name)
 
     def _new_token(self) -> bytes:
         """Return a string that identifies one write of this client, such as `<c1.7>`."""
         self._token_count += 1
         return f"<{self._name}.{self._token_count}>".encode()
-
-
-class ReplicaReader(RandomKeyClient):
-    """A client that keeps one node busy with more stale reads than its output buffer can take."""
-
-    def __call__(self) -> Sequence[ClientRequest]:
-        """Return READONLY and three stale reads, each after a HELLO, whose long reply fills the
-        buffer.
-        """
-        keys = self._rng.choices(ordered_keys(self._workload), k=3)
-        reads = [(ClientRequest((b"HELLO",)), self._stale_read(key)) for key in keys]
-        return [ClientRequest((b"READONLY",)), *(request for pair in reads for request in pair)]
-
-
-def replica_behaviour(behaviour: ClientBehaviour) -> ClientBehaviour:
-    """Return `behaviour` changed to stay at one node, and to send without waiting for replies."""
-    pipelining = attrs.evolve(behaviour, think_us=10 * MS, hurry_chance=1.0, outstanding_max=15)
-    return attrs.evolve(pipelining, leave_chance=0.0, follows=False)
-
-
-class SessionCounterClient(RequestSource):
-    """A client that increments counters in a session (§6.3), retrying each until it is answered.
-
-    Some requests are sent again after they were acknowledged. Each increment is one INCR in the
-    history, so the linearizability check detects any that is applied twice.
-    """
-
-    def __init__(self, name: str, workload: Workload, history: History, rng: Random) -> None:
-        """Create a client that has no session yet."""
-        super().__init__()
-        self._name = name
-        self._counter_keys = counter_keys(workload)
-        self._history = history
-        self._rng = rng
-        self._session_id = 0  # 0: no session is open
-        self._last_active_ms = 0  # at most the cluster's time at the session's last use
-        self._sequence = 0  # the sequence number of the latest increment
-        self._is_waiting = False  # for a reply
-        self._increment = ClientRequest(())  # the latest increment, as recorded in the history
-        self._last_acknowledged: tuple[bytes, ...] = ()  # the last acknowledged request, as sent
-
-    def __call__(self) -> Sequence[ClientRequest]:
-        """Return a request that opens or closes the session, or sends or retries an increment.
-
-        `is_done` is false while an increment is unacknowledged. The second `sequence` in PERFORM is
-        the lowest one that the client may still retry. Sometimes the last acknowledged request is
-        sent again too, in random order, and must have no effect.
-        """
-        if self._is_waiting:
-            return ()
-        session = b"%d" % self._session_id
-        args: tuple[bytes, ...] = (b"SESSION", b"REGISTER")
-        if self._session_id:
-            if self.is_done and self._rng.random() < _CLOSE_PROBABILITY:
-                self._session_id = 0
-                return (ClientRequest((b"SESSION", b"CLOSE", session)),)
-            if self.is_done:
-                self._start_increment()
-            sequence = b"%d" % self._sequence
-            args = (b"SESSION", b"PERFORM", session, sequence, sequence, *self._increment.arguments)
-        self._is_waiting = True
-        request = ClientRequest(
-            args, partial(self._on_reply, args, self._history.reply_checker.latest_timestamp_ms)
-        )
-        if not self._last_acknowledged or self._rng.random() >= _DUPLICATE_PROBABILITY:
-            return (request,)
-        return self._rng.sample((request, ClientRequest(self._last_acknowledged)), 2)
-
-    def _start_increment(self) -> None:
-        """Begin the next increment of a random counter, and record it in the history."""
-        self.is_done = False
-        self._sequence += 1
-        key = self._rng.choice(self._counter_keys)
-        self._increment = recorded_key_request(
-            self._history, key, KeyCommand(Verb.INCR), client=self._name
-        )
-
-    def _on_reply(self, args: tuple[bytes, ...], sent_ms: int, reply: Reply) -> None:
-        """Complete the registration or the increment; without an acknowledgement it is retried."""
-        self._is_waiting = False
-        if request_outcome_of(reply) is not RequestOutcome.ACKNOWLEDGED:
-            return
-        if isinstance(reply, ErrorReply):
-            self._on_session_ended(reply)
-            return
-        self._last_active_ms = sent_ms
-        if self.is_done:  # this is the reply to SESSION REGISTER
-            assert isinstance(reply, int), "SESSION REGISTER must reply with an integer id"
-            self._session_id, self._sequence = reply, 0
-        else:
-            self.is_done, self._last_acknowledged = True, args
-            self._increment.on_reply(reply)
-
-    def _on_session_ended(self, reply: ErrorReply) -> None:
-        """Check that the session could have expired, and record the increment as unknown."""
-        idle_ms = self._history.reply_checker.latest_timestamp_ms - self._last_active_ms
-        if idle_ms <= SESSION_TTL_MS and not self._history.reply_checker.has_forced_recovery:
-            message = f"{self._name} gets {reply.message!r} although session {self._session_id} has not expired"
-            raise PropertyViolated(EXACTLY_ONCE, message)
-        self._session_id, self.is_done = 0, True
-        self._increment.on_reply(CONNECTION_LOST)

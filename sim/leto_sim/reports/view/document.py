@@ -58,7 +58,7 @@ def build_document(
     if result.violation is not None:
         cast("dict[str, Json]", summary["violation"])["property"] = result.violation.title
     machine_lines = () if result.violation is None else current_run.describe_machines()
-    operations = sorted(current_run.operations(), key=lambda item: item.position)
+    operations = sorted(current_run.operations(), key=lambda item: (item.invoked_us, item.position))
     names = list(dict.fromkeys(change.summary.name for change in recording.changes))
     columns = {name: column for column, name in enumerate(names)}
     return {

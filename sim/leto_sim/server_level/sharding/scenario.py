@@ -66,7 +66,6 @@ def draw_split_scenario(
         reads=base.workload.reads,
         ordered=rng.choice((0.0, 0.1)),
         counters=rng.randint(0, 2),
-        tallies=2,
     )
     slots = [slot_of(key) + rng.randrange(2) for key in persistent_keys(workload)]
     first_slot = rng.choice((SLOT_COUNT // 2, rng.choice(slots), rng.randrange(2, SLOT_COUNT - 1)))

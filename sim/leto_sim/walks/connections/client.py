@@ -16,7 +16,7 @@ from leto.raft.types import Micros
 from leto.resp import RESP2, ErrorReply, Protocol, Push, Reply, Request, decode_reply, encode_reply
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
 from leto_sim.walks.connections.database import DatabaseKey, KeyState
-from leto_sim.walks.server.connection import RawConnection
+from leto_sim.walks.server.connection import RawConnection, describe_replies
 from leto_sim.world.result import PropertyViolated
 
 ANSWERS_LIKE_ONE_SERVER: Final = "a connection receives what one plain Redis server would send"
@@ -114,7 +114,8 @@ class ModelledClient:
         self.blocked_on: Request | None = None
         self.must_close = False
         self.redirected: list[ModelledClient] = []
-        self._scheduler = cluster.scheduler
+        self._scheduler, self._journal = cluster.scheduler, cluster.journal
+        self._shown_requests: deque[Callable[[str], None]] = deque()  # only if traced
         self._replies: deque[_DueReply] = deque()
         # Invalidations for it may still arrive, though a later request has ended it in the model.
         self._tracking_at_last_reply: Tracking | None = None
@@ -137,6 +138,8 @@ class ModelledClient:
             earliest_us = self._scheduler.now + after_us
             due = _DueReply(request, reply, modes.protocol, modes.tracking, earliest_us)
             self._replies.append(due)
+            if self._journal.is_traced:
+                self._shown_requests.append(self.connection.show([request]))
 
     def expect_message(self, message: tuple[bytes, ...]) -> None:
         """Expect a Pub/Sub message."""
@@ -176,6 +179,8 @@ class ModelledClient:
             raise self.violation(f"sends {reply!r}, although no reply is due")
         due = self._replies.popleft()
         self._received_count += 1
+        if self._shown_requests:
+            self._shown_requests.popleft()(describe_replies([reply]))
         self._tracking_at_last_reply = due.tracking
         if not _matches(reply, due.expected, due.protocol):
             raise self.violation(f"answers {due.request} with {reply!r}, not {due.expected!r}")

@@ -14,8 +14,9 @@ from leto.kv import COMMANDS
 from leto.raft.types import Micros
 from leto.resp import NULL_ARRAY, OK, RESP3, ErrorReply, Reply, Request, encode_request
 from leto_sim import faults
-from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.runs.system_under_test import KEYS_AND_VALUES, SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
+from leto_sim.server_level.key_value_run import KeyValueSystem
 from leto_sim.server_level.workloads import Workload
 from leto_sim.walks.connections import commands
 from leto_sim.walks.connections.client import (
@@ -35,9 +36,10 @@ from leto_sim.walks.connections.model import (
     keys_in,
 )
 from leto_sim.walks.scenario import Step, WalkScenario
-from leto_sim.walks.server.cluster import TurnRecorder, WalkedServers
 from leto_sim.walks.server.connection import RawConnection, words
+from leto_sim.walks.server.faults import create_servers
 from leto_sim.walks.server.limits import CONNECTION_LIMITS, server_scenario
+from leto_sim.walks.server.turns import TurnRecorder
 from leto_sim.walks.walk import Walk, action
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
@@ -71,7 +73,7 @@ class ConnectionWalk(Walk):
 
     level = "connection-walk"
     main_checks = ("a connection receives what one plain Redis server would send",)
-    system: WalkedServers
+    system: KeyValueSystem
     limit_choices = CONNECTION_LIMITS
     node_counts = (1, 1, 1, 2, 3, 3)
     step_counts = (40, 80)
@@ -91,10 +93,10 @@ class ConnectionWalk(Walk):
         self._observed_clients: list[ModelledClient] = []  # including those that are closing
         self._listeners: dict[str, ModelledClient] = {}  # for redirected invalidations, by node
 
-    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> KeyValueSystem:
         # Without a workload, the observers do not judge the replies by their own, simpler rules.
         settings = attrs.evolve(server_scenario(scenario), workload=Workload(clients=0))
-        return WalkedServers(settings, traced=traced)
+        return create_servers(KeyValueSystem, settings, scenario, KEYS_AND_VALUES, traced=traced)
 
     def start(self) -> None:
         """Form the cluster, and set the password and the size of the tracking tables."""
@@ -122,7 +124,7 @@ class ConnectionWalk(Walk):
         self._wait(_ARRIVAL_US)
         for client in [*self._model.clients]:
             self._disconnect(client)
-        self.system.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
+        self.system.check_nodes()
         self._send_arbitrary_requests(stream(self.scenario.seed, "arbitrary"))
 
     def _send_arbitrary_requests(self, rng: Random) -> None:
@@ -652,7 +654,11 @@ class ConnectionWalk(Walk):
             self._disconnect(client)
         self._cluster.kill(machine)
         if len(self._cluster.machines) > 1 and rng.randrange(2):
-            self.system.nemesis.log_and_inject(self.system.isolation_of(machine, 2 * _ARRIVAL_US))
+            self.system.nemesis.log_and_inject(
+                faults.Isolate(
+                    self._cluster.machines.index(machine), faults.Direction.BOTH, 2 * _ARRIVAL_US
+                )
+            )
         self._cluster.start(machine)
         intruders: list[ModelledClient] = []
         for _ in range(_LOGIN_ATTEMPT_COUNT):
@@ -686,7 +692,11 @@ class ConnectionWalk(Walk):
         for client in [client for client in model.clients if _depends_on_messages(client)]:
             self._disconnect(client)
         cached_or_awaited = self._cache_and_block(rng, self._connect(follower))
-        self.system.nemesis.log_and_inject(self.system.isolation_of(follower, _OUTPUT_TIMEOUT_US))
+        self.system.nemesis.log_and_inject(
+            faults.Isolate(
+                self._cluster.machines.index(follower), faults.Direction.BOTH, _OUTPUT_TIMEOUT_US
+            )
+        )
         self.system.nemesis.log_and_inject(
             faults.ResetConnections(cluster.machines.index(follower))
         )

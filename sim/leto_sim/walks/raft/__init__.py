@@ -3,5 +3,6 @@
 - `walk`: the requests and faults.
 - `membership`: the reckless operator.
 - `old_copy`: a follower that has lost acknowledged entries.
-- `ending`: what the cluster must achieve once it is healed.
+- `clients`: the requests and their history.
+- `failover`: the rule for an election in an otherwise healthy cluster.
 """

@@ -37,9 +37,12 @@ from leto_sim.node_level.disk import DiskSpeed
 from leto_sim.node_level.network import NetworkConditions
 from leto_sim.node_level.process import Process, ignore_outcome
 from leto_sim.node_level.scenario import LEASE_DRIFT_MAX, Scenario
+from leto_sim.node_level.system import CoreSystem
+from leto_sim.runs.cluster_system import SlowChecks
 from leto_sim.runs.level import CLUSTER_CHECKS
 from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.walks.raft.ending import WalkedCluster
+from leto_sim.walks.raft.clients import StepClients
+from leto_sim.walks.raft.failover import check_failover
 from leto_sim.walks.raft.membership import request_changes
 from leto_sim.walks.raft.old_copy import start_outdated_follower
 from leto_sim.walks.scenario import Step, WalkScenario
@@ -62,6 +65,7 @@ _RESPONSE_TYPES: Final[Mapping[type, type]] = {
     RequestVote: RequestVoteResponse,
 }
 _EVENTS_PER_STEP_MAX: Final = 40
+_TYPICAL_DURATION_US: Final = 20 * HEARTBEAT_US  # a user's custom faults come within this time
 _LEAKED_AGE_MESSAGES: Final = 6  # a leaked message is among this many last ones of its type
 _Turn: TypeAlias = tuple[Process, ev.Event, Sequence[Action]]  # a node, its event and its reaction
 
@@ -72,7 +76,7 @@ class RaftWalk(Walk):
     level = "raft-walk"
     main_checks = CLUSTER_CHECKS
     runs_user_machines = has_cluster = True
-    system: WalkedCluster
+    system: CoreSystem
     node_counts = (1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5)
     step_counts = (8, 12, 20, 40)
     favourite_counts = (0, 0, 1, 2)
@@ -103,6 +107,7 @@ class RaftWalk(Walk):
         "reports_crashes": (None, 1),
         "learners": (None, None, None, None, 1, 2),
         "heals_quorum_first": (None, None, 1),
+        "fails_over_in_the_end": (*[None] * 7, 1),
         "watches_healthy_cluster": (*[None] * 30, 1),
         "DELAYED_MESSAGES_MAX": (None, None, 4),
         "LAG_THRESHOLD_ENTRIES": (None, 2),
@@ -113,13 +118,22 @@ class RaftWalk(Walk):
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
         self._cluster, self._nemesis = self.system.cluster, self.system.nemesis
+        self._clients = StepClients(self.system)
+        self.system.clients.append(self._clients)
         # Every delay is random, so runs that diverge soon differ in the times of their events.
         self.journal.digest_form = attrgetter("__class__.__name__")
         self._signature_counts: dict[tuple[type, ...], int] = {}
         self._sent_by_message_type: dict[type, list[tuple[NodeId, Send]]] = defaultdict(list)
 
-    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedCluster:
-        return WalkedCluster(_node_scenario(scenario), self.under_test, traced=traced)
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> CoreSystem:
+        watches = bool(scenario.option("watches_healthy_cluster"))
+        return CoreSystem(
+            _node_scenario(scenario),
+            self.under_test,
+            traced=traced,
+            slow_checks=SlowChecks(busy_memory=False, healthy_cluster=watches),
+            is_reckless=True,
+        )
 
     def start(self) -> None:
         """In most walks, let a leader be elected first."""
@@ -162,7 +176,11 @@ class RaftWalk(Walk):
 
     def finish(self) -> None:
         """Heal all faults, and check that the cluster recovers."""
-        self.system.finish_walk(watches=bool(self.scenario.option("watches_healthy_cluster")))
+        self.system.recover()
+        self.system.quiesce()
+        if self.scenario.option("fails_over_in_the_end"):
+            check_failover(self.system, stream(self.scenario.seed, "failover"))
+        self.system.check()
 
     # --- Choosing nodes and times ---
 
@@ -205,7 +223,7 @@ class RaftWalk(Walk):
     def write(self, rng: Random) -> None:
         """Propose random commands with random options, mostly to a leader."""
         if process := self._choose_request_target(rng):
-            self.system.propose_random_commands(process, rng, ignore_outcome, is_reckless=True)
+            self._clients.write(process, rng)
 
     @action(share=0.6, weight=3)
     def read(self, rng: Random) -> None:
@@ -214,7 +232,8 @@ class RaftWalk(Walk):
             (self._choose_request_target(rng), self._choose_host(rng).live_process)
         )
         policy = rng.choice((*ev.ReadPolicy, ev.ReadPolicy.INDEX, ev.ReadPolicy.LEASE))
-        self._request(process, partial(ev.ReadRequested, policy=policy))
+        if process is not None:
+            self._clients.read(process, rng, policy)
 
     @action()
     def snapshot(self, rng: Random) -> None:
@@ -543,6 +562,7 @@ def _node_scenario(walk: WalkScenario) -> Scenario:
     priorities = [priority_rng.randint(1, 3) for _ in range(walk.nodes)]
     return Scenario(
         seed=walk.seed,
+        duration_us=_TYPICAL_DURATION_US,
         priorities=tuple(priorities) if config.hand_back_after_us else (),
         nodes=walk.nodes,
         learners=min(walk.option("learners"), walk.nodes - 1),

@@ -15,7 +15,7 @@ Invariants:
     8. A cached value that its node has changed is invalidated before any later request is answered.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from functools import partial
 from typing import Final
@@ -27,7 +27,6 @@ from leto.raft.entries import Command
 from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
 from leto.server import Limits
 from leto_sim.server_level.cluster import ServerCluster, ServerMachine
-from leto_sim.server_level.expiry_client import EXPIRES_IN_TIME
 from leto_sim.server_level.redis_client import request_outcome_of
 from leto_sim.server_level.reply_checker import (
     ACKNOWLEDGED_SURVIVES,
@@ -38,6 +37,7 @@ from leto_sim.server_level.reply_checker import (
 from leto_sim.walks.server.connection import Call, Connection, words
 from leto_sim.walks.server.operations import CHANNEL, Operation, Wrapping
 from leto_sim.walks.server.reference import GRANT, ReferenceModel
+from leto_sim.walks.server.true_clock import EXPIRES_IN_TIME
 from leto_sim.world.result import PropertyViolated
 
 REPLY_MATCHES_REFERENCE: Final = "each reply matches a reference model at its log index"
@@ -123,6 +123,7 @@ class Client:
             features: The modes to enable, such as client-side caching or a subscription.
         """
         self.connection = Connection(cluster, machine, self._on_push)
+        self._machine = machine
         self.db_index = db_index
         self.features = features
         self.result_count = 0
@@ -173,6 +174,7 @@ class Client:
         *,
         is_retry: bool = False,
         is_watched: bool = False,
+        is_excused: Callable[[Reply], bool] = lambda _: False,
     ) -> None:
         """Queue the requests of an operation, and arrange for their replies to be checked.
 
@@ -181,10 +183,15 @@ class Client:
             requests: Its commands, wrapped in a transaction, script or session if it has one.
             is_retry: It may repeat an earlier attempt, so its order is not checked.
             is_watched: It is a transaction that follows `queue_watch`.
+            is_excused: Returns whether a reply is an error that needs no further check.
         """
         is_logged_script = requests[0][0] in (b"EVAL", b"EVALSHA")
         attempt = _Attempt(operation, is_retry, is_watched, is_logged_script)
-        on_replies = partial(self._on_replies, attempt)
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            if not is_excused(replies[-1]):
+                self._on_replies(attempt, replies)
+
         self.connection.queue(Call(requests, on_replies, partial(self._on_sent, attempt)))
 
     def flush(self, *, keep: int = 0) -> None:
@@ -222,7 +229,7 @@ class Client:
         committed position, the position that the connected server has applied, and the cached
         replies that are already outdated there, which the server must invalidate before it answers.
         """
-        incarnation = self.connection.machine.incarnation
+        incarnation = self._machine.incarnation
         applied_index = (
             incarnation.status.last_applied if incarnation and incarnation.has_started else 0
         )
@@ -234,7 +241,7 @@ class Client:
                 entry.id.index > applied_index
                 and isinstance(entry.payload, Command)
                 and GRANT in entry.payload.data
-                for entry in self.connection.machine.disk.durable_state.log.entries
+                for entry in self._machine.disk.durable_state.log.entries
             )
         if self._model.true_clock is not None:
             attempt.operation.sent_at_ms = self._model.true_clock.unix_ms
@@ -428,7 +435,7 @@ class Client:
 
     def _violation(self, rule: str, operation: Operation, outcome: str) -> PropertyViolated:
         """Return the error for an operation whose reply, described by `outcome`, breaks `rule`."""
-        name = self.connection.machine.name
+        name = self._machine.name
         return PropertyViolated(rule, f"{name} answers {operation} with {outcome:.400}", node=name)
 
     # --- Caches and subscriptions ---
@@ -458,14 +465,14 @@ class Client:
             earlier = messages[: latest + 1]
             index = earlier.index(push[2]) if push[2] in earlier else latest
         if messages[index : index + 1] != [push[2]]:
-            name = self.connection.machine.name
+            name = self._machine.name
             explanation = f"{name} sends {push[2]!r} instead of {messages[index : index + 1]}"
             raise PropertyViolated(MESSAGES_IN_ORDER, explanation, node=name)
         self._next_message = index + 1
 
     def missing_pushes(self) -> Sequence[str]:
         """Describe the invalidations and messages that the client has yet to receive."""
-        current_replies, name = self._model.states[-1].replies, self.connection.machine.name
+        current_replies, name = self._model.states[-1].replies, self._machine.name
         missing = [
             f"a client of {name} still caches the stale {cached_reply!r} for {b' '.join(read)!r}"
             for read, cached_reply in self._cache.items()

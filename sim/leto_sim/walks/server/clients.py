@@ -1,8 +1,6 @@
-"""The simulated Redis clients of a random walk (a short randomized test run), and final checks.
-Their replies are compared with a reference model, which executes the committed log.
-"""
+"""The Redis clients whose replies are compared with a reference model of the committed log."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from random import Random
 from typing import Final
@@ -12,23 +10,31 @@ import attrs
 from leto.kv import KeyValueMachine
 from leto.raft.entries import Entry
 from leto.raft.types import Index, Micros
-from leto.resp import Reply
+from leto.resp import ErrorReply, Reply
 from leto.server import WriteMode
+from leto.sessions import SESSION_TTL_MS
 from leto_sim.checkers import Checkers
+from leto_sim.runs.clients import ClientGroup
 from leto_sim.server_level.cluster import ServerMachine
+from leto_sim.server_level.key_value_run import KeyValueSystem, store_of
 from leto_sim.walks.server import queue
 from leto_sim.walks.server.backup import Backup
 from leto_sim.walks.server.client import PUSHES_ARRIVE, Client, Feature
-from leto_sim.walks.server.cluster import WalkedServers
-from leto_sim.walks.server.connection import Call
+from leto_sim.walks.server.connection import Call, words
 from leto_sim.walks.server.one_store import create_key_listing
 from leto_sim.walks.server.operations import Operation, Workload, Wrapping
 from leto_sim.walks.server.reference import LogReplay, ReferenceModel
 from leto_sim.walks.server.true_clock import TrueClock
+from leto_sim.workloads import EXACTLY_ONCE
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
+SESSION_IDS_UNIQUE: Final = "session ids are unique"
+EXPIRED_IS_GONE: Final = "expired keys are deleted even in an idle cluster"
+_EXPIRY_SLACK_US: Final = 1_000 * MS
+_SESSION_OPERATIONS_MAX: Final = 30  # the server keeps all their replies
+_STALE_READS_PER_PIPELINE: Final = 3
 _RETRY_US: Final = 50 * MS
 _STEADY_OPERATION_COUNT: Final = 10
 _PUSH_DELAY_MAX_US: Final = 5_000 * MS  # a client may stop reading for 1.5 s
@@ -39,25 +45,30 @@ class _Session:
     """A registered client session, in which the server deduplicates writes by sequence number."""
 
     id: int
+    opened_ms: int  # at most the log's time at its registration
     operations: list[Operation] = attrs.field(factory=list[Operation])  # numbered from 1
 
 
-class Clients:
-    """The clients, their operations, and the reference model that follows the committed log."""
+class ModelClients(ClientGroup):
+    """The clients, their operations, and the reference model that follows the committed log.
 
-    def __init__(self, run: WalkedServers, *, trusts_clocks: bool) -> None:
+    Attributes:
+        may_lose_pops: Whether faults can make a pop whose outcome is unknown lose its job.
+    """
+
+    def __init__(
+        self, system: KeyValueSystem, *, trusts_clocks: bool, key_types: Sequence[str] = ()
+    ) -> None:
         """Draw the workload and the connection features from the seed, and observe the cluster.
 
         With `trusts_clocks`, all simulated clocks are right, so expiry is checked against the true
-        time.
-
-        The reference model is updated whenever the cluster commits entries.
+        time. `key_types` replaces the random choice of the workload's keys.
         """
-        self._true_clock = TrueClock(run) if trusts_clocks else None
-        self._run, self._cluster = run, run.cluster
-        self._rng = rng = stream(run.scenario.seed, "clients")
-        self._is_sharded = bool(run.cluster.scenario.planned_splits)
-        self._workload = Workload(rng, is_sharded=self._is_sharded)
+        self._true_clock = TrueClock(system) if trusts_clocks else None
+        self._system, self._cluster = system, system.cluster
+        self._rng = rng = stream(system.scenario.seed, "clients")
+        self._is_sharded = bool(system.cluster.scenario.planned_splits)
+        self._workload = Workload(rng, is_sharded=self._is_sharded, key_types=key_types)
         self._operations: dict[bytes, Operation] = {}  # by token
         self._all_clients: list[Client] = []
         self._suspended_clients: list[Client] = []
@@ -65,17 +76,22 @@ class Clients:
         self._active_clients: list[Client | None] = [None] * rng.choice((1, 2, 2, 3, 4))
         features = [Feature.RESP3] if self._is_sharded else [*Feature]  # others are per shard
         self._features = [feature for feature in features if not rng.randrange(3)]
-        if self._workload.has_expiry and Feature.STALE_READS in self._features:
+        if self._workload.expiring_keys and Feature.STALE_READS in self._features:
             self._features.remove(Feature.STALE_READS)  # stale reads hide expired keys too early
+        self.may_lose_pops = True
+        self._earlier_evictions: set[bytes] = set()  # before the last forced recovery
         self._reset_model(())
-        self._cluster.checker_set.on_change = self._update_reference_model
+        system.add_change_listener(self._update_reference_model)
         self._cluster.on_reply = lambda reply: self._queue.on_server_reply(reply)  # noqa: PLW0108
-        run.server_operator.on_forced = self._on_forced_recovery
 
     @property
     def has_guests(self) -> bool:
         """True if some clients log in as the ACL user `guest`, whose permissions change."""
         return Feature.GUEST in self._features
+
+    def was_evicted(self, key: Hashable) -> bool:
+        """Return whether the log has ever evicted a key, of these clients or of others."""
+        return key in self._model.evicted_keys or key in self._earlier_evictions
 
     # --- Following the log ---
 
@@ -88,6 +104,7 @@ class Clients:
         self._logs = [LogReplay()]  # one for each shard, in the order of their creation
         self._queue = queue.Queue()
         self._session: _Session | None = None
+        self._session_ids: set[int] = set()
         for entry in entries:
             self._model.apply(entry, self._logs[0])
 
@@ -97,7 +114,7 @@ class Clients:
         The log of a new shard starts as a copy of its parent's log up to the split. The last item
         of `last_shared_indexes` is that parent, with the index of the split.
         """
-        shards = self._run.shards
+        shards = self._system.shards
         for shard in shards[len(self._logs) :]:
             parent, split_index = [*shard.last_shared_indexes.items()][-1]
             self._logs.append(LogReplay(self._logs[shards.index(parent)].entries[:split_index]))
@@ -125,13 +142,13 @@ class Clients:
                     self._model.apply(entry, log)
                 return
 
-    def _on_forced_recovery(self, last_kept_index: Index) -> None:
+    def on_forced_recovery(self, last_kept_index: Index) -> None:
         """Disconnect all clients and roll the reference model back, after RAFT RECOVER.
 
         The recovery discards the entries after `last_kept_index`. Every operation is marked as not
         executed (no `position`), and replaying the kept entries marks the surviving ones again.
         """
-        self._cluster.reply_checker.on_forced_recovery(last_kept_index)
+        self._earlier_evictions |= self._model.evicted_keys
         for client in self._all_clients:
             client.connection.close(abort=True)
         for operation in self._operations.values():
@@ -198,6 +215,17 @@ class Clients:
         operation = self._draw_operation(rng, client, wrapping, writes=writes)
         client.queue(operation, operation.requests(rng))
 
+    def queue_stale_reads(self, rng: Random, client: Client) -> None:
+        """Queue a few reads, each after a command whose long reply fills the output buffer.
+
+        Reads of expiring keys are left out, because a stale read hides them too early.
+        """
+        for _ in range(_STALE_READS_PER_PIPELINE):
+            read = self._draw_operation(rng, client, Wrapping.PLAIN, writes=False)
+            if read.keys[0] not in self._workload.expiring_keys:
+                client.connection.queue(Call([words("HELLO")]))
+                client.queue(read, read.requests(rng))
+
     def keep_sending(self, rng: Random, machine: ServerMachine) -> None:
         """Start a client at `machine` that sends operations at short intervals for a while."""
         client = self._connect(machine, self._workload.db_indexes[0], self._draw_features(rng))
@@ -238,11 +266,10 @@ class Clients:
         session = self._session
         if Feature.GUEST in client.features:
             return  # a session belongs to one user
-        if session is None:
+        if session is None or len(session.operations) >= _SESSION_OPERATIONS_MAX:
+            on_registered = partial(self._on_registered, self._log_time_ms)
             routing_args = (b"FOR", self._workload.keys[0]) if self._is_sharded else ()
-            client.connection.queue(
-                Call([(b"SESSION", b"REGISTER", *routing_args)], self._on_registered)
-            )
+            client.connection.queue(Call([(b"SESSION", b"REGISTER", *routing_args)], on_registered))
             return
         recent = [
             earlier for earlier in session.operations[-3:] if earlier.db_index == client.db_index
@@ -256,12 +283,34 @@ class Clients:
         sequence_number = session.operations.index(operation) + 1
         prefix = (b"SESSION", b"PERFORM", b"%d" % session.id, b"%d" % sequence_number, b"1")
         # Whichever attempt comes first in the log, the others get its reply.
-        client.queue(operation, [(*prefix, *operation.commands[0])], is_retry=True)
+        client.queue(
+            operation,
+            [(*prefix, *operation.commands[0])],
+            is_retry=True,
+            is_excused=partial(self._has_expired, session),
+        )
 
-    def _on_registered(self, replies: Sequence[Reply]) -> None:
-        """Store the new session if SESSION REGISTER has returned an id."""
-        if isinstance(replies[0], int):
-            self._session = _Session(replies[0])
+    @property
+    def _log_time_ms(self) -> int:
+        return self._cluster.reply_checker.latest_timestamp_ms
+
+    def _on_registered(self, sent_ms: int, replies: Sequence[Reply]) -> None:
+        """Store the new session if SESSION REGISTER has returned an id, which must be new."""
+        if isinstance(session_id := replies[0], int):
+            if session_id in self._session_ids:
+                raise PropertyViolated(SESSION_IDS_UNIQUE, f"session {session_id} is opened twice")
+            self._session_ids.add(session_id)
+            self._session = _Session(session_id, sent_ms)
+
+    def _has_expired(self, session: _Session, reply: Reply) -> bool:
+        """Return whether a reply says that a session has ended. It must be old enough for that."""
+        if not isinstance(reply, ErrorReply) or not reply.message.startswith("NOSESSION "):
+            return False
+        if self._log_time_ms - session.opened_ms <= SESSION_TTL_MS:
+            explanation = f"a client gets {reply.message!r} although its session has not expired"
+            raise PropertyViolated(EXACTLY_ONCE, explanation)
+        self._session = None
+        return True
 
     def queue_push_or_pop(self, rng: Random, client: Client) -> None:
         """Queue a push to a job list or a blocking pop. The lists are in database 0."""
@@ -360,9 +409,9 @@ class Clients:
                 action()
             return is_done()
 
-        self._run.run_until(poll, failure_message)
+        self._system.run_until(poll, failure_message)
 
-    def await_replies(self) -> None:
+    def await_answers(self) -> None:
         """Run the simulation until every request is answered; fail the run on a timeout.
 
         Meanwhile push jobs to the shared list, so that clients in blocking pops get their replies.
@@ -372,7 +421,7 @@ class Clients:
         def unblock_pops() -> None:
             """Push one element through a leader if pops are waiting and the list is empty."""
             has_push_in_flight = pushers and pushers[-1].connection.pending_count
-            leaders = self._run.leaders()
+            leaders = self._system.leaders()
             if (
                 self._queue.unresolved_pops
                 and leaders
@@ -384,7 +433,7 @@ class Clients:
                 pushers[-1].connection.flush()
 
         scheduler = self._cluster.scheduler
-        self._run.run_until(lambda: scheduler.now >= self._sending_until, "time stands still")
+        self._system.run_until(lambda: scheduler.now >= self._sending_until, "time stands still")
         for client in self._all_clients:
             client.flush()
         self._repeat_until(
@@ -397,22 +446,58 @@ class Clients:
         """Return the elements that are in a job list according to the committed logs."""
         return [job for log in self._logs for job in queue.remaining_in(log.state_machine, key)]
 
-    def check_all_nodes_serve(self) -> None:
+    def check(self) -> None:
+        """Check that all nodes serve, that keys expire, and that nothing is left to arrive."""
+        self.await_success(self._cluster.machines)
+        self._check_all_nodes_serve()
+        self._system.settle()
+        self._check_idle_expiry()
+        self._check_settled()
+
+    def _check_idle_expiry(self) -> None:
+        """Check that the nodes delete the keys that expire while no client sends anything."""
+        expiries_ms, true_clock = self._model.states[-1].expiries_ms, self._true_clock
+        if true_clock is None or true_clock.lag_max_ms is None or not expiries_ms:
+            return
+
+        def find_holders() -> list[str]:
+            return [
+                machine.name
+                for machine in self._cluster.machines
+                for db_index, key in expiries_ms
+                if machine.incarnation is not None
+                and store_of(machine.incarnation).key_expires_at_ms(db_index, key)
+                == expiries_ms[db_index, key]
+            ]
+
+        wait_ms = max(expiries_ms.values()) + true_clock.lag_max_ms - true_clock.unix_ms
+        scheduler = self._cluster.scheduler
+        deadline = scheduler.now + max(0, wait_ms) * MS + _EXPIRY_SLACK_US
+        self._system.run_until(
+            lambda: not find_holders() or scheduler.now > deadline, "time stands still"
+        )
+        for name in find_holders():
+            explanation = f"{name} still stores one of {[key for _, key in expiries_ms]}"
+            raise PropertyViolated(EXPIRED_IS_GONE, explanation, node=name)
+
+    def _check_all_nodes_serve(self) -> None:
         """Check that every node serves reads, and writes too if nodes forward them."""
         mode = self._cluster.scenario.writes
+        if self._is_sharded and mode is not WriteMode.FORWARD:
+            return  # a node redirects the clients of other shards
         for machine in self._cluster.machines:
             self.await_success(
                 [machine], writes=mode is WriteMode.FORWARD and bool(self._rng.randrange(2))
             )
 
-    def check_settled(self, *, had_faults: bool) -> None:
+    def _check_settled(self) -> None:
         """Wait for all invalidations and Pub/Sub messages, check the job list, and disconnect.
 
         Fail the run if one of them does not arrive, or if a job was lost or duplicated.
 
-        With `had_faults`, a pop whose outcome is unknown may have lost a job. A node that installs
-        a snapshot counts as a fault. The job list is not checked after a forced recovery, which
-        discards entries.
+        With `may_lose_pops`, a pop whose outcome is unknown may have lost a job. A node that
+        installs a snapshot counts as a fault. The job list is not checked after a forced recovery,
+        which discards entries.
         """
 
         def missing_pushes() -> Sequence[str]:
@@ -421,7 +506,7 @@ class Clients:
 
         scheduler = self._cluster.scheduler
         deadline = scheduler.now + _PUSH_DELAY_MAX_US
-        self._run.run_until(
+        self._system.run_until(
             lambda: not missing_pushes() or scheduler.now > deadline,
             "the cluster's time does not advance",
         )
@@ -429,6 +514,8 @@ class Clients:
             raise PropertyViolated(PUSHES_ARRIVE, missing_pushes()[0])
         if not self._cluster.reply_checker.has_forced_recovery:
             remaining = [*self._remaining_jobs(queue.KEY), *self._remaining_jobs(queue.URGENT_KEY)]
-            self._queue.check(remaining, had_faults=had_faults)
+            self._queue.check(
+                remaining, had_faults=self.may_lose_pops or self._system.has_installed_snapshot
+            )
         for client in self._all_clients:
             client.connection.close()

@@ -2,19 +2,46 @@
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Final, Protocol
 
 import attrs
 
 from leto.raft.types import Micros
 from leto.resp import Push, Reply, ReplyParser, Request, encode_request
 from leto.server import world
-from leto_sim.server_level.cluster import ServerCluster, ServerMachine
-from leto_sim.server_level.network import ConnectionEnd, Sockets
+from leto_sim.reports.trace import Journal
+from leto_sim.server_level.network import ConnectionEnd, Sockets, StreamNetwork
 from leto_sim.server_level.redis_client import ONE_REPLY, is_push
 from leto_sim.server_level.server_log import UNLIMITED
 from leto_sim.world.result import PropertyViolated
+from leto_sim.world.time import Scheduler
 
-_HOST = "10.0.2.1"
+_HOST: Final = "10.0.2.1"
+_TEXT_LENGTH_MAX: Final = 80
+
+
+class ConnectionWorld(Protocol):
+    """The parts of a simulation that a connection uses."""
+
+    @property
+    def network(self) -> StreamNetwork: ...
+    @property
+    def scheduler(self) -> Scheduler: ...
+    @property
+    def journal(self) -> Journal: ...
+
+
+class Endpoint(Protocol):
+    """A machine to which a client can connect."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def client_address(self) -> str: ...
+
+
+def describe_replies(replies: Sequence[Reply]) -> str:
+    return "; ".join(map(repr, replies))[:_TEXT_LENGTH_MAX]
 
 
 def words(text: str) -> Request:
@@ -30,6 +57,7 @@ class Call:
     on_replies: Callable[[Sequence[Reply]], None] = lambda _: None
     on_sent: Callable[[], None] = lambda: None  # called when the last request is sent
     sent_count: int = 0
+    show_replies: Callable[[str], None] | None = None  # set in a traced run, once it is sent
     replies: list[Reply] = attrs.field(factory=list[Reply])
 
     def followed_by(self, action: Callable[[], None]) -> "Call":
@@ -48,7 +76,7 @@ class RawConnection:
     """One connection, which sends any bytes and parses what the server sends."""
 
     def __init__(
-        self, cluster: ServerCluster, machine: ServerMachine, on_output: Callable[[Reply], None]
+        self, cluster: ConnectionWorld, machine: Endpoint, on_output: Callable[[Reply], None]
     ) -> None:
         """Start connecting to `machine`. `on_output` receives each reply and each push message.
 
@@ -57,6 +85,7 @@ class RawConnection:
         """
         self.machine = machine
         self._network, self._scheduler = cluster.network, cluster.scheduler
+        self._journal = cluster.journal
         self._on_output = on_output
         self._sockets = Sockets(_HOST, self._on_event)
         self._socket: ConnectionEnd | None = None  # this side's socket; None while connecting
@@ -76,6 +105,11 @@ class RawConnection:
         if self._socket is not None:
             self._network.transmit(self._sockets, self._socket.connection, self._unwritten)
             self._unwritten = b""
+
+    def show(self, requests: Sequence[Request]) -> Callable[[str | None], None]:
+        """Record requests for the run's page. Return the function that takes the result."""
+        text = repr(b"; ".join(map(b" ".join, requests))[:_TEXT_LENGTH_MAX])[2:-1]
+        return self._journal.begin_operation(f"at {self.machine.name}", text)
 
     def stop_reading(self, for_us: Micros) -> None:
         """Stop reading from the socket for `for_us`, so that the server's output backs up."""
@@ -125,8 +159,8 @@ class Connection(RawConnection):
 
     def __init__(
         self,
-        cluster: ServerCluster,
-        machine: ServerMachine,
+        cluster: ConnectionWorld,
+        machine: Endpoint,
         on_push: Callable[[Sequence[Reply]], None] = lambda _: None,
     ) -> None:
         """Start connecting to `machine`. `on_push` receives the RESP3 push messages."""
@@ -155,6 +189,8 @@ class Connection(RawConnection):
             encoded += encode_request(call.requests[call.sent_count])
             call.sent_count += 1
             if call.sent_count == len(call.requests):
+                if self._journal.is_traced:
+                    call.show_replies = self.show(call.requests)
                 self._unsent.popleft().on_sent()
         self.write(encoded)
 
@@ -180,4 +216,6 @@ class Connection(RawConnection):
             raise self._violation(f"sends {reply!r} without a request")
         call.replies.append(reply)
         if len(call.replies) == len(call.requests):
+            if call.show_replies is not None:
+                call.show_replies(describe_replies(call.replies))
             self._unanswered.popleft().on_replies(call.replies)

@@ -10,24 +10,50 @@ most likely hits the server that took that turn.
 from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Final
-
-import attrs
+from typing import Final, TypeVar
 
 from leto.raft.types import Micros
 from leto_sim import faults
+from leto_sim.runs.cluster_system import SlowChecks
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
+from leto_sim.server_level.run import ServerSystem
+from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.walks.scenario import Step, WalkScenario
-from leto_sim.walks.server.cluster import TurnRecorder, WalkedCluster
+from leto_sim.walks.server.bootstrap import bootstrap_without_last_node
 from leto_sim.walks.server.limits import HEARTBEAT_US
+from leto_sim.walks.server.operator import RecklessOperator
 from leto_sim.walks.server.stray_server import draw_stray_settings
+from leto_sim.walks.server.turns import TurnRecorder
 from leto_sim.walks.walk import Walk, action
-from leto_sim.world.time import MS
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import MS, SECOND
 
 _EVENTS_PER_STEP_MAX: Final = 30
 _MACHINES_MAX: Final = 5
-_DELAYING_FAULTS: Final = (faults.CutLinks, faults.ClogLinks, faults.Pause, faults.SlowDown)
+_PROGRESS_TIMEOUT_US: Final = 30 * SECOND  # a hundred election timeouts
+SystemT = TypeVar("SystemT", bound=ServerSystem)
+
+
+def create_servers(
+    kind: Callable[..., SystemT],
+    settings: ServerScenario,
+    walk: WalkScenario,
+    under_test: SystemUnderTest,
+    *,
+    traced: bool,
+) -> SystemT:
+    """Create a system for a walk: with a reckless operator, and mostly without the slow checks."""
+    waits_for_memory = bool(walk.option("waits_for_memory"))
+    system = kind(
+        settings,
+        under_test,
+        traced=traced,
+        slow_checks=SlowChecks(busy_memory=False, healthy_cluster=waits_for_memory),
+        operator_kind=RecklessOperator,
+    )
+    system.progress_timeout_us = _PROGRESS_TIMEOUT_US
+    return system
 
 
 class ClusterWalk(Walk):
@@ -36,7 +62,7 @@ class ClusterWalk(Walk):
     changes the membership only when that is safe; a reckless one changes it at any time.
     """
 
-    system: WalkedCluster
+    system: ServerSystem
     has_cluster = True
     node_counts = (1, 2, *[3] * 9, 4)
     step_counts = (40, 80, 120)
@@ -51,6 +77,7 @@ class ClusterWalk(Walk):
         """
         super().__init__(scenario, system, traced=traced)
         run = self.system
+        assert isinstance(run.server_operator, RecklessOperator), "see `create_servers`"
         self._cluster, self._nemesis, self._operator = run.cluster, run.nemesis, run.server_operator
         self._turn_recorder = self._cluster.event_recorder = TurnRecorder(self.journal)
         self._signature_counts = Counter[
@@ -59,6 +86,13 @@ class ClusterWalk(Walk):
         self._has_had_outage = False
         self._is_fault_free = bool(scenario.option("is_calm"))
         self._may_destroy_disks = bool(scenario.option("loses_data"))
+        # No node may join or leave while only a quorum is healed, which needs a careful operator.
+        # Newer commands are rightly rejected until an upgraded node is back.
+        run.heals_quorum_first = (
+            self._may_destroy_disks
+            and not run.scenario.older_level
+            and bool(stream(scenario.seed, "quorum first").randrange(2))
+        )
         # A node of an older release and a new shard need a membership that the simulator controls.
         needs_stable_members = (
             run.cluster.scenario.older_level or run.cluster.scenario.planned_splits
@@ -74,7 +108,7 @@ class ClusterWalk(Walk):
         reckless one) skips the wait, so that faults hit the cluster while it forms.
         """
         if self.scenario.option("bootstraps_without_last"):
-            self.system.bootstrap_without_last_node()
+            bootstrap_without_last_node(self.system, self._operator)
         if not (self.scenario.option("starts_unformed") and self._may_change_members_freely):
             self.system.form_cluster()
         if lease_us := self.scenario.option("lease_us"):
@@ -273,7 +307,6 @@ class ClusterWalk(Walk):
     def _inject_fault(self, fault: faults.ServerFault) -> None:
         """Log and inject a fault, unless the walk has no faults."""
         if not self._is_fault_free:
-            self.system.has_delayed_messages |= isinstance(fault, _DELAYING_FAULTS)
             self._nemesis.log_and_inject(fault)
 
     def _draw_partition_masks(self, rng: Random) -> tuple[int, int]:
@@ -306,9 +339,9 @@ class ClusterWalk(Walk):
 
         What was under way is lost, so the node may need a snapshot while it still has its clients.
         """
-        victim = self._choose_victim(rng)
-        self._inject_fault(self.system.isolation_of(victim, draw_duration_us(rng)))
-        self._inject_fault(faults.ResetConnections(self._cluster.machines.index(victim)))
+        victim = self._cluster.machines.index(self._choose_victim(rng))
+        self._inject_fault(faults.Isolate(victim, faults.Direction.BOTH, draw_duration_us(rng)))
+        self._inject_fault(faults.ResetConnections(victim))
 
     @action(share=0.4)
     def outlast_timeouts(self, rng: Random) -> None:
@@ -323,29 +356,22 @@ class ClusterWalk(Walk):
             return
         self._has_had_outage = True
         self.heal(rng)
-        self._run_for(rng.choice((1, 8)) * HEARTBEAT_US)
+        self.system.run_for(rng.choice((1, 8)) * HEARTBEAT_US)
         victim = rng.choice(self._cluster.machines)
         for_us = reply_timeout_us + rng.choice((12, 26)) * HEARTBEAT_US
         index = self._cluster.machines.index(victim)
-        isolation = self.system.isolation_of(victim, for_us)
         outages: Sequence[faults.ServerFault] = (
-            isolation,
-            attrs.evolve(isolation, one_way=True),
+            faults.Isolate(index, faults.Direction.BOTH, for_us),
+            faults.Isolate(index, faults.Direction.FROM_IT, for_us),
             faults.StallDisk(index, for_us),
         )
         self._keep_busy(rng, victim)
-        self._run_for(rng.randrange(5 * MS))
+        self.system.run_for(rng.randrange(5 * MS))
         self._inject_fault(rng.choices(outages, weights=(2, 1, 1))[0])
-        self._run_for(for_us - MS)
+        self.system.run_for(for_us - MS)
         if rng.randrange(2):
             self._inject_fault(faults.ResetConnections(index))
         self._keep_busy(rng, victim)
-
-    def _run_for(self, duration_us: Micros) -> None:
-        """Run the cluster for a while, however many turns that takes."""
-        ends_at = self.scheduler.now + duration_us
-        while self.scheduler.now < ends_at and self.scheduler.step():
-            pass
 
     def _keep_busy(self, rng: Random, machine: ServerMachine) -> None:
         """Make sure that `machine` gets requests for a while. Programs send theirs all the time."""
@@ -356,6 +382,20 @@ class ClusterWalk(Walk):
         self._inject_fault(
             faults.ClogLinks(*self._draw_partition_masks(rng), draw_duration_us(rng))
         )
+
+    @action(share=0.2)
+    def slow_links(self, rng: Random) -> None:
+        """Multiply the latency from one machine to some others, or the other way round."""
+        factor = rng.choice((10, 100, 1_000))
+        self._inject_fault(
+            faults.SlowLinks(*self._draw_partition_masks(rng), factor, draw_duration_us(rng))
+        )
+
+    @action(share=0.15)
+    def slow_machine(self, rng: Random) -> None:
+        """Let a random server take a long time to apply each entry."""
+        entry_us = rng.choice((MS, 10 * MS))
+        self._inject_at_victim(rng, faults.SlowMachine, entry_us, draw_duration_us(rng))
 
     @action(share=0.4, weight=2)
     def reset_connections(self, rng: Random) -> None:
@@ -372,13 +412,7 @@ class ClusterWalk(Walk):
     @action(share=0.1, weight=0.3)
     def cut_all_power(self, rng: Random) -> None:
         """Cut the power of all machines at once, unless the walk has no faults."""
-        if not self._is_fault_free:
-            self._cut_all_power(_draw_downtime_us(rng))
-
-    def _cut_all_power(self, down_us: Micros) -> None:
-        """Cut the power of every machine now, and restore it after `down_us`."""
-        for victim in range(len(self._cluster.machines)):
-            self._nemesis.log_and_inject(faults.CutPower(victim, down_us))
+        self._inject_fault(faults.CutAllPower(_draw_downtime_us(rng)))
 
     @action(share=0.15, weight=0.7)
     def shut_down(self, rng: Random) -> None:

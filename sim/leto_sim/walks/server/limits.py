@@ -30,6 +30,7 @@ _CONFIG: Final = Config(
 )
 _WRITE_MODES: Final = (WriteMode.FORWARD, WriteMode.REFUSE, WriteMode.MOVED, WriteMode.READONLY)
 
+_TYPICAL_DURATION_US: Final = 40 * HEARTBEAT_US  # a user's custom faults come within this time
 _LOWEST_KEY_SLOT: Final = 3_300
 _NODES_WITH_OLDER_MIN: Final = 3
 _Choices: TypeAlias = Mapping[str, Sequence[int | None]]
@@ -177,6 +178,7 @@ PROGRAM_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,
     **_MEMBERSHIP_LIMITS,
     "replicates_object": (None, 1),
+    "diverges_in_the_end": (None, None, 1),
     "REQUESTS_PER_STEP": (None, 1),
     "COMMANDS_MIN": (None, 2),
 }
@@ -223,8 +225,8 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
         secret="secret" if walk.option("has_secret") and not older_level else "",
         repairs=bool(walk.option("loses_data") and walk.option("repairs") and not older_level),
         older_level=older_level,
-        # Only the clients of a program use these two.
-        workload=Workload(clients=2, keys=2),
+        duration_us=_TYPICAL_DURATION_US,
+        workload=Workload(clients=2, keys=2, echoes=0.0),
         manners=ClientBehaviour(think_us=20 * MS),
     )
 

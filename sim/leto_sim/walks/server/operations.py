@@ -108,18 +108,18 @@ class Workload:
         db_indexes: The databases in use.
         keys: The keys that can be read, which excludes the Pub/Sub channel.
         reads: Every read command that an operation may contain.
-        has_expiry: Whether some key is written with an expiry time.
+        expiring_keys: The keys that are written with an expiry time.
     """
 
-    def __init__(self, rng: Random, *, is_sharded: bool) -> None:
+    def __init__(self, rng: Random, *, is_sharded: bool, key_types: Sequence[str] = ()) -> None:
         """Draw a few keys with their types, the size of the values, and the fraction of reads.
 
         Each key is named after its type and has its own hash tag, as in `{a}list`. The last two
         types of `_COMMANDS`, expiring keys and the channel, are left out with shards. The first key
-        is never the channel.
+        is never the channel. `key_types` replaces the random choice.
         """
         allowed_types = [*_COMMANDS][: -2 if is_sharded else None]
-        key_types = [
+        key_types = key_types or [
             "expiring"
             if not is_sharded and not rng.randrange(4)
             else rng.choice(allowed_types[:-1]),
@@ -140,7 +140,7 @@ class Workload:
             for key in self.keys
             for read in _COMMANDS[self._type_by_key[key]][0]
         ]
-        self.has_expiry = "expiring" in key_types
+        self.expiring_keys = [key for key in self.keys if self._type_by_key[key] == "expiring"]
 
     def draw(
         self,

@@ -27,7 +27,6 @@ from leto.raft.types import Index
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, Request, decode_reply, encode_reply
 from leto.server.log import batches
 from leto.steps import run_to_end
-from leto_sim.server_level.expiry_client import EXPIRES_IN_TIME
 from leto_sim.server_level.key_comparison import client_requests_in
 from leto_sim.server_level.reply_checker import (
     NO_LATE_WRITES,
@@ -37,9 +36,10 @@ from leto_sim.server_level.reply_checker import (
 from leto_sim.server_level.server_log import timestamp_of
 from leto_sim.walks.eviction import apply_and_check_eviction, is_eviction
 from leto_sim.walks.server.operations import TOKEN, Operation, Workload, Wrapping
-from leto_sim.walks.server.true_clock import TIME_SLACK_MS, TrueClock
+from leto_sim.walks.server.true_clock import EXPIRES_IN_TIME, TIME_SLACK_MS, TrueClock
 from leto_sim.world.result import PropertyViolated
 
+_PROMISED_DEADLINE_MS: Final = 10_000  # after UNKNOWN; a run may shrink the server's own timeout
 GRANT: Final = b"allkeys"
 """The ACL rule that gives the guest user access to the keys. Any other change revokes it."""
 
@@ -106,6 +106,7 @@ class ReferenceModel:
         """
         self.states: list[State] = []
         self.messages: list[bytes] = []  # all that were published
+        self.evicted_keys: set[bytes] = set()
         self.true_clock = true_clock  # None if some clocks are wrong
         self._workload = workload
         self._find_operation = find_operation
@@ -176,6 +177,7 @@ class ReferenceModel:
         for key in keys:
             assert isinstance(key, bytes), "`LogReplay` returns the evicted keys"
             self._run_command(db_index, (b"DEL", key))
+            self.evicted_keys.add(key)
         if keys:
             self._record_state(index)
 
@@ -234,7 +236,7 @@ class ReferenceModel:
         # The model's time is the latest of all shards, which may have advanced since the append.
         appended_at_ms = log.state_machine.unix_ms
         late_ms = appended_at_ms - (operation.given_up_at_ms or appended_at_ms)
-        if late_ms > batches.APPEND_TIMEOUT_MS + TIME_SLACK_MS:
+        if late_ms > min(batches.APPEND_TIMEOUT_MS, _PROMISED_DEADLINE_MS) + TIME_SLACK_MS:
             explanation = f"{operation} is in entry {index}, {late_ms} ms after the reply UNKNOWN"
             raise PropertyViolated(NO_LATE_WRITES, explanation)
 

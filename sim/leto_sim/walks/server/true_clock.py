@@ -4,10 +4,11 @@ from typing import Final
 
 import attrs
 
+from leto_sim.server_level.key_value_run import KeyValueSystem
 from leto_sim.server_level.process import HostClock
-from leto_sim.walks.server.cluster import WalkedServers
 from leto_sim.world.time import MS
 
+EXPIRES_IN_TIME: Final = "keys expire neither early nor late"
 TIME_SLACK_MS: Final = 10  # for rounding, and for the slew of the log's time
 _HANDLING_MS: Final = 20  # how long a message may wait at its sender and its receiver
 
@@ -16,11 +17,11 @@ _HANDLING_MS: Final = 20  # how long a message may wait at its sender and its re
 class TrueClock:
     """The bounds of the log's time, by which keys expire."""
 
-    _run: WalkedServers
+    _system: KeyValueSystem
 
     @property
     def unix_ms(self) -> int:
-        return HostClock().unix_ms(self._run.scheduler.now)
+        return HostClock().unix_ms(self._system.scheduler.now)
 
     @property
     def lag_max_ms(self) -> int | None:
@@ -29,9 +30,9 @@ class TrueClock:
         Each new leader loses the delay of the message that told it its predecessor's time. So does
         the first leader of a new shard.
         """
-        elections = sum([shard.checker_set.elections for shard in self._run.shards])
+        elections = sum([shard.checker_set.elections for shard in self._system.shards])
         leader_changes = max(elections - 1, 0)
-        if leader_changes and self._run.has_delayed_messages:
+        if leader_changes and self._system.has_delayed_messages:
             return None
-        delay_ms = self._run.cluster.network.longest_delay_us // MS + _HANDLING_MS
+        delay_ms = self._system.cluster.network.longest_delay_us // MS + _HANDLING_MS
         return TIME_SLACK_MS + leader_changes * delay_ms

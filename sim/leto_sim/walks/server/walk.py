@@ -8,24 +8,28 @@ from functools import partial
 from random import Random
 from typing import Final
 
+import attrs
+
 from leto.server.clients.client_modes import ClientMode
 from leto_sim import faults
 from leto_sim.runs.level import CLUSTER_CHECKS
-from leto_sim.runs.system_under_test import REPLICATED_OBJECT, SystemUnderTest
+from leto_sim.runs.system_under_test import (
+    SystemUnderTest,
+    keys_and_values,
+    replicated_object,
+)
 from leto_sim.server_level.cluster import ServerMachine
+from leto_sim.server_level.key_value_run import KeyValueSystem
+from leto_sim.server_level.program_runs import MachineSystem, ObjectSystem
+from leto_sim.server_level.redis_clients import Fuzzers, KeyClients
+from leto_sim.server_level.run import NODES_TO_OUTVOTE_ONE, ServerSystem
+from leto_sim.server_level.sharding.run import ShardedSystem
 from leto_sim.walks.eviction import draw_eviction_command
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.server.client import Client
-from leto_sim.walks.server.clients import Clients
-from leto_sim.walks.server.cluster import (
-    WalkedMachines,
-    WalkedObjects,
-    WalkedPrograms,
-    WalkedServers,
-    WalkedShards,
-)
+from leto_sim.walks.server.clients import ModelClients
 from leto_sim.walks.server.connection import Call, words
-from leto_sim.walks.server.faults import ClusterWalk, draw_duration_us
+from leto_sim.walks.server.faults import ClusterWalk, create_servers, draw_duration_us
 from leto_sim.walks.server.limits import (
     PROGRAM_LIMITS,
     SERVER_LIMITS,
@@ -47,6 +51,8 @@ _OTHER_COMMANDS: Final = (
     *("INFO everything", "RAFT STATUS", "CLUSTER SHARDS", "CLUSTER NODES", "PUBSUB NUMPAT"),
     *("WAITAOF 1 1 10", "MEMORY STATS", "CONFIG GET *max*", "CLIENT PAUSE 20 WRITE", "RANDOMKEY"),
 )
+_KEY_PIPELINE_COUNT: Final = 4
+_FUZZER_BURST_SIZE: Final = 2
 _ALL_REQUESTS: Final = 100
 _PIPELINED_SCRIPT_COUNT: Final = 6
 _SPLIT_WAIT_TURNS_MAX: Final = 60
@@ -58,18 +64,26 @@ class ServerWalk(ClusterWalk):
     level = "server-walk"
     main_checks = (*CLUSTER_CHECKS, "replies match a reference model")
     limit_choices = SERVER_LIMITS
-    system: WalkedServers
+    system: KeyValueSystem
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
-        self._clients = Clients(self.system, trusts_clocks=not scenario.option("has_bad_clocks"))
-        self._has_limited_memory = False
+        self._clients = ModelClients(
+            self.system, trusts_clocks=not scenario.option("has_bad_clocks")
+        )
+        self._clients.may_lose_pops = not self._is_fault_free
+        self._key_clients, self._fuzzers = KeyClients(self.system), Fuzzers(self.system)
+        self._key_clients.was_evicted = self._clients.was_evicted
+        self.system.clients += (self._key_clients, self._fuzzers, self._clients)
         # The rules for clients that hang up are strictest if nothing else goes wrong.
         self._hang_up_percent = scenario.option("hang_up_percent", 25 * self._is_fault_free)
 
-    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> KeyValueSystem:
         """Create the simulated servers for the scenario."""
-        return WalkedServers(server_scenario(scenario), traced=traced)
+        under_test = attrs.evolve(self.under_test, machine=keys_and_values)
+        return create_servers(
+            KeyValueSystem, server_scenario(scenario), scenario, under_test, traced=traced
+        )
 
     def start(self) -> None:
         """Form the cluster, and create the ACL user `guest` if some clients log in as it."""
@@ -79,37 +93,17 @@ class ServerWalk(ClusterWalk):
             self._operator.send(leader, f"ACL SETUSER guest {rules}")
 
     def finish(self) -> None:
-        """Heal all faults, and run the final checks, each of which can fail the run.
-
-        All requests must be answered, every node must serve, and the nodes' data must match the
-        reference model. Some walks first check that a bare quorum makes progress.
-        """
-        run, clients = self.system, self._clients
-        if self._may_destroy_disks and not self._has_limited_memory and run.heal_only_quorum():
-            clients.await_success(self._cluster.machines)
-        run.heal()
-        if self._has_limited_memory:
-            run.run_until(
-                lambda: self._operator.has_no_pending_change, "the operator's command gets no reply"
-            )
-            self._remove_memory_limit()
-        clients.await_success(self._cluster.machines)
-        clients.await_replies()
-        run.settle()
-        had_faults = not self._is_fault_free
-        if self.scenario.option("restarts_in_the_end"):  # some damage shows only at a start
-            had_faults |= self._has_limited_memory  # a node may still have to put a pop back
-            self._cut_all_power(1)
-            clients.await_success(self._cluster.machines)
-        clients.check_all_nodes_serve()
-        run.settle()
-        clients.check_settled(had_faults=had_faults or run.has_installed_snapshot)
-        run.settle()
-        run.check_settled(waits_for_memory=bool(self.scenario.option("waits_for_memory")))
-
-    def _remove_memory_limit(self) -> None:
-        """Set `maxmemory` to 0, so that the final checks can write."""
-        self.system.execute(words("CONFIG SET maxmemory 0"))
+        """Heal all faults, and run the final checks. Some damage shows only after a restart."""
+        system = self.system
+        system.recover()
+        system.quiesce()
+        if self.scenario.option("restarts_in_the_end"):
+            # With full memory, a node may still have to put a pop back.
+            self._clients.may_lose_pops |= system.may_limit_memory
+            self._nemesis.log_and_inject(faults.CutAllPower(1))
+            system.await_progress()
+            system.settle()
+        system.check()
 
     # --- Clients ---
 
@@ -193,6 +187,17 @@ class ServerWalk(ClusterWalk):
 
         self._send(rng, queue)
 
+    @action(share=0.6)
+    def send_key_commands(self, _rng: Random) -> None:
+        """Start a client whose history is checked by a model that shares no code with Leto."""
+        self._key_clients.add_client(_KEY_PIPELINE_COUNT)
+
+    @action(share=0.15)
+    def fuzz(self, rng: Random) -> None:
+        """Send a few random commands of any kind to one node of a cluster without shards."""
+        if not self.system.scenario.planned_splits:
+            self._fuzzers.send_burst(self._choose_server(rng), _FUZZER_BURST_SIZE)
+
     @action(share=0.4, weight=2)
     def hang_up(self, rng: Random) -> None:
         """Close or reset a random client's connection, without waiting for its replies."""
@@ -211,6 +216,15 @@ class ServerWalk(ClusterWalk):
         client = self._clients.choose(rng, self._choose_server(rng))
         if client.is_ready:
             client.connection.leave(quits=bool(rng.randrange(2)))
+
+    @action(share=0.1, weight=0.3)
+    def corrupt_key(self, rng: Random) -> None:
+        """Change a key on one node, once. The others must outvote it when they compare."""
+        settings, is_first = self.system.scenario, "CorruptKey" not in self.journal.fault_counts
+        can_compare = not (settings.planned_splits or settings.older_level)
+        if can_compare and is_first and len(self._cluster.machines) >= NODES_TO_OUTVOTE_ONE:
+            self._turn_recorder.expected_errors += ("nodes have different data",)
+            self._inject_at_victim(rng, faults.CorruptKey)
 
     # --- The operator ---
 
@@ -234,7 +248,7 @@ class ServerWalk(ClusterWalk):
     @action(share=0.1)
     def limit_memory(self, rng: Random) -> None:
         """Set `maxmemory` to a tiny value or to 0 (no limit)."""
-        self._has_limited_memory = True
+        self.system.may_limit_memory = True
         self._operator.send(
             self._choose_server(rng), f"CONFIG SET maxmemory {rng.choice((0, 1, 600))}"
         )
@@ -242,7 +256,7 @@ class ServerWalk(ClusterWalk):
     @action(share=0.2, weight=4)
     def configure_eviction(self, rng: Random) -> None:
         """Set a tiny `maxmemory`, an eviction policy, and the keys and databases to evict from."""
-        self._has_limited_memory = True
+        self.system.may_limit_memory = True
         self._operator.send(self._choose_server(rng), draw_eviction_command(rng))
 
     @action(share=0.6, weight=0.5)
@@ -263,7 +277,7 @@ class ShardWalk(ServerWalk):
     level = "shard-walk"
     node_counts = (1, 1, 2, 3)  # of the first shard
     limit_choices = SHARD_LIMITS
-    system: WalkedShards
+    system: ShardedSystem
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
@@ -277,14 +291,12 @@ class ShardWalk(ServerWalk):
             "the shards do not agree on the acknowledged users",
         )
 
-    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedServers:
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> KeyValueSystem:
         """Create simulated servers that will be split into shards."""
-        return WalkedShards(sharded_scenario(scenario), traced=traced)
-
-    def _remove_memory_limit(self) -> None:
-        """Remove the limit through every node, so that no shard keeps it."""
-        for machine in self._cluster.machines:
-            self.system.execute(words("CONFIG SET maxmemory 0"), [machine.client_address])
+        under_test = attrs.evolve(self.under_test, machine=keys_and_values)
+        return create_servers(
+            ShardedSystem, sharded_scenario(scenario), scenario, under_test, traced=traced
+        )
 
     @action(share=1, weight=4)
     def split(self, rng: Random) -> None:
@@ -349,20 +361,26 @@ class ProgramWalk(ClusterWalk):
     runs_user_machines = True
     step_counts = (20, 40, 60)
     limit_choices = PROGRAM_LIMITS
-    system: WalkedPrograms
 
-    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> WalkedPrograms:
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> ServerSystem:
         """Create a cluster that replicates an object or a state machine, as the seed chooses."""
         settings = server_scenario(scenario)
         if scenario.option("replicates_object") and not self.under_test.has_user_machine:
-            return WalkedObjects(settings, REPLICATED_OBJECT, traced=traced)
-        return WalkedMachines(settings, self.under_test, traced=traced)
+            under_test = attrs.evolve(self.under_test, machine=replicated_object)
+            return create_servers(ObjectSystem, settings, scenario, under_test, traced=traced)
+        return create_servers(MachineSystem, settings, scenario, self.under_test, traced=traced)
 
     def start(self) -> None:
-        """Form the cluster, and then start the programs' workloads."""
+        """Form the cluster before the programs start: with tiny limits, none joins under load."""
         super().start()
-        self.system.start_programs()
+        self.system.start_clients()
 
     def finish(self) -> None:
-        """Heal the cluster, and check that it makes progress and converges."""
-        self.system.finish_walk()
+        """Heal the cluster, and run the final checks. In some walks, one program then diverges."""
+        system = self.system
+        system.recover()
+        if isinstance(system, MachineSystem) and self.scenario.option("diverges_in_the_end"):
+            self._turn_recorder.expected_errors += ("",)
+            system.check_divergence_stops_node()
+        system.quiesce()
+        system.check()
