@@ -1,4 +1,6 @@
-"""The built-in faults, as plain data: for both levels, for node level, and for server level.
+"""The one vocabulary of faults, as plain data. The unions at the end say which system has which.
+
+A method that injects a fault by hand has the fault's name in snake case: `FailDisk`, `fail_disk`.
 
 Nodes are selected by number (`victim`), and sets of nodes by bit mask (`left`, `right`). So a fault
 keeps its meaning when shrinking removes other faults from the plan.
@@ -67,7 +69,7 @@ class OnLinks:
 # --- Processes and clocks ----------------------------------------------------------------
 
 
-class Crash(EndsProcess):
+class Kill(EndsProcess):
     """A kill of the process, followed by a restart. The operating system keeps unsynced data.
 
     A bare Raft core has no operating system, so there it is the same as `CutPower`.
@@ -185,6 +187,14 @@ class StallDisk(OnNodeForAWhile):
     """A disk stall: no sync completes."""
 
 
+@attrs.frozen
+class SlowDisk(OnNode):
+    """A slow disk: each sync takes `delay_us` longer (simulated hosts)."""
+
+    delay_us: Micros
+    for_us: Micros
+
+
 class FailDisk(EndsProcess):
     """A failure of the next sync. The process later restarts from whatever is on the disk."""
 
@@ -195,7 +205,7 @@ class FillDisk(OnNode):
     """A disk that is full for `for_us`."""
 
     for_us: Micros
-    # Also fill the reserved space (server level).
+    # Also fill the space that a node reserves for the writes that free its disk.
     including_reserve: bool = attrs.field(default=False, metadata=renamed_from("to_the_brim"))
 
 
@@ -474,7 +484,7 @@ class SendCommand:
 
 # --- Groups of faults --------------------------------------------------------------------
 
-ProcessFault: TypeAlias = Crash | Pause | SlowDown | DriftClock | TakeSnapshotNow
+ProcessFault: TypeAlias = Kill | Pause | SlowDown | DriftClock | TakeSnapshotNow
 DiskFault: TypeAlias = StallDisk | FailDisk | FillDisk | FailReads | LoseDisk
 MemberFault: TypeAlias = RemoveNode | TransferLeadership | AttemptNeedlessRecovery
 NodeFault: TypeAlias = ProcessFault | DiskFault | MemberFault | Isolate
@@ -505,13 +515,19 @@ CompoundFault: TypeAlias = (
 )
 ConfigurationFault: TypeAlias = ChangeMembers | RequestInvalidChange | SetLease
 Fault: TypeAlias = (
-    CommonFault | CoreFault | CompoundFault | ConfigurationFault | DegradeNetwork | CorruptDisk
+    CommonFault
+    | CoreFault
+    | CompoundFault
+    | ConfigurationFault
+    | DegradeNetwork
+    | CorruptDisk
+    | CutPower
+    | CutAllPower
 )
 """All faults of the node level."""
 
 MachineFault: TypeAlias = (
-    CutPower
-    | CutPowerWhileSaving
+    CutPowerWhileSaving
     | StopServer
     | MoveServer
     | DamageDisk
@@ -522,7 +538,9 @@ MachineFault: TypeAlias = (
     | SlowMachine
 )
 """The server-level faults that affect one machine."""
-ServerFault: TypeAlias = CommonFault | MachineFault | CutAllPower | AdvanceAllClocks | SendCommand
+ServerFault: TypeAlias = (
+    CommonFault | CutPower | MachineFault | CutAllPower | AdvanceAllClocks | SendCommand
+)
 """All faults of the server level."""
 DelayingFault: TypeAlias = (
     LinkFault
@@ -535,11 +553,11 @@ DelayingFault: TypeAlias = (
     | SlowMachine
 )
 """The faults that can hold up messages between running servers."""
-AnyFault: TypeAlias = Fault | ServerFault
+AnyFault: TypeAlias = Fault | ServerFault | SlowDisk
 """Every fault. Each kind of system supports some of them, and rejects the others."""
 
 
-class UnsupportedFault(ValueError):
+class UnsupportedFault(TypeError, ValueError):
     """Raised if a fault is injected into a system that cannot have it."""
 
     def __init__(self, fault: object, system: str) -> None:
@@ -577,7 +595,7 @@ class PlannedServerFault:
 
 
 def describe_fault(fault: attrs.AttrsInstance, node_names: Mapping[str, str] | None = None) -> str:
-    """Format a fault for a trace, with units: `Crash(victim=leader, down=20 ms)`.
+    """Format a fault for a trace, with units: `Kill(victim=leader, down=20 ms)`.
 
     `node_names` has, by field, the text to show in place of a victim's number or a bit mask.
     """
@@ -613,6 +631,7 @@ AskLeaders = ReadFromLeaders
 BareQuorum = AddSlowVoter
 Blunder = RequestInvalidChange
 ChangeKey = CorruptKey
+Crash = Kill
 ForceInVain = AttemptNeedlessRecovery
 Impossible = InvalidChange
 Oust = IsolateDuringTransfer

@@ -7,6 +7,7 @@ import pytest
 
 import leto_sim.node_level.faults as of_cores
 import leto_sim.server_level.faults as of_servers
+from leto_sim import ClusterView, SimulatedCluster
 from leto_sim import faults as f
 from leto_sim.levels import level_named, run_scenario
 from leto_sim.nemesis.plan import PlanBounds, draw_fault
@@ -47,7 +48,7 @@ def test_faults_are_found_where_they_were():
 @pytest.mark.parametrize(
     "fault,text",
     [
-        (f.Crash(f.LEADER, 20_000), "Crash(victim=leader, down=20 ms)"),
+        (f.Crash(f.LEADER, 20_000), "Kill(victim=leader, down=20 ms)"),
         (f.Pause(f.SENDER, 7), "Pause(victim=sender, for=7 µs)"),
         (f.Pause(2, 1_500_000), "Pause(victim=2, for=1.5 s)"),
         (
@@ -62,3 +63,29 @@ def test_faults_are_found_where_they_were():
 )
 def test_a_fault_is_described_with_units_and_names(fault, text):
     assert text == f.describe_fault(fault)
+
+
+@pytest.mark.parametrize(
+    "fault", [f.Kill, f.CutPower, f.Pause, f.FailDisk, f.FillDisk, f.StallDisk, f.JumpClock]
+)
+def test_the_method_that_injects_a_fault_has_its_name(fault):
+    assert fault is f.fault_named(f.fault_name(fault))
+    assert hasattr(ClusterView, f.fault_name(fault))
+
+
+@pytest.mark.parametrize(
+    "level,fault", [("node", f.JumpClock(0, 1)), ("server", f.StopClock(0, 1))]
+)
+def test_a_system_rejects_a_fault_that_it_lacks(level, fault):
+    with pytest.raises(f.UnsupportedFault, match=f'is not available for level="{level}"'):
+        SimulatedCluster(level=level, nodes=1).inject(fault)
+
+
+def test_a_kill_spares_the_machine_and_a_power_cut_does_not():
+    cluster = SimulatedCluster(level="server", nodes=2)
+
+    cluster.kill("id1")
+    cluster.cut_power("id2")
+
+    texts = [line.text for line in cluster.result.last_events]
+    assert {"* id1 is killed", "* id2 loses power"} <= set(texts)

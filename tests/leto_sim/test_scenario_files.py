@@ -191,7 +191,7 @@ def test_a_machine_that_is_gone_is_named(name):
         ),
         (
             HEAD + 'seed = 1\nplan = [{ at_us = 1, fault = "Crush" }]',
-            "scenario.plan[0]: fault must be one of Crash, ",
+            "scenario.plan[0]: fault must be one of Kill, ",
         ),
         (
             HEAD + 'seed = 1\nplan = [{ at_us = 1, fault = "Isolate", victim = 1, direction = "up",'

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, example, find, given, settings
 
 from leto_sim.api.simulation import simulate
-from leto_sim.faults import Crash, FailDisk, SetLease, TakeSnapshotNow
+from leto_sim.faults import FailDisk, Kill, SetLease, TakeSnapshotNow
 from leto_sim.node_level.faults import PlannedFault
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.strategies import FAULT_KINDS, faults, plans, scenarios
@@ -21,13 +21,13 @@ def test_a_fault_of_each_kind_is_found(kind):
 
 
 def test_a_plan_shrinks_to_the_faults_that_matter():
-    def has_a_crash(plan):
-        return "Crash" in str(plan)
+    def has_a_kill(plan):
+        return "Kill" in str(plan)
 
-    plan = find(plans(kinds=(TakeSnapshotNow, Crash)), has_a_crash, settings=EXACT)
+    plan = find(plans(kinds=(TakeSnapshotNow, Kill)), has_a_kill, settings=EXACT)
 
     assert 1 == len(plan)
-    assert (0, Crash(0, 0)) == (plan[0].at_us, plan[0].fault)
+    assert (0, Kill(0, 0)) == (plan[0].at_us, plan[0].fault)
 
 
 # A disk that fails for no time is no reason to look at it in every microsecond, and a lease none to

@@ -9,8 +9,7 @@ import attrs
 from leto.raft import write_queue
 from leto.raft.write_queue import WriteQueue
 from leto_sim import draw_scenario
-from leto_sim.node_level.run import CoreSystem
-from leto_sim.runs.run import TimedRun
+from leto_sim.node_level.level import LEVEL
 
 HELD_MAX = 4  # to each of the others one: who asks only the same few for votes is never elected
 SEEDS = range(3)
@@ -33,7 +32,7 @@ def test_messages_beyond_what_is_held_are_lost_and_nothing_else_is(monkeypatch):
     monkeypatch.setattr(write_queue, "DELAYED_MESSAGES_MAX", HELD_MAX)
     monkeypatch.setattr(WriteQueue, "delay_message", watched)
 
-    results = [TimedRun(CoreSystem(with_slow_disks(seed))).run() for seed in SEEDS]
+    results = [LEVEL.create_run(with_slow_disks(seed)).run() for seed in SEEDS]
 
     assert [None] * len(SEEDS) == [result.violation for result in results]
     assert HELD_MAX in held, "no message was lost: the bound was never met"

@@ -11,10 +11,9 @@ import pytest
 from hypothesis import HealthCheck, find, given, note, settings
 
 from leto.raft import Config
-from leto_sim.node_level.run import CoreSystem
+from leto_sim.node_level.level import LEVEL
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.reports.text import render
-from leto_sim.runs.run import TimedRun
 from leto_sim.strategies import DURATION_US, plans, scenarios
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS
@@ -38,7 +37,7 @@ QUIET = Scenario(
 )
 @given(scenarios())
 def test_every_property_holds_whatever_the_faults(scenario):
-    result = TimedRun(CoreSystem(scenario, traced=True)).run()
+    result = LEVEL.create_run(scenario, traced=True).run()
 
     note(render(result, "the scenario above"))
     assert None is result.violation
@@ -51,7 +50,7 @@ def test_a_failure_shrinks_to_the_faults_that_matter():
     def elects_twice(plan):
         # After the first election: an earlier fault could decide which node a later one hits.
         later = tuple(attrs.evolve(one, at_us=one.at_us + 400 * MS) for one in plan)
-        run = CoreSystem(attrs.evolve(QUIET, plan=later))
+        run = LEVEL.create_run(attrs.evolve(QUIET, plan=later)).system
         run._run_fault_phase()
         return run.cluster.checker_set.elections > 1
 

@@ -4,9 +4,8 @@ import re
 from pathlib import Path
 from typing import get_args
 
-from leto_sim.node_level.faults import Fault
+from leto_sim.faults import AnyFault
 from leto_sim.search.mutants.catalog import read_catalog
-from leto_sim.server_level.faults import ServerFault
 
 ROOT = Path(__file__).parents[2]
 PAGES = ROOT / "docs" / "reference"
@@ -19,7 +18,7 @@ def first_cells(page):
 
 
 def test_every_fault_is_on_its_page():
-    faults = {fault.__name__ for fault in (*get_args(Fault), *get_args(ServerFault))}
+    faults = {fault.__name__ for fault in get_args(AnyFault)}
 
     assert faults == first_cells("faults.md")
 

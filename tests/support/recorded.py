@@ -2,12 +2,12 @@
 
 import attrs
 
-from leto_sim.node_level.run import CoreSystem
+from leto_sim.node_level.level import LEVEL
 from leto_sim.node_level.scenario import draw_scenario
+from leto_sim.node_level.system import CoreSystem
 from leto_sim.reports.view.document import build_document
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.invariants import Invariant
-from leto_sim.runs.run import TimedRun
 from leto_sim.runs.system_under_test import REGISTERS
 from leto_sim.world.result import RunResult
 
@@ -27,6 +27,7 @@ class Recorded:
 def recorded_violation():
     """Seed 3, until the sun sets."""
     scenario = draw_scenario(3, nodes=3, events_max=3_000)
-    run = CoreSystem(scenario, attrs.evolve(REGISTERS, invariants=(SUNSET,)), traced=True)
-    recording = run.record()
-    return Recorded(run, recording, TimedRun(run).run())
+    level = LEVEL.with_system(attrs.evolve(REGISTERS, invariants=(SUNSET,)))
+    run = level.create_run(scenario, traced=True)
+    recording = run.system.record()
+    return Recorded(run.system, recording, run.run())

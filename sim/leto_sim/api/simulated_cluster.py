@@ -14,7 +14,6 @@ import attrs
 from leto.raft.types import Micros
 from leto.replicated import CommandTable
 from leto.resp import Reply
-from leto_sim.faults import Fault, ServerFault
 from leto_sim.levels import LEVELS, UnknownLevel, level_named, level_of
 from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
 from leto_sim.reports.view.document import build_document, render_page
@@ -508,11 +507,8 @@ class SimulatedCluster(ClusterView):
             fault: A fault from `leto_sim.faults`.
 
         Raises:
-            TypeError: The fault does not exist at this cluster's level.
+            TypeError: The fault does not exist at this cluster's level (`UnsupportedFault`).
         """
-        level = self._run.level
-        if not isinstance(fault, ServerFault if level == "server" else Fault):
-            raise TypeError(f'level="{level}" does not support the fault {fault!r}')
         self._call_checked(lambda: self._system.nemesis.inject(fault))
 
     # --- Helpers ------------------------------------------------------------------------

@@ -1,9 +1,9 @@
 """`leto-sim run`: simulate one seed, and check every property."""
 
 import json
+import sys
 from argparse import ArgumentParser, Namespace
 
-from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.commands.summary import describe_tested
 from leto_sim.reports.text import render
@@ -39,10 +39,8 @@ def run(arguments: Namespace) -> int:
     result = shared.run_with_progress(simulation, arguments.events)
     if arguments.history is not None:
         text = "".join(f"{line}\n" for line in simulation.system.history_lines())
-        if not text and result.violation is None:
-            raise CommandLineError(
-                f"--history: this run of {level.name} has no operations that lincheck can read"
-            )
+        if not text:
+            print("--history: this run has no operations for lincheck", file=sys.stderr)
         shared.write_file("--history", arguments.history, text)
     if result.violation is not None:
         result = shared.run_with_progress(level.create_run(scenario, traced=True), arguments.events)

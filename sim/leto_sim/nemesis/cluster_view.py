@@ -14,6 +14,7 @@ from leto.raft.configuration import MemberRole
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, Term
 from leto_sim.checkers.machine_state import MachineState
+from leto_sim.faults import JumpClock
 from leto_sim.nemesis.operator import Cluster, Machine, Operator
 from leto_sim.workloads.classes import unwrap_machine
 
@@ -146,6 +147,8 @@ class FaultInjector(Protocol):
     def process(self) -> Callable[[str], Any]: ...
     @property
     def machine(self) -> Callable[[str], Any]: ...
+    @property
+    def inject(self) -> Callable[[Any], None]: ...
     def node(self, name: str) -> NodeView: ...
     def endpoints_of(self, links: Iterable[Link]) -> Sequence[tuple[object, object]]: ...
     def crash(self, name: str, *, with_power: bool = True) -> None: ...
@@ -210,8 +213,20 @@ class ClusterView:
 
     # --- Processes ----------------------------------------------------------------------
 
+    def kill(self, name: str) -> None:
+        """Kill a node's process. It stays down until `start` or `heal` is called.
+
+        A server's unsynced writes survive. A bare Raft core has no operating system, so for it this
+        is the same as `cut_power`.
+        """
+        self._nemesis.crash(name, with_power=False)
+
+    def cut_power(self, name: str) -> None:
+        """Cut a node's power, which may lose unsynced writes. It stays down, as after `kill`."""
+        self._nemesis.crash(name, with_power=True)
+
     def crash(self, name: str, *, with_power: bool = True) -> None:
-        """Crash a node. It stays down until `start` or `heal` is called.
+        """Do `cut_power` or `kill`. This is the earlier name of both.
 
         Args:
             name: The node to crash.
@@ -247,6 +262,15 @@ class ClusterView:
         """Set the speed of a node's clock. This is the earlier name of `set_clock_rate`."""
         self._nemesis.set_clock_rate(name, rate)
 
+    def jump_clock(self, name: str, by_ms: int) -> None:
+        """Set a node's wall clock forwards or backwards.
+
+        Raises:
+            TypeError: The node is a bare Raft core, which has no wall clock.
+        """
+        victim = self._nemesis.machines.index(self._nemesis.machine(name))
+        self._nemesis.inject(JumpClock(victim, by_ms))
+
     def take_snapshot(self, name: str) -> None:
         """Request a snapshot from a node."""
         self._nemesis.take_snapshot(name)
@@ -278,7 +302,7 @@ class ClusterView:
         Args:
             name: The node whose disk is affected.
             is_full: True to fill the disk, false to free it.
-            including_reserve: Whether to fill the reserved space as well (server level only).
+            including_reserve: Whether to fill the reserved space as well.
             to_the_brim: The name of `including_reserve` in earlier releases.
         """
         including_reserve |= to_the_brim

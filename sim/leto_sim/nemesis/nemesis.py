@@ -73,7 +73,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 node_names[field] = f"{{{', '.join(_select_by_mask(names, value))}}}"
         return f.describe_fault(fault, node_names)
 
-    def _inject_common(self, fault: f.CommonFault) -> None:
+    def _inject_common(self, fault: f.CommonFault | f.CutPower | f.CutAllPower) -> None:
         """Inject a fault that both simulation levels support.
 
         A `node_mask` selects nodes by their index. The victim 0 in `Pause` is a placeholder,
@@ -99,6 +99,12 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                     for name in _select_by_mask(self._node_names, node_mask):
                         if name != leader:
                             self._crash_and_restart(name, _IMMEDIATE_US)
+            case f.CutPower(victim, down_us):
+                cut_power = partial(self._crash_and_restart, down_us=down_us, with_power=True)
+                self._with_victim(victim, cut_power)
+            case f.CutAllPower(down_us):
+                for name in self._node_names:
+                    self._crash_and_restart(name, down_us, with_power=True)
             case f.AddNode():
                 self.add_node()
             case f.IsolateLeaderWithJoiner(for_us):
@@ -176,7 +182,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         The caller has already resolved the fault's first field, its victim, to `name`.
         """
         match fault:
-            case f.Crash(_, down_us):
+            case f.Kill(_, down_us):
                 self._crash_and_restart(name, down_us)
             case f.Pause(_, for_us):
                 self.pause(name)

@@ -21,7 +21,7 @@ from leto_sim.world.time import SECOND
 CLOCK_ERROR_MAX_MS: Final = SESSION_TTL_MS * 2 // 3
 """The largest wall clock error. An active session survives repeated jumps of this size."""
 Interruption: TypeAlias = (
-    f.Crash | f.CutPower | f.StopServer | f.ResetConnections | f.Pause | f.StallDisk
+    f.Kill | f.CutPower | f.StopServer | f.ResetConnections | f.Pause | f.StallDisk
 )
 StaleLeaderFault: TypeAlias = (
     f.PauseTransferTarget
@@ -65,6 +65,8 @@ def draw_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedFault, ...]:
     excluded = {
         f.LoseQuorum,
         f.RequestInvalidChange,
+        f.CutPower,  # at this level, `Kill` does the same
+        f.CutAllPower,
         *(() if bounds.allows_clock_drift else (f.DriftClock,)),
     }
     fault_types = [fault_type for fault_type in get_args(f.Fault) if fault_type not in excluded]
@@ -175,7 +177,7 @@ def _draw_snapshot_interruptions(
     """
     timeout_us = bounds.election_timeout_us
     for at_us in _draw_times(rng, 2 * timeout_us, bounds.duration_us):
-        yield at_us, f.Crash(rng.randrange(bounds.nodes), timeout_us)
+        yield at_us, f.Kill(rng.randrange(bounds.nodes), timeout_us)
         yield at_us + timeout_us * 3 // 4, f.TakeSnapshotNow(f.LEADER)
         damage = f.DamageDisk(f.LEADER, rng.choice(tuple(f.DiskDamage)), dies=False)
         yield at_us + timeout_us, damage

@@ -43,12 +43,14 @@ class Nemesis(nemesis.Nemesis[Host]):
 
     # --- Fault injection ---
 
-    def inject(self, fault: Fault) -> None:
+    def inject(self, fault: object) -> None:
         """Inject a fault now, or set a trap that injects it at the right moment.
 
         A fault that waits for elections adds one callback per election to `_election_hooks`. A
         `CoreFault` needs its victim's live process, and is skipped if the victim is down.
         """
+        if not isinstance(fault, Fault):
+            raise f.UnsupportedFault(fault, 'level="node"')
         leader = self.cluster.leader
         match fault:
             case f.DegradeNetwork(loss, duplication, delay_tail_us, for_us):
@@ -316,9 +318,10 @@ class Nemesis(nemesis.Nemesis[Host]):
 
     def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
         """Tell the named node, if it is running, whether its disk is full."""
-        del including_reserve  # a Raft core only knows whether its disk is full or not
         if process := self.process(name):
-            process.deliver(ev.DiskSpaceChanged(has_room=not is_full))
+            process.deliver(
+                ev.DiskSpaceChanged(has_room=not is_full, has_reserve=not including_reserve)
+            )
 
     def _victim_host(self, victim: f.Victim) -> Host | None:
         name = self.resolve_victim(victim)

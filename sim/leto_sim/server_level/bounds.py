@@ -95,7 +95,7 @@ _FOR_EACH_NODE: Final = (  # counting the nodes of all shards
         "ConnectionPool._unknown_users",
         "ShardSplitter._moved_node_ids",
     ),
-    *("Links.rejection_reasons", "LogClock._next_warning_at"),
+    *("Links.rejection_reasons", "LogClock._next_warning_at", "RepairState.requested_at"),
 )
 _PENDING_PIPELINES_MAX: Final = (
     200  # the most pipelines that all simulated clients have pending at once

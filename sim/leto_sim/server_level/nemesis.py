@@ -39,12 +39,14 @@ class ServerNemesis(Nemesis[ServerMachine]):
         self.operator: ServerOperator = operator
         self._schedule_plan(cluster.scenario.plan)
 
-    def inject(self, fault: ServerFault) -> None:
+    def inject(self, fault: object) -> None:
         """Inject a fault now, or as soon as its victim exists.
 
         `AdvanceAllClocks` sets every wall clock `by_ms` ahead of the log's time, and then restarts
         the leader.
         """
+        if not isinstance(fault, ServerFault):
+            raise f.UnsupportedFault(fault, 'level="server"')
         match fault:
             case f.SendCommand(args):
                 self._send_command(self.cluster.addresses, *args)
@@ -56,9 +58,6 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     clock = machine.clock
                     clock.unix_offset_ms += unix_ms + by_ms - clock.unix_ms(self.now_us)
                 self.inject(f.StopServer(f.LEADER, 0))
-            case f.CutAllPower(down_us):
-                for name in self._node_names:
-                    self._crash_and_restart(name, down_us, with_power=True)
             case f.RemoveNode(victim):  # the machine rejoins as a new node
                 self._with_victim(
                     victim, lambda name: self.operator.replace_node(self.machine(name))
@@ -77,8 +76,6 @@ class ServerNemesis(Nemesis[ServerMachine]):
         """
         machine = self.machine(name)
         match fault:
-            case f.CutPower(_, down_us):
-                self._crash_and_restart(name, down_us, with_power=True)
             case f.CutPowerWhileSaving(_, down_us):
                 if disk_queue := machine.disk_queue:
                     disk_queue.on_rename_or_delete = partial(

@@ -65,7 +65,10 @@ class MachineSystem(ServerSystem):
     """Servers that replicate a user's state machine."""
 
     def __init__(
-        self, scenario: ServerScenario, under_test: SystemUnderTest, **options: Any
+        self,
+        scenario: ServerScenario,
+        under_test: SystemUnderTest,
+        **options: Any,  # noqa: ANN401 - those of `ServerSystem`
     ) -> None:
         """Create the servers, and programs that are like the scenario's Redis clients."""
         super().__init__(scenario, under_test, **options)
@@ -187,7 +190,10 @@ class ObjectSystem(ServerSystem):
     """Servers that replicate an object."""
 
     def __init__(
-        self, scenario: ServerScenario, under_test: SystemUnderTest, **options: Any
+        self,
+        scenario: ServerScenario,
+        under_test: SystemUnderTest,
+        **options: Any,  # noqa: ANN401 - those of `ServerSystem`
     ) -> None:
         """Create the servers, with enough log entries kept after a snapshot."""
         # A node resubmits its open calls after each snapshot that it receives. Keep enough entries
@@ -199,6 +205,9 @@ class ObjectSystem(ServerSystem):
         super().__init__(evolve_nested(scenario, {"config": trailing}), under_test, **options)
         self.checkers.safety.set_reference(ReferenceObject)
         self.clients.append(_ObjectCallers(self))
+
+    def _check_idle_nodes(self) -> None:
+        """Check nothing: the programs keep watching their objects, so no node is idle."""
 
     def compare_contents(self) -> None:
         """Compare nothing: the callers check each node's object against their calls."""

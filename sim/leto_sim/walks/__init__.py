@@ -5,6 +5,7 @@ those meet often (swarm testing). A few general rules judge every step.
 
 - `scenario`: a walk's input, which can be saved, replayed and shrunk.
 - `walk`: the base class of all walks.
+- `cluster_walk`: the steps and faults that the walks over cores and servers share.
 - `eviction`: the settings for eviction, and the rules for evicted keys.
 - `server`: the walk over whole servers.
 - `connections`: the walk over the state of client connections.

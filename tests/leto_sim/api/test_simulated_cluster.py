@@ -211,7 +211,7 @@ def test_who_asks_the_wrong_way_is_told_the_right_one():
         cores.command("PING")
     with pytest.raises(ValueError, match=r"command\(...\)"):
         keys.propose(b"1")
-    with pytest.raises(TypeError, match='level="node" does not support the fault StopServer'):
+    with pytest.raises(TypeError, match='StopServer is not available for level="node"'):
         cores.inject(StopServer(0, 1))
     with pytest.raises(
         TypeError, match='level="server" does not support the fault CrashWhileWriting'

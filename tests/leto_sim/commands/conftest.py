@@ -1,6 +1,6 @@
 import pytest
 
-from leto_sim.node_level.run import CoreSystem
+from leto_sim.node_level.system import CoreSystem
 from leto_sim.world.result import PropertyViolated
 
 
@@ -11,4 +11,4 @@ def gloomy(monkeypatch):
     def complain(run):
         raise PropertyViolated("the sun shines", "it does not")
 
-    monkeypatch.setattr(CoreSystem, "_run_final_checks", complain)
+    monkeypatch.setattr(CoreSystem, "check", complain)

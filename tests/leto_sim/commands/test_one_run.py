@@ -13,8 +13,8 @@ from leto_sim.commands import arguments, drift
 from leto_sim.commands.drift import DriftResult
 from leto_sim.faults import Crash, PlannedFault
 from leto_sim.levels import ALL_LEVELS, level_named
-from leto_sim.node_level.run import CoreSystem
 from leto_sim.node_level.scenario import Scenario
+from leto_sim.node_level.system import CoreSystem
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.scenario_files import SavedScenario, make_saved_scenario, write_scenario
 from tests.support.machines import Adder
@@ -64,7 +64,7 @@ def test_a_violation_names_the_preceding_fault_with_its_node(file, capsys):
     file.write_text(write_scenario(SavedScenario(level="node", scenario=scenario)))
 
     assert 1 == main(["replay", str(file)])
-    assert "The last fault was Crash(victim=id2, down=5 ms) at event " in capsys.readouterr().out
+    assert "The last fault was Kill(victim=id2, down=5 ms) at event " in capsys.readouterr().out
 
 
 def test_json_has_these_keys_and_no_other(capsys):
@@ -93,7 +93,7 @@ def test_a_violation_is_shown_with_the_commands_that_look_at_it(capsys):
 def test_a_long_run_says_how_far_it_has_come(monkeypatch, capsys):
     monkeypatch.setattr(arguments, "_LOG_INTERVAL_SECONDS", 0.0)
     monkeypatch.setattr(arguments, "_PROGRESS_DELAY_SECONDS", 0.0)
-    monkeypatch.setattr(CoreSystem, "_run_final_checks", lambda _: time.sleep(1.5))
+    monkeypatch.setattr(CoreSystem, "check", lambda _: time.sleep(1.5))
 
     main(["run", "--seed", "5", *SHORT])
 

@@ -20,8 +20,10 @@ def drawn(draw, seeds=40, stage=STAGE):
 def test_every_kind_of_fault_strikes_in_some_seed(draw, faults):
     missing = set(get_args(faults)) - {type(planned.fault) for planned in drawn(draw)}
 
-    # Servers join as part of `IsolateLeaderWithJoiner`, and keys change only after the faults.
-    assert missing <= {f.AddNode, f.RequestInvalidChange, f.CorruptKey}
+    # Servers join as part of `IsolateLeaderWithJoiner`, only walks corrupt silently, and for a core
+    # a power cut is the same as `Kill`.
+    undrawn = {f.AddNode, f.RequestInvalidChange, f.CorruptKey, f.CorruptResults}
+    assert missing <= undrawn | ({f.CutPower, f.CutAllPower} if draw is draw_plan else set())
 
 
 @pytest.mark.parametrize("draw", [draw_plan, draw_server_plan, draw_interruptions])

@@ -2,8 +2,8 @@
 
 import attrs
 
+from leto_sim.node_level.clients import NodeClient
 from leto_sim.node_level.cluster import Cluster
-from leto_sim.node_level.run import NodeClient
 from leto_sim.workloads import Propose, Query, RegisterWorkload
 from leto_sim.world.time import MS
 from tests.support.sims import QUIET, elect, pass_time, wait

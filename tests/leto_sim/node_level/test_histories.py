@@ -4,7 +4,7 @@ import attrs
 
 from leto.raft.types import EntryId
 from leto_sim.checkers.forced_recovery import ForcedRecovery
-from leto_sim.runs.cluster_system import split_at_recoveries
+from leto_sim.runs.workload_clients import split_at_recoveries
 from leto_sim.workloads import HistoryEntry, Propose, Query, Registers
 from tests.support.observed import voters
 

@@ -19,7 +19,7 @@ def scenario_of(level, seed=7, **changes):
     """Good weather for a busy cluster, without command fuzzers: those take most of the time."""
     drawn = level_named(level).draw(seed, nodes=3, events_max=EVENTS)
     if level == "server":
-        changes["workload"] = attrs.evolve(drawn.workload, anything=0, keys=1)
+        changes["workload"] = attrs.evolve(drawn.workload, anything=0, keys=1, echoes=0.0)
     return attrs.evolve(drawn, plan=(), **changes)
 
 
@@ -47,7 +47,7 @@ def test_a_violation_names_nodes_and_is_traced_when_it_happens_again(level, monk
         node_id = next(iter(run.operator.machine_states())).node_id
         raise PropertyViolated("the sun shines", f"not on [{node_id}]")
 
-    monkeypatch.setattr(ClusterSystem, "_choose_quorum", lambda run, _: complain(run))
+    monkeypatch.setattr(ClusterSystem, "quiesce", complain)
 
     result = run_scenario(level_named(level), scenario_of(level))
 
@@ -62,7 +62,7 @@ def test_a_violation_names_nodes_and_is_traced_when_it_happens_again(level, monk
     "level, told, write",
     [
         ("node", "the nodes differ as of entry 2", " proposed #"),
-        ("server", "b'<c1.1>' is lost", "<c1.1>"),
+        ("server", "b'<c4.1>' is lost", "<c4.1>"),
         ("server", "as of entry 999 id1 holds b'1' in 'k0' of database 0", "k0"),
     ],
 )
@@ -72,7 +72,7 @@ def test_a_violation_leads_to_the_write_that_it_is_about_however_long_ago(
     def complain(_run):
         raise PropertyViolated("the sun shines", told)
 
-    monkeypatch.setattr(ClusterSystem, "_await_agreement", complain)  # when all is over
+    monkeypatch.setattr(ClusterSystem, "settle", complain)  # when all is over
     run = begin(level, traced=True)
     recording = run.system.record()
 

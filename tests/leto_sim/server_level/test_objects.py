@@ -17,4 +17,4 @@ def test_calls_are_done_once_and_a_lost_one_is_noticed():
     vars(run.system.cluster.leader.server.status.machine.machine)["tokens"] = []
 
     with pytest.raises(PropertyViolated, match=r"has applied the call 'add \d+ at id\d' 0 times"):
-        run.system.compare_contents()
+        run.system.clients[0].check()

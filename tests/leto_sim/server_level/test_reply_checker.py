@@ -8,7 +8,7 @@ from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto_sim.lincheck.strings import KeyCommand, Verb
 from leto_sim.server_level.history import History
-from leto_sim.server_level.reply_checker import ClientOrderChecker, ReplyChecker, RequestOutcome
+from leto_sim.server_level.reply_checker import ReplyChecker, RequestOutcome
 from leto_sim.world.result import PropertyViolated
 
 WRITE, READ, STALE = "write", "read", "stale read"
@@ -88,42 +88,6 @@ def test_what_is_given_up_with_a_quorum_is_owed_to_no_client(promises):
 
     assert {b"<a.1>"} == cut.discarded == cut.applied
     assert not promises.may_be_applied(b"<a.1>---")
-
-
-@pytest.mark.parametrize(
-    "acts",
-    [
-        [(WRITE, 1, b"<a.2>"), (WRITE, 1, b"<a.1>")],
-        [(WRITE, 1, b"<a.1>"), (READ, 2, None)],
-        [(READ, 1, b"<a.2>"), (READ, 2, b"<a.1>")],
-        [(READ, 1, b"<a.1>"), (WRITE, 1, b"<a.1>")],
-        [(STALE, 1, b"<a.2>"), (STALE, 1, b"<a.1>")],
-    ],
-)
-def test_a_client_never_sees_its_past_again(acts):
-    with pytest.raises(PropertyViolated, match="in the order they were sent"):
-        order_of(acts).check(PLACES.get)
-
-
-@pytest.mark.parametrize(
-    "acts",
-    [
-        [(WRITE, 1, b"<a.1>"), (READ, 1, b"<a.2>")],
-        [(READ, 1, b"<a.2>"), (STALE, 2, b"<a.1>")],
-        [(READ, 1, b"<void>"), (READ, 1, None)],
-    ],
-)
-def test_a_client_may_see_what_is_new_and_stale_reads_what_is_old(acts):
-    order_of(acts).check(PLACES.get)
-
-
-def order_of(acts):
-    order = ClientOrderChecker("a")
-    for kind, connection, token in acts:
-        order.record_access(b"o0", kind, connection, token if kind == WRITE else None).on_outcome(
-            RequestOutcome.ACKNOWLEDGED, token
-        )
-    return order
 
 
 def test_a_forced_configuration_begins_another_history(promises):

@@ -8,9 +8,8 @@ from hypothesis import strategies as st
 
 from leto.server.world import DiskJob, ServerAction, ServerEvent
 from leto.wal import SyncFile, WriteAt
+from leto_sim.levels import level_named
 from leto_sim.reports.trace import canonical
-from leto_sim.runs.run import TimedRun
-from leto_sim.server_level.key_value_run import KeyValueSystem
 from leto_sim.server_level.scenario import draw_server_scenario
 from leto_sim.server_level.trace import DIALS, describe_event
 
@@ -30,11 +29,13 @@ def test_every_fact_and_order_has_a_form_and_words(kind, data):
 def test_a_recording_shows_dials_and_messages_between_servers_and_changes_nothing():
     digests = []
     for is_recorded in (False, True):
-        run = KeyValueSystem(draw_server_scenario(3, nodes=3, events_max=2_000), traced=True)
+        run = level_named("server").create_run(
+            draw_server_scenario(3, nodes=3, events_max=2_000), traced=True
+        )
         run.journal.halt_at = 1_800
         if is_recorded:
-            recording = run.record()
-        digests.append(TimedRun(run).run().digest)
+            recording = run.system.record()
+        digests.append(run.run().digest)
 
     assert digests[0] == digests[1]
     passages = recording.flights

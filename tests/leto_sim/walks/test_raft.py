@@ -5,22 +5,22 @@ from leto.raft.events import ChangeRequested
 from leto_sim.node_level.cluster import make_member
 from leto_sim.node_level.process import ignore_outcome
 from leto_sim.node_level.scenario import Scenario
+from leto_sim.node_level.system import CoreSystem
 from leto_sim.runs.system_under_test import REGISTERS
-from leto_sim.walks.raft.ending import WalkedCluster
 from leto_sim.workloads.profile import ClientProfile
 
 
 def test_an_operator_may_promote_a_joining_member_that_lags():
     scenario = Scenario(seed=0, nodes=1, habits=ClientProfile(clients=0))
-    run = WalkedCluster(scenario, REGISTERS, traced=False)
+    run = CoreSystem(scenario, REGISTERS, traced=False)
     cluster = run.cluster
-    run.wait_until(lambda: cluster.leader and cluster.leader.status.is_ready, "no leader")
+    run.run_until(lambda: cluster.leader and cluster.leader.status.is_ready, "no leader")
     leader, joiner = cluster.leader, cluster.add_blank_host()
     cluster.crash(joiner)
     addition = AddMember(make_member(joiner.node_id, joiner.name, MemberRole.JOINING))
     outcomes = []
     leader.request(ChangeRequested(1, (addition,)), {1: outcomes.append})
-    run.wait_until(lambda: outcomes, "the member is not added")
+    run.run_until(lambda: outcomes, "the member is not added")
 
     promotion = ChangeRole(joiner.node_id, MemberRole.VOTER)
     leader.request(ChangeRequested(2, (promotion,)), {2: ignore_outcome})

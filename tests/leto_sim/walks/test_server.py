@@ -57,4 +57,4 @@ def test_the_members_report_a_stray_cluster():
     cluster.start_stray_server(victim, settings)
 
     with pytest.raises(PropertyViolated, match="TWO CLUSTERS"):
-        walk._run_for(SECOND)
+        walk.system.run_for(SECOND)

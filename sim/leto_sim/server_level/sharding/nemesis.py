@@ -58,7 +58,7 @@ class SplitNemesis(ServerNemesis):
         super()._schedule_plan(self.cluster.scenario.plan)
         self._schedule_next_split()
 
-    def inject(self, fault: f.ServerFault) -> None:
+    def inject(self, fault: object) -> None:
         """Inject a fault. An administrative command goes straight to the first shard's leader."""
         match fault:
             case f.SendCommand(args):

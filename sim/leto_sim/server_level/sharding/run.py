@@ -110,8 +110,8 @@ class ShardedSystem(KeyValueSystem):
     def quiesce(self) -> None:
         """Also wait for all planned splits. Under load, their nodes may never catch up."""
         self.begin_splitting()
-        for group in self.clients:
-            group.stop()
+        for clients in self.clients:
+            clients.stop()
         self.run_until(lambda: not self.nemesis.pending_splits, "RAFT SPLIT does not return OK")
         super().quiesce()
 

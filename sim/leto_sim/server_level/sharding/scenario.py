@@ -24,7 +24,7 @@ from leto_sim.world.time import MS
 
 _EVENTS_DIVISOR: Final = 5  # the fault phase has a fifth of the usual number of events
 _NODE_FAULT_KINDS: Final[Sequence[type[f.ServerFault]]] = (
-    *(f.Crash, f.Crash, f.CutPower, f.CutPower, f.Pause, f.Isolate, f.StallDisk, f.FailDisk),
+    *(f.Kill, f.Kill, f.CutPower, f.CutPower, f.Pause, f.Isolate, f.StallDisk, f.FailDisk),
     *(f.StopServer, f.ResetConnections, f.TakeSnapshotNow, f.TransferLeadership, f.FillDisk),
 )
 _FAULT_KINDS: Final = (
@@ -168,7 +168,7 @@ def _draw_phase_faults(
                 faults, hits_that_node = [with_victim(fault, item) for item in victims], False
             case 1:  # a learner misses the split entry, while the leader takes a snapshot
                 down_us = rng.randint(1, 3 * bounds.election_timeout_us)
-                outage = rng.choice((f.Crash, f.Pause))(rng.choice(split_nodes), down_us)
+                outage = rng.choice((f.Kill, f.Pause))(rng.choice(split_nodes), down_us)
                 snapshot = f.PlannedServerFault(down_us * 3 // 4, f.TakeSnapshotNow(f.LEADER))
                 yield PhaseFaults(
                     moment=SplitPhase.WRITTEN, faults=(f.PlannedServerFault(0, outage), snapshot)

@@ -47,7 +47,7 @@ def check_failover(system: CoreSystem, rng: Random) -> None:
         "the followers do not learn of a commit",
     )
     if cluster.leader is leader:
-        nemesis.log_and_inject(faults.Crash(faults.LEADER, stall_us))
+        nemesis.log_and_inject(faults.Kill(faults.LEADER, stall_us))
         system.run_until(lambda: cluster.leader is not None, "no node is elected")
         if cluster.leader is slow and slow.status.last_applied < ready.status.last_applied:
             explanation = f"{slow.name} is elected with committed entries to apply, although {ready.name} has applied all of them"

@@ -1,9 +1,4 @@
-"""A randomized test (walk) of Raft nodes on simulated machines (hosts), with faults.
-
-Each step makes one request or injects one fault, and then lets the cluster run. It most likely
-stops after an event of a kind that this walk has seldom seen, and the next step most likely hits
-the node that handled that event. So faults strike in the short windows where the bugs are.
-"""
+"""The walk over Raft cores: its requests, and the faults that only a core can have."""
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -30,7 +25,7 @@ from leto.raft.messages import (
     RequestVote,
     RequestVoteResponse,
 )
-from leto.raft.types import Micros, NodeId
+from leto.raft.types import NodeId
 from leto_sim import faults
 from leto_sim.node_level.cluster import Host
 from leto_sim.node_level.disk import DiskSpeed
@@ -41,17 +36,17 @@ from leto_sim.node_level.system import CoreSystem
 from leto_sim.runs.cluster_system import SlowChecks
 from leto_sim.runs.level import CLUSTER_CHECKS
 from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.walks.cluster_walk import HEARTBEAT_US, ClusterWalk
 from leto_sim.walks.raft.clients import StepClients
 from leto_sim.walks.raft.failover import check_failover
 from leto_sim.walks.raft.membership import request_changes
 from leto_sim.walks.raft.old_copy import start_outdated_follower
-from leto_sim.walks.scenario import Step, WalkScenario
-from leto_sim.walks.walk import Walk, action
+from leto_sim.walks.scenario import WalkScenario
+from leto_sim.walks.walk import action
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, TRUE_RATE
 
-HEARTBEAT_US: Final = 50 * MS
 _CONFIG: Final = Config(
     heartbeat_interval_us=HEARTBEAT_US,
     election_timeout_min_us=2 * HEARTBEAT_US,
@@ -70,12 +65,15 @@ _LEAKED_AGE_MESSAGES: Final = 6  # a leaked message is among this many last ones
 _Turn: TypeAlias = tuple[Process, ev.Event, Sequence[Action]]  # a node, its event and its reaction
 
 
-class RaftWalk(Walk):
+class RaftWalk(ClusterWalk):
     """A test run on a few simulated Raft nodes. Each `@action` method is a kind of random step."""
 
     level = "raft-walk"
     main_checks = CLUSTER_CHECKS
-    runs_user_machines = has_cluster = True
+    runs_user_machines = True
+    turns_per_step_max = _EVENTS_PER_STEP_MAX
+    stop_chances = (0.05, 0.4)
+    duration_heartbeats = (1, 5, 15)
     system: CoreSystem
     node_counts = (1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5)
     step_counts = (8, 12, 20, 40)
@@ -117,13 +115,12 @@ class RaftWalk(Walk):
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
-        self._cluster, self._nemesis = self.system.cluster, self.system.nemesis
+        self._cluster = self.system.cluster
         self._clients = StepClients(self.system)
         self.system.clients.append(self._clients)
         # Every delay is random, so runs that diverge soon differ in the times of their events.
         self.journal.digest_form = attrgetter("__class__.__name__")
-        self._signature_counts: dict[tuple[type, ...], int] = {}
-        self._sent_by_message_type: dict[type, list[tuple[NodeId, Send]]] = defaultdict(list)
+        self._sent_by_message_type = defaultdict[type, list[tuple[NodeId, Send]]](list)
 
     def _create_system(self, scenario: WalkScenario, *, traced: bool) -> CoreSystem:
         watches = bool(scenario.option("watches_healthy_cluster"))
@@ -140,21 +137,8 @@ class RaftWalk(Walk):
         if stream(self.scenario.seed, "start").random() < 0.8:  # noqa: PLR2004 - a probability
             self._wait_until(lambda: self._cluster.leader is not None)
 
-    def take(self, step: Step, rng: Random) -> None:
-        """Perform the step's action, then run the cluster for a random number of events.
-
-        The rarer an event's signature has been so far, the more likely the run stops right after
-        it, so that the next action hits an unusual state.
-        """
-        super().take(step, rng)
-        stop_factor = rng.choice((0, 0.2, 0.5, 1, 1))
-        if not stop_factor:
-            return
-        for _ in range(_EVENTS_PER_STEP_MAX):
-            signature = _signature_of(self._run_next_event())
-            count = self._signature_counts[signature] = self._signature_counts.get(signature, 0) + 1
-            if rng.random() < stop_factor * (0.05 + 0.4 / count):
-                return
+    def _run_next_turn(self) -> tuple[type, ...]:
+        return _signature_of(self._run_next_event())
 
     def _run_next_event(self) -> _Turn | None:
         """Run until a node has handled an event, and return that turn, or None if none comes.
@@ -194,6 +178,9 @@ class RaftWalk(Walk):
         process = rng.choice((last_active, last_active, leader, None))
         host = process and self._cluster.host_of(process.node_id)
         return host if host and not host.is_gone else rng.choice(self._nemesis.machines)
+
+    def _choose_victim_index(self, rng: Random) -> int:
+        return self._nemesis.machines.index(self._choose_host(rng))
 
     def _choose_request_target(self, rng: Random) -> Process | None:
         """Choose a node for a request: mostly one that believes that it leads."""
@@ -257,8 +244,8 @@ class RaftWalk(Walk):
     @action(share=0.1, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
         """Permanently destroy a majority of the nodes, so that a recovery must be forced."""
-        hosts = self._nemesis.machines
-        self.system.operator.lose_quorum(rng.sample(hosts, len(hosts)))
+        count = len(self._nemesis.machines)
+        self._inject_fault(faults.LoseQuorum(tuple(rng.sample(range(count), count))))
 
     @action(share=0.1)
     def force_needlessly(self, rng: Random) -> None:
@@ -267,89 +254,24 @@ class RaftWalk(Walk):
 
     # --- Faults ---
 
-    @action(share=0.6, weight=1.5)
-    def crash(self, rng: Random) -> None:
-        """Crash a random node, which restarts at once or after a random downtime."""
-        self._inject(self._choose_host(rng), faults.Crash, rng.choice((1, _draw_duration_us(rng))))
-
-    @action(share=0.25)
-    def pause(self, rng: Random) -> None:
-        """Freeze a random node's process for a random duration."""
-        self._inject(self._choose_host(rng), faults.Pause, _draw_duration_us(rng))
-
-    @action(share=0.6, weight=1.5)
-    def cut_links(self, rng: Random) -> None:
-        """Cut some or all network links of a node for a random duration."""
-        links, for_us = self._draw_links(rng), _draw_duration_us(rng)
-        self._log_links("cut", links, for_us)
-        self._nemesis.after(for_us, self._nemesis.sever(links))
-
-    @action(share=0.5, weight=1.5)
+    @action(share=0)
     def delay_links(self, rng: Random) -> None:
-        """Hold back messages. Half of the time, later messages overtake them.
-
-        `clog` holds back all traffic of a link in order. `slow_links` only delays the messages that
-        are sent until `restore` is called, which happens within one heartbeat.
-        """
-        links, for_us = self._draw_links(rng), _draw_duration_us(rng)
-        self._log_links("delayed", links, for_us)
-        if rng.randrange(2):
-            for link in links:
-                self._nemesis.clog(*link, for_us)
-        else:
-            restore = self._nemesis.slow_links(links, 1 + for_us // MS)
-            self._nemesis.after(rng.randrange(HEARTBEAT_US), restore)
-
-    def _draw_links(self, rng: Random) -> Sequence[tuple[str, str]]:
-        """Choose a node, and return all or about half of its links, as (source, target) names."""
-        node_name, share = self._choose_host(rng).name, rng.choice((0.5, 1))
-        peer_names = [host.name for host in self._nemesis.machines if host.name != node_name]
-        links = [
-            link
-            for peer_name in peer_names
-            for link in ((node_name, peer_name), (peer_name, node_name))
-        ]
-        return [link for link in links if rng.random() < share]
-
-    def _log_links(self, fault: str, links: Sequence[tuple[str, str]], for_us: Micros) -> None:
-        """Log that the (source, target) links are cut or delayed (`fault`) for `for_us`."""
-        names = " ".join(f"{source}>{target}" for source, target in links)
-        self.journal.log_fault(f"links {fault}", f"links {fault} for {for_us // MS} ms: {names}")
+        """Hold back or slow down some links. Scenario files of earlier releases have this step."""
+        rng.choice((self.stall_links, self.slow_links))(rng)
 
     @action(share=0.25, weight=0.5)
     def disturb_network(self, rng: Random) -> None:
         """Lose, duplicate and reorder messages on all links."""
         loss, duplication = rng.choice((0, 0.2)), rng.choice((0, 0.5))
         degradation = faults.DegradeNetwork(
-            loss, duplication, rng.choice((MS, HEARTBEAT_US)), _draw_duration_us(rng)
+            loss, duplication, rng.choice((MS, HEARTBEAT_US)), self._draw_duration_us(rng)
         )
         self._nemesis.log_and_inject(degradation)
-
-    @action(share=0.4)
-    def stall_disk(self, rng: Random) -> None:
-        """Make a random node's disk hang for a random duration."""
-        self._inject(self._choose_host(rng), faults.StallDisk, _draw_duration_us(rng))
 
     @action(share=0.3)
     def stall_machine(self, rng: Random) -> None:
         """Keep a random node's state machine from applying entries for a random duration."""
-        self._inject(self._choose_host(rng), faults.StallMachine, _draw_duration_us(rng))
-
-    @action(share=0.15)
-    def fill_disk(self, rng: Random) -> None:
-        """Report a full disk to a random node, and free space again after a random duration.
-
-        `has_reserve` tells the node whether the space that it keeps for emergencies is still free.
-        """
-        if process := self._choose_host(rng).live_process:
-            process.deliver(ev.DiskSpaceChanged(has_room=False, has_reserve=bool(rng.randrange(2))))
-            space_freed_event = ev.DiskSpaceChanged(has_room=True)
-            self._nemesis.after(2 * _draw_duration_us(rng), process.deliver, space_freed_event)
-
-    @action(share=0.1, weight=0.5)
-    def fail_disk(self, rng: Random) -> None:
-        """Make a random node's disk fail, so that the node is down for a random duration."""
-        self._inject(self._choose_host(rng), faults.FailDisk, _draw_duration_us(rng))
+        self._inject(self._choose_host(rng), faults.StallMachine, self._draw_duration_us(rng))
 
     @action(share=0.1)
     def corrupt_chunk(self, rng: Random) -> None:
@@ -379,8 +301,7 @@ class RaftWalk(Walk):
         self.journal.log_fault(
             "outdated follower", f"{leader.name} reaches only an old copy of a follower"
         )
-        self._nemesis.isolate(leader.name)
-        self._nemesis.after(8 * HEARTBEAT_US, self._nemesis.heal_links)
+        self._inject_fault(faults.Isolate(faults.LEADER, faults.Direction.BOTH, 8 * HEARTBEAT_US))
         self.write(rng)
         for _ in range(_EVENTS_PER_STEP_MAX):
             if (turn := self._run_next_event()) and turn[0] is leader:
@@ -388,7 +309,7 @@ class RaftWalk(Walk):
                     self.scheduler.after(0, leader.receive, follower_id, response)
         # The real follower has lost nothing, so end the term in which the leader believes that.
         if not leader.has_ended and (host := self._cluster.host_of(leader.node_id)):
-            self._inject(host, faults.Crash, 1)
+            self._inject(host, faults.Kill, 1)
 
     @action(share=0.5, weight=0.5)
     def disturb_clock(self, rng: Random) -> None:
@@ -396,10 +317,12 @@ class RaftWalk(Walk):
         if not self.scenario.option("has_bad_clocks"):
             return
         if rng.randrange(2):
-            self._inject(self._choose_host(rng), faults.AdvanceClock, _draw_duration_us(rng))
+            self._inject(self._choose_host(rng), faults.AdvanceClock, self._draw_duration_us(rng))
         else:
             rate = rng.choice((0, TRUE_RATE // 3, 3 * TRUE_RATE))
-            self._inject(self._choose_host(rng), faults.DriftClock, rate, _draw_duration_us(rng))
+            self._inject(
+                self._choose_host(rng), faults.DriftClock, rate, self._draw_duration_us(rng)
+            )
 
     @action(share=0.5, weight=3)
     def repeat_message(self, rng: Random) -> None:
@@ -465,8 +388,7 @@ class RaftWalk(Walk):
         leader, host = self._cluster.leader, self._choose_host(rng)
         if leader is None or host.node_id == leader.node_id:
             return
-        self.journal.log_fault("follower cut off", f"{host.name} is cut off")
-        self._nemesis.isolate(host.name)
+        self._inject(host, faults.Isolate, faults.Direction.BOTH, _TYPICAL_DURATION_US)
         last_applied, old_snapshot = (
             leader.machine_runner.last_applied,
             leader.durable_state.snapshot,
@@ -475,11 +397,11 @@ class RaftWalk(Walk):
         self._wait_until(lambda: leader.machine_runner.last_applied > last_applied)
         self._request(None if leader.has_ended else leader, ev.SnapshotRequested)
         self._wait_until(lambda: leader.durable_state.snapshot is not old_snapshot)
-        self._nemesis.heal_links()
+        self._nemesis.clear_links()
         if rng.randrange(2):
-            self._inject(host, faults.StallMachine, _draw_duration_us(rng))
+            self._inject(host, faults.StallMachine, self._draw_duration_us(rng))
         for _ in range(_EVENTS_PER_STEP_MAX // 2):
-            if _signature_of(self._run_next_event())[:1] == (InstallSnapshot,):
+            if self._run_next_turn()[:1] == (InstallSnapshot,):
                 return
 
     @action(share=0.6, weight=3)
@@ -493,12 +415,10 @@ class RaftWalk(Walk):
         if leader is None:
             self._wait_until(lambda: cluster.leader is not None)
             return
-        self.journal.log_fault("leader cut off", f"{leader.name} is cut off")
         if rng.randrange(2):
-            self._nemesis.heal_links()
-        self._nemesis.isolate(leader.name)
-        for_us = _draw_duration_us(rng) + 8 * HEARTBEAT_US
-        self._nemesis.after(for_us, self._nemesis.heal_links)
+            self._nemesis.clear_links()
+        for_us = self._draw_duration_us(rng) + 8 * HEARTBEAT_US
+        self._inject_fault(faults.Isolate(faults.LEADER, faults.Direction.BOTH, for_us))
         host = cluster.host_of(leader.node_id)
         if host and self.scenario.option("has_bad_clocks") and rng.randrange(3):
             self._inject(host, faults.DriftClock, 0, for_us)
@@ -511,25 +431,11 @@ class RaftWalk(Walk):
         """End all network faults, or all faults of one node, earlier than scheduled."""
         if rng.randrange(2):
             self.journal.log_event("the links are healed")
-            self._nemesis.heal_links()
             self._nemesis.clear_links()
         else:
             name = rng.choice(self._nemesis.machines).name
             self.journal.log_event(f"{name} is healed")
             self._nemesis.heal_node(name)
-
-    @action(share=0.6)
-    def wait(self, rng: Random) -> None:
-        """Let up to two election timeouts pass."""
-        until = self.scheduler.now + rng.randrange(2 * _CONFIG.election_timeout_max_us)
-        self._wait_until(lambda: self.scheduler.now >= until)
-
-    def _wait_until(self, is_reached: Callable[[], bool]) -> None:
-        """Run the cluster until the condition holds, but only for a bounded number of events."""
-        for _ in range(_EVENTS_PER_STEP_MAX):
-            if is_reached():
-                return
-            self._run_next_event()
 
 
 def _signature_of(turn: _Turn | None) -> tuple[type, ...]:
@@ -544,11 +450,6 @@ def _signature_of(turn: _Turn | None) -> tuple[type, ...]:
     if Trace in signature:  # tracing must not change the walk
         return tuple(part for part in signature if part is not Trace)
     return signature
-
-
-def _draw_duration_us(rng: Random) -> Micros:
-    """Draw the duration of a fault: from a few messages to a few elections."""
-    return 1 + rng.randrange(rng.choice((1, 5, 15)) * HEARTBEAT_US)
 
 
 def _node_scenario(walk: WalkScenario) -> Scenario:

@@ -1,31 +1,22 @@
-"""The faults and operator commands of random walks (short randomized test runs) over servers.
-Each step of a walk calls one randomly chosen `@action` method, and then runs the cluster for
-a few turns (iterations of a server's event loop). `share` is the fraction of the seeds that
-use an action, and `weight` its relative frequency.
+"""The faults and operator commands of the walks over servers."""
 
-A step most likely ends after a turn of a kind that this walk has seldom seen, and the next fault
-most likely hits the server that took that turn.
-"""
-
-from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final, TypeVar
 
-from leto.raft.types import Micros
 from leto_sim import faults
 from leto_sim.runs.cluster_system import SlowChecks
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.server_level.cluster import ServerMachine
 from leto_sim.server_level.run import ServerSystem
 from leto_sim.server_level.scenario import ServerScenario
-from leto_sim.walks.scenario import Step, WalkScenario
+from leto_sim.walks.cluster_walk import HEARTBEAT_US, ClusterWalk
+from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.server.bootstrap import bootstrap_without_last_node
-from leto_sim.walks.server.limits import HEARTBEAT_US
 from leto_sim.walks.server.operator import RecklessOperator
 from leto_sim.walks.server.stray_server import draw_stray_settings
 from leto_sim.walks.server.turns import TurnRecorder
-from leto_sim.walks.walk import Walk, action
+from leto_sim.walks.walk import action
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
 
@@ -56,14 +47,17 @@ def create_servers(
     return system
 
 
-class ClusterWalk(Walk):
+class ServerClusterWalk(ClusterWalk):
     """The base class of the walks over servers, with the operator's actions and the faults.
+
     The seed selects a mode: a calm walk has no faults; one that loses data destroys disks, and
     changes the membership only when that is safe; a reckless one changes it at any time.
     """
 
     system: ServerSystem
-    has_cluster = True
+    turns_per_step_max = _EVENTS_PER_STEP_MAX
+    stop_chances = (0.1, 0.5)
+    duration_heartbeats = (1, 5, 15, 30)
     node_counts = (1, 2, *[3] * 9, 4)
     step_counts = (40, 80, 120)
     favourite_counts = (0, 1, 2, 3)
@@ -78,13 +72,9 @@ class ClusterWalk(Walk):
         super().__init__(scenario, system, traced=traced)
         run = self.system
         assert isinstance(run.server_operator, RecklessOperator), "see `create_servers`"
-        self._cluster, self._nemesis, self._operator = run.cluster, run.nemesis, run.server_operator
+        self._cluster, self._operator = run.cluster, run.server_operator
         self._turn_recorder = self._cluster.event_recorder = TurnRecorder(self.journal)
-        self._signature_counts = Counter[
-            frozenset[object]
-        ]()  # how often each kind of turn has happened
         self._has_had_outage = False
-        self._is_fault_free = bool(scenario.option("is_calm"))
         self._may_destroy_disks = bool(scenario.option("loses_data"))
         # No node may join or leave while only a quorum is healed, which needs a careful operator.
         # Newer commands are rightly rejected until an upgraded node is back.
@@ -115,34 +105,13 @@ class ClusterWalk(Walk):
             for leader in self.system.leaders():
                 self._operator.send(leader, f"RAFT LEASE {lease_us // MS}")
 
-    def take(self, step: Step, rng: Random) -> None:
-        """Perform the step's action, and then run the cluster for a random number of turns.
-
-        The rarer a kind of turn has been so far, the more likely the step ends right after it.
-
-        A turn is one iteration of a server's event loop, and its kind (signature) is the set of the
-        types of I/O that it requested.
-        """
-        super().take(step, rng)
-        stop_bias = rng.choice((0, 0.2, 0.5, 1, 1))
-        for _ in range(_EVENTS_PER_STEP_MAX if stop_bias else 0):
-            self._run_next_turn()
-            self._signature_counts[self._turn_recorder.last_signature] += 1
-            if rng.random() < stop_bias * (
-                0.1 + 0.5 / self._signature_counts[self._turn_recorder.last_signature]
-            ):
-                return
-
-    def _run_next_turn(self) -> None:
-        """Run the scheduler until some server has done something that the journal records.
-
-        Give up after a bounded number of scheduled callbacks.
-        """
+    def _run_next_turn(self) -> frozenset[object]:
         event_count_before = self.journal.events
         for _ in range(_EVENTS_PER_STEP_MAX):  # many calls are timers that were postponed
             self.scheduler.step()
             if self.journal.events != event_count_before:
-                return
+                break
+        return self._turn_recorder.last_signature
 
     # --- Choosing machines ---
 
@@ -156,19 +125,14 @@ class ClusterWalk(Walk):
             rng.choice((last_active, last_active, self.system.leaders(), machines)) or machines
         )
 
+    def _choose_victim_index(self, rng: Random) -> int:
+        return self._cluster.machines.index(self._choose_victim(rng))
+
     def _choose_server(self, rng: Random) -> ServerMachine:
         """Choose a machine for a request: a leader, or any that runs."""
         machines = self._cluster.machines
         running = [machine for machine in machines if machine.process is not None]
         return rng.choice(rng.choice((self.system.leaders(), running, running)) or machines)
-
-    @action(share=0.6, weight=2)
-    def wait(self, rng: Random) -> None:
-        """Let the cluster run for a random duration, but for a bounded number of turns."""
-        until = self.scheduler.now + draw_duration_us(rng)
-        for _ in range(2 * _EVENTS_PER_STEP_MAX):
-            if self.scheduler.now < until:
-                self._run_next_turn()
 
     # --- The operator ---
 
@@ -253,7 +217,7 @@ class ClusterWalk(Walk):
     def move_node(self, rng: Random) -> None:
         """Restart a random server at a new address, in walks that may lose data."""
         if self._may_destroy_disks:
-            self._inject_at_victim(rng, faults.MoveServer, _draw_downtime_us(rng))
+            self._inject_at_victim(rng, faults.MoveServer, self._draw_downtime_us(rng))
 
     @action(share=0.5)
     def move_to_new_host(self, rng: Random) -> None:
@@ -270,7 +234,7 @@ class ClusterWalk(Walk):
         victim, cluster = self._choose_victim(rng), self._cluster
         if self._is_fault_free or victim.process is None or cluster.scenario.planned_splits:
             return
-        self._inject_fault(faults.Crash(cluster.machines.index(victim), draw_duration_us(rng)))
+        self._inject_fault(faults.Kill(cluster.machines.index(victim), self._draw_duration_us(rng)))
         self._turn_recorder.expected_errors += ("TWO CLUSTERS",)
         cluster.start_stray_server(victim, draw_stray_settings(rng, cluster, victim))
         self.wait(rng)
@@ -295,44 +259,6 @@ class ClusterWalk(Walk):
 
     # --- Faults ---
 
-    def _inject_at_victim(
-        self, rng: Random, fault: Callable[..., faults.ServerFault], *fields: object
-    ) -> None:
-        """Inject a fault at a random machine, unless the walk has no faults.
-
-        The fault is built from that machine's index, followed by `fields`.
-        """
-        self._inject_fault(fault(self._cluster.machines.index(self._choose_victim(rng)), *fields))
-
-    def _inject_fault(self, fault: faults.ServerFault) -> None:
-        """Log and inject a fault, unless the walk has no faults."""
-        if not self._is_fault_free:
-            self._nemesis.log_and_inject(fault)
-
-    def _draw_partition_masks(self, rng: Random) -> tuple[int, int]:
-        """Draw the two sides of a network fault, as bit masks of machine indexes, in random order.
-
-        One side is a single machine, and the other is all or some of the rest.
-        """
-        machines = self._cluster.machines
-        all_mask, victim_mask = (
-            (1 << len(machines)) - 1,
-            1 << machines.index(self._choose_victim(rng)),
-        )
-        masks = (
-            victim_mask,
-            all_mask & ~victim_mask & rng.choice((all_mask, rng.getrandbits(len(machines)))),
-        )
-        return masks if rng.randrange(2) else masks[::-1]
-
-    @action(share=0.55, weight=1.5)
-    def cut_links(self, rng: Random) -> None:
-        """Partition one machine from some others for a while, sometimes in one direction only."""
-        is_one_way = not rng.randrange(3)
-        self._inject_fault(
-            faults.CutLinks(*self._draw_partition_masks(rng), is_one_way, draw_duration_us(rng))
-        )
-
     @action(share=0.4)
     def isolate(self, rng: Random) -> None:
         """Cut one machine off and reset its links, as after a long outage.
@@ -340,7 +266,9 @@ class ClusterWalk(Walk):
         What was under way is lost, so the node may need a snapshot while it still has its clients.
         """
         victim = self._cluster.machines.index(self._choose_victim(rng))
-        self._inject_fault(faults.Isolate(victim, faults.Direction.BOTH, draw_duration_us(rng)))
+        self._inject_fault(
+            faults.Isolate(victim, faults.Direction.BOTH, self._draw_duration_us(rng))
+        )
         self._inject_fault(faults.ResetConnections(victim))
 
     @action(share=0.4)
@@ -376,81 +304,27 @@ class ClusterWalk(Walk):
     def _keep_busy(self, rng: Random, machine: ServerMachine) -> None:
         """Make sure that `machine` gets requests for a while. Programs send theirs all the time."""
 
-    @action(share=0.3)
-    def stall_links(self, rng: Random) -> None:
-        """Delay all traffic between one machine and some others for a while."""
-        self._inject_fault(
-            faults.ClogLinks(*self._draw_partition_masks(rng), draw_duration_us(rng))
-        )
-
-    @action(share=0.2)
-    def slow_links(self, rng: Random) -> None:
-        """Multiply the latency from one machine to some others, or the other way round."""
-        factor = rng.choice((10, 100, 1_000))
-        self._inject_fault(
-            faults.SlowLinks(*self._draw_partition_masks(rng), factor, draw_duration_us(rng))
-        )
-
     @action(share=0.15)
     def slow_machine(self, rng: Random) -> None:
         """Let a random server take a long time to apply each entry."""
         entry_us = rng.choice((MS, 10 * MS))
-        self._inject_at_victim(rng, faults.SlowMachine, entry_us, draw_duration_us(rng))
+        self._inject_at_victim(rng, faults.SlowMachine, entry_us, self._draw_duration_us(rng))
 
     @action(share=0.4, weight=2)
     def reset_connections(self, rng: Random) -> None:
         """Reset the connections between a random server and the others."""
         self._inject_at_victim(rng, faults.ResetConnections)
 
-    @action(share=0.4, weight=0.7)
-    def crash(self, rng: Random) -> None:
-        """Kill a random server's process or cut its machine's power. It restarts later."""
-        self._inject_at_victim(
-            rng, rng.choice((faults.Crash, faults.CutPower)), _draw_downtime_us(rng)
-        )
-
-    @action(share=0.1, weight=0.3)
-    def cut_all_power(self, rng: Random) -> None:
-        """Cut the power of all machines at once, unless the walk has no faults."""
-        self._inject_fault(faults.CutAllPower(_draw_downtime_us(rng)))
-
     @action(share=0.15, weight=0.7)
     def shut_down(self, rng: Random) -> None:
         """Stop a random server gracefully, and restart it at once (after a downtime of 0)."""
         self._inject_at_victim(rng, faults.StopServer, 0)
 
-    @action(share=0.2)
-    def pause(self, rng: Random) -> None:
-        """Freeze a random server's process for a while."""
-        self._inject_at_victim(rng, faults.Pause, draw_duration_us(rng))
-
-    @action(share=0.15)
-    def slow_down(self, rng: Random) -> None:
-        """Slow down a random server for a while."""
-        self._inject_at_victim(
-            rng, faults.SlowDown, rng.choice((MS, 10 * MS)), draw_duration_us(rng)
-        )
-
-    @action(share=0.4)
-    def stall_disk(self, rng: Random) -> None:
-        """Make a random server's disk hang for a while."""
-        self._inject_at_victim(rng, faults.StallDisk, draw_duration_us(rng))
-
-    @action(share=0.2)
-    def fill_disk(self, rng: Random) -> None:
-        """Make a random server's disk full for a while."""
-        self._inject_at_victim(rng, faults.FillDisk, draw_duration_us(rng), bool(rng.randrange(2)))
-
-    @action(share=0.1, weight=0.5)
-    def fail_disk(self, rng: Random) -> None:
-        """Make a random server's next disk sync fail, or the reads of its next start."""
-        self._inject_at_victim(rng, rng.choice((faults.FailDisk, faults.FailReads)), 1)
-
     @action(share=0.4, weight=1.5)
     def delete_file(self, rng: Random) -> None:
         """Delete a segment or the snapshot of a random server, in walks with automatic repair."""
         if self._cluster.scenario.repairs and not self._is_fault_free:
-            self._operator.delete_file(self._choose_victim(rng), draw_duration_us(rng))
+            self._operator.delete_file(self._choose_victim(rng), self._draw_duration_us(rng))
 
     @action(share=0.5, weight=1.5)
     def disturb_repair(self, rng: Random) -> None:
@@ -460,10 +334,10 @@ class ClusterWalk(Walk):
         if victims and self._cluster.scenario.repairs:
             victim = rng.choice(victims)
             disturbances: Sequence[faults.ServerFault] = (
-                faults.Crash(victim, 1),
+                faults.Kill(victim, 1),
                 faults.CutPower(victim, 1),
                 faults.CutPowerWhileSaving(victim, 1),
-                faults.StallDisk(victim, draw_duration_us(rng)),
+                faults.StallDisk(victim, self._draw_duration_us(rng)),
                 faults.DamageDisk(victim, faults.DiskDamage.FLIPPED, dies=False),
             )
             self._inject_fault(rng.choices(disturbances, weights=(2, 2, 2, 2, 1))[0])
@@ -491,13 +365,3 @@ class ClusterWalk(Walk):
         """End all faults now. Under load, too little time passes for them to end by themselves."""
         self.journal.log_event("all faults end")
         self._nemesis.heal()
-
-
-def draw_duration_us(rng: Random) -> Micros:
-    """Draw the duration of a fault: from a few messages to a few elections."""
-    return 1 + rng.randrange(rng.choice((1, 5, 15, 30)) * HEARTBEAT_US)
-
-
-def _draw_downtime_us(rng: Random) -> Micros:
-    """Draw how long a machine stays down: an immediate restart, or a fault's usual duration."""
-    return rng.choice((1, draw_duration_us(rng)))

@@ -18,11 +18,11 @@ from leto_sim.server_level.redis_client import ClientBehaviour
 from leto_sim.server_level.scenario import ServerScenario
 from leto_sim.server_level.sharding.splits import PlannedSplit
 from leto_sim.server_level.workloads import Workload
+from leto_sim.walks.cluster_walk import HEARTBEAT_US
 from leto_sim.walks.scenario import WalkScenario
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
-HEARTBEAT_US: Final = 50 * MS
 _CONFIG: Final = Config(
     heartbeat_interval_us=HEARTBEAT_US,
     election_timeout_min_us=3 * HEARTBEAT_US,

@@ -62,8 +62,7 @@ def _new_key_value_system(
     else:
         system = KeyValueSystem(scenario, under_test, traced=traced)
     workload = scenario.workload
-    if workload.clients:
-        system.clients.append(KeyClients(system))
+    system.clients.append(KeyClients(system))
     needs_model = workload.counters or workload.expiries or workload.replica_readers
     if (needs_model or workload.ordered) and not workload.has_only_fuzzers:
         system.clients.append(PacedModelClients(system))

@@ -1,7 +1,4 @@
-"""Random walks (short randomized test runs) over key-value servers, shards and embedded servers.
-Each step of a walk calls one randomly chosen `@action` method. `share` is the fraction of the
-seeds that use an action, and `weight` its relative frequency.
-"""
+"""The walks over key-value servers, shards and embedded servers, with their clients' steps."""
 
 from collections.abc import Callable
 from functools import partial
@@ -29,7 +26,7 @@ from leto_sim.walks.scenario import WalkScenario
 from leto_sim.walks.server.client import Client
 from leto_sim.walks.server.clients import ModelClients
 from leto_sim.walks.server.connection import Call, words
-from leto_sim.walks.server.faults import ClusterWalk, create_servers, draw_duration_us
+from leto_sim.walks.server.faults import ServerClusterWalk, create_servers
 from leto_sim.walks.server.limits import (
     PROGRAM_LIMITS,
     SERVER_LIMITS,
@@ -58,7 +55,7 @@ _PIPELINED_SCRIPT_COUNT: Final = 6
 _SPLIT_WAIT_TURNS_MAX: Final = 60
 
 
-class ServerWalk(ClusterWalk):
+class ServerWalk(ServerClusterWalk):
     """A walk over a few key-value servers, whose steps also send the clients' requests."""
 
     level = "server-walk"
@@ -208,7 +205,7 @@ class ServerWalk(ClusterWalk):
     def stop_reading(self, rng: Random) -> None:
         """Let a random client stop reading its replies for a while."""
         client = self._clients.choose(rng, self._choose_server(rng))
-        client.connection.stop_reading(draw_duration_us(rng))
+        client.connection.stop_reading(self._draw_duration_us(rng))
 
     @action(share=0.3)
     def leave(self, rng: Random) -> None:
@@ -353,7 +350,7 @@ class ShardWalk(ServerWalk):
         self._inject_fault(faults.SendCommand(command))
 
 
-class ProgramWalk(ClusterWalk):
+class ProgramWalk(ServerClusterWalk):
     """A walk over servers that replicate the state machine or the object of their programs."""
 
     level = "program-walk"

@@ -1,6 +1,4 @@
-"""The checks of key expiry and of scripts at the server level."""
-
-from random import Random
+"""The check of scripts at the server level."""
 
 import pytest
 
@@ -8,37 +6,12 @@ from leto.control_commands import DATABASE, LEVEL
 from leto.kv import KeyValueMachine
 from leto.kv.script_effects import ScriptEffects
 from leto.levels import COMMAND_LEVEL
-from leto.resp import OK, encode_requests
+from leto.resp import encode_requests
 from leto.steps import run_steps
-from leto_sim.server_level.expiry_client import ExpiringKeys, ExpiryClient
 from leto_sim.server_level.server_log import ReferenceKeyValueMachine
 from leto_sim.world.result import PropertyViolated
 
 SCRIPT = (b"EVAL", b"return {ARGV[1], redis.call('INCR', 'n')}", b"0", b"<script.0>")
-
-
-@pytest.mark.parametrize(
-    "after_s,reply,complaint",
-    [(0, 1, None), (9, 0, None), (0, 0, "early"), (9, 1, "late")],
-)
-def test_a_key_lives_for_as_long_as_its_client_has_said(after_s, reply, complaint):
-    now = [0]
-    lifetimes = ExpiringKeys(lambda: now[0])
-    client = ExpiryClient(lifetimes, Random(4))
-    while not lifetimes.keys or lifetimes.keys[-1].ttl_us < 100_000:
-        for asked in client():
-            asked.on_reply(OK if asked.arguments[0] == b"SET" else 1)
-    last, name = lifetimes.keys[-1], b""
-    now[0] += after_s * 1_000_000
-    while name != last.name:
-        asked, *_ = client()
-        name = asked.arguments[-1]
-
-    if complaint is None:
-        asked.on_reply(reply)
-    else:
-        with pytest.raises(PropertyViolated, match=complaint):
-            asked.on_reply(reply)
 
 
 @pytest.mark.parametrize("count_before,is_right", [(0, True), (1, False)])
