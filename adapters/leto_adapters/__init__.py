@@ -20,7 +20,8 @@ The server, in reading order:
 Tools for operators:
 
 - `http`: the status page, health checks and metrics
-- `commands`: subcommands such as `leto status`; `importing` implements `leto import`
+- `commands`: subcommands such as `leto status`; `importing` implements `leto import`, and
+  `recovery` implements `leto recover`
 - `demo`: a local cluster of three nodes, started with `processes`
 
 Libraries for programs:

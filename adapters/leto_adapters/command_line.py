@@ -212,6 +212,7 @@ async def _serve(
         archiver = Archiver(archive, directory.path, lambda: server.status)
     observer = None if archiver is None else archiver.on_applied
     server: Server = Server(settings, rng, observer, process_use=process_use, clock=monotonic_us)
+    server.status.data_directory = str(directory.path.resolve())
     runtime = Runtime(server, directory, listeners, tls)
     signal_handler = SignalHandler(runtime)
     loop = asyncio.get_running_loop()

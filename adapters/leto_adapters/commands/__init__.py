@@ -4,19 +4,20 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 0 for success, 1 for failure, and 2 for invalid arguments.
 
 - `status` reports the health of every member of a cluster.
+- `recover` plans and performs any recovery (see `leto_adapters.recovery`).
 - `backup` saves all data to a file, and `restore` creates a new cluster from that file, or from
   a past moment (`point_in_time`, `histories`, `typed_times`).
 - `repair` creates a new cluster from the damaged data directories of stopped nodes.
 - `check` and `inspect` read an archive, or the data directory of a stopped node.
 - `import` copies data from Redis (see `leto_adapters.importing`), and `export` writes an RDB file.
 - `certs` creates TLS certificates.
-- `split` splits a shard, and `move` replaces a member.
+- `split` splits a shard, `move` replaces a member, and `remove` removes one.
+- `upgrade` raises the command level of all shards, and `send` sends any other command.
 
 They share `subcommand` (flags, error reporting and a blocking client), `shards` (discovery of
-shards and their leaders), `backup_file` (the backup format),
-`databases` (checks and exports of SQLite), `disk_backup` (backups of state
-machines on disk), `stored_node` (offline reading) and
-`new_node` (the directory of a new cluster).
+shards and their leaders), `backup_file` (the backup format), `databases` (checks and exports of
+SQLite), `disk_backup` (backups of state machines on disk), `stored_node` and `damaged_logs`
+(offline reading) and `new_node` (the directory of a new cluster).
 """
 
 from collections.abc import Mapping
@@ -24,11 +25,15 @@ from typing import Final
 
 COMMANDS: Final[Mapping[str, str]] = {
     "status": "Show the members of a cluster and their problems.",
+    "recover": "Find and follow the way back from a disaster that loses least.",
     "backup": "Write all data of a running cluster to a file.",
     "restore": "Create the first node of a new cluster from a backup, or by point-in-time recovery.",
     "repair": "Create the first node of a new cluster from the damaged directories of all voters.",
     "split": "Turn some members into a new shard, which owns half of the data.",
     "move": "Replace a member of a shard with a new node.",
+    "remove": "Remove a node from the cluster.",
+    "upgrade": "Enable the features of a new release in all shards; this rules out a rollback.",
+    "send": "Send one command to the cluster, and print the reply.",
     "import": "Copy all keys of a Redis server, or of its files, into a running cluster.",
     "export": "Write all keys of a running cluster to a dump.rdb, or a database to a SQLite file.",
     "check": "Check a backup, an archive, or the data directory of a stopped node.",

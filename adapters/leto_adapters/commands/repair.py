@@ -7,7 +7,7 @@ result when it starts, so this works for any state machine that the log and a sn
 import random
 import time
 from argparse import Namespace
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
@@ -32,16 +32,15 @@ from leto.wal import (
     DiskOperation,
     Recovered,
     Rename,
-    SnapshotReader,
     SyncDirectory,
     SyncFile,
     WriteAt,
     has_file,
     segment_name,
-    segment_number,
     snapshot_name,
 )
 from leto_adapters.commands import subcommand
+from leto_adapters.commands.damaged_logs import locate_intact_snapshots, scan_log
 from leto_adapters.commands.new_node import (
     NO_EPOCH_WARNING,
     add_new_node_flags,
@@ -52,7 +51,6 @@ from leto_adapters.commands.subcommand import Failed
 from leto_adapters.disk import Files
 
 _CHUNK_BYTES: Final = 1 << 20
-_SECTOR_BYTES: Final = 4096
 _UNFINISHED_LOG_NAME: Final = "repaired-log.partial"
 
 
@@ -91,7 +89,7 @@ def _repair_and_report(options: Namespace) -> int:
         descriptors = {path: locks.enter_context(open_stopped_directory(path)) for path in paths}
         try:
             scans = [_scan_directory(path) for path in paths]
-            directory_by_snapshot = _locate_intact_snapshots(paths, scans)
+            directory_by_snapshot = locate_intact_snapshots(paths, scans)
             merged_log = merge_logs(scans, list(directory_by_snapshot))
         except CannotSalvage as error:
             raise Failed(str(error)) from error
@@ -116,67 +114,12 @@ def _repair_and_report(options: Namespace) -> int:
 
 def _scan_directory(path: Path) -> LogScan:
     """Scan the log in a data directory, and print where it is damaged."""
-    numbers = [segment_number(file.name) for file in path.iterdir()]
-    segment_numbers = sorted([number for number in numbers if number is not None])
-    if not segment_numbers:
-        raise Failed(f"{path} contains no Raft log: remove it from the arguments")
-    scan = LogScan()
-    for number in segment_numbers:
-        scan.add_segment(number, _read_around_bad_sectors(path / segment_name(number)))
-    scan.finish()
+    scan = scan_log(path)
     owner_text = "unknown node" if scan.owner is None else f"node {scan.owner.name}"
     print(f"{path}: {owner_text}, {len(scan.entries)} intact entries")
     for position in scan.damaged_at:
         print(f"  {segment_name(position.segment)} is damaged at offset {position.offset}")
     return scan
-
-
-def _read_around_bad_sectors(path: Path) -> bytes:
-    """Return a file's content, with invalid bytes in place of sectors that cannot be read."""
-    with path.open("rb", buffering=0) as file:
-        try:
-            return file.readall()
-        except OSError:
-            size_bytes = path.stat().st_size
-        sectors: list[bytes] = []
-        for offset in range(0, size_bytes, _SECTOR_BYTES):
-            try:
-                file.seek(offset)
-                sectors.append(file.read(_SECTOR_BYTES))
-            except OSError:
-                sectors.append(b"\xff" * _SECTOR_BYTES)
-        return b"".join(sectors)
-
-
-def _locate_intact_snapshots(
-    paths: Sequence[Path], scans: Sequence[LogScan]
-) -> Mapping[SnapshotMark, Path]:
-    """Map each snapshot that a log mentions to a directory that has an intact copy, if any."""
-    directory_by_snapshot: dict[SnapshotMark, Path] = {}
-    for snapshot in dict.fromkeys([snapshot for scan in scans for snapshot in scan.snapshots]):
-        directory = next((path for path in paths if _has_intact_snapshot(path, snapshot)), None)
-        if directory is not None:
-            directory_by_snapshot[snapshot] = directory
-    return directory_by_snapshot
-
-
-def _has_intact_snapshot(directory: Path, snapshot: SnapshotMark) -> bool:
-    """Return whether the directory has a file with the snapshot's size and checksum.
-
-    A snapshot without a file needs none, unless it is a checkpoint of a state machine on disk.
-    `reader.step` is the next read to perform, and `feed` returns any corruption that it finds.
-    """
-    if not has_file(snapshot):
-        return not snapshot.is_checkpoint
-    reader = SnapshotReader(snapshot)
-    try:
-        with (directory / reader.file).open("rb") as file:
-            while reader.step is not None:
-                if reader.feed(file.read(reader.step.size_bytes)) is not None:
-                    return False
-    except OSError:
-        return False
-    return True
 
 
 def _check_for_loss(

@@ -119,12 +119,9 @@ def main(arguments: Sequence[str]) -> int:
     def print_status() -> int:
         """Print the status of all shards, and return a non-zero exit code if there are problems."""
         credentials = subcommand.load_credentials(options)
-        report = collect_report(options.target or options.address, credentials)
-        shard_reports = [
-            report,
-            *[_collect_shard_report(shard, credentials) for shard in report.other_shards],
-        ]
-        shard_reports.sort(key=lambda shard: parse_slot_range(shard.slots).start)
+        report, shard_reports = collect_shard_reports(
+            options.target or options.address, credentials
+        )
         merged_report = _merge_reports(report, shard_reports)
         print(
             json.dumps(report_to_json(merged_report, shard_reports), indent=2)
@@ -134,6 +131,19 @@ def main(arguments: Sequence[str]) -> int:
         return subcommand.EXIT_FAILURE if merged_report.problems else 0
 
     return subcommand.run("status", print_status)
+
+
+def collect_shard_reports(
+    addresses: Sequence[Address], credentials: Credentials
+) -> tuple[Report, list[Report]]:
+    """Return the report of the shard at `addresses`, and those of all shards in slot order.
+
+    Raises:
+        Failed: No node responds, or the seed is not in a cluster yet.
+    """
+    report = collect_report(addresses, credentials)
+    others = [_collect_shard_report(shard, credentials) for shard in report.other_shards]
+    return report, sorted([report, *others], key=lambda shard: parse_slot_range(shard.slots).start)
 
 
 def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Report:

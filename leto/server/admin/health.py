@@ -392,7 +392,7 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
     damaged_names = [
         member.name
         for member in cluster_view.raft.configuration.members
-        if server.repair_state.is_member_waiting(member.node_id, server.turn.now)
+        if member.node_id in server.repair_state.waiting_members
     ]
     if spare_voters is not None and spare_voters < 0 and damaged_names:
         down_names = [name for name in unreachable_names if name not in damaged_names]
@@ -565,14 +565,12 @@ def is_memory_full(server: ServerStatus) -> bool:
 
 
 def _expects_peers(server: ServerStatus, cluster_view: ClusterView) -> bool:
-    """Return whether this node has had peers, is a shard, or names other nodes in -join.
-
-    The first node of a restored cluster has never had peers.
-    """
+    """Return whether this node has had peers, has restored data, is a shard, or has -join."""
     return (
         cluster_view.storage.log.had_peers
         or bool(cluster_view.identity.known_shard_ids)
         or server.settings.join is not None
+        or (server.store is not None and server.store.is_recovered)
     )
 
 

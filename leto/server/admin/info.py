@@ -420,6 +420,7 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     """
     cluster_view = server.cluster_view
     yield "join", ",".join(server.settings.join_addresses)
+    yield "data_directory", server.data_directory.translate({ord("\r"): "_", ord("\n"): "_"})
     if cluster_view is None:
         yield "cluster_id", f"{0:016x}"
         yield "name", server.settings.name

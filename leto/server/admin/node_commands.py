@@ -105,6 +105,8 @@ _PSYNC_UNSUPPORTED: Final = ErrorReply(
     "NOMASTERLINK a redis-server cannot replicate from Leto; use `leto export` to copy the data"
 )
 
+_WAITING_MEMBER_TTL_US: Final = 5_000_000  # a damaged node repeats its request much more often
+
 _REPLICAOF_UNSUPPORTED: Final = ErrorReply(
     "ERR Leto cannot be a replica; to replicate from a redis-server, use `leto import --follow`"
 )
@@ -276,8 +278,16 @@ class NodeCommands:
     def _record_waiting_member(self, id_text: bytes) -> None:
         """Remember that a member asks for its replacement, so that health checks can name it."""
         raft, node_id = self._status.raft, NodeId(parse_hex_id(id_text) or 0)
-        if raft is not None and raft.configuration.member(node_id) is not None:
-            self._status.repair_state.requested_at[node_id] = self._timers.now
+        if raft is None or raft.configuration.member(node_id) is None:
+            return
+        waiting_members, now = self._status.repair_state.waiting_members, self._timers.now
+
+        def forget_unless_repeated() -> None:
+            if waiting_members.get(node_id) == now:
+                del waiting_members[node_id]
+
+        waiting_members[node_id] = now
+        self._timers.call_in(_WAITING_MEMBER_TTL_US, forget_unless_repeated)
 
     def _check_booted(self) -> ErrorReply | None:
         """Return a LOADING error while the node is booting, and None afterwards."""

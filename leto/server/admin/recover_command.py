@@ -123,7 +123,7 @@ class _Survey:
         self._newer_logs = {
             member.name: f"{member.name} waits for its repair, and may have newer entries"
             for member in self._lost_members
-            if repair_state.is_member_waiting(member.node_id, host.turn.now)
+            if member.node_id in repair_state.waiting_members
         }
 
     def start(self, leader_commands: LeaderCommands) -> None:

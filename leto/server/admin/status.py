@@ -66,6 +66,7 @@ class ServerStatus:
     last_backup_at_ms: int = 0
     archive_error: str | None = None  # why the archive cannot be written; the archiver sets it
     archive_damage: str | None = None  # the first damaged file that the archiver has found
+    data_directory: str = ""  # its path, if the I/O layer has one
     started_at: Micros | None = None
     # The key-value frontend sets the remaining fields.
     store: "KeyValueMachine | None" = None

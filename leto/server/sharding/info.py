@@ -79,6 +79,11 @@ class ShardInfo:
         swept_bucket_count = self._machine.stored_shard_map.swept_bucket_count
         yield "groups", 1 if shard_map is None else len(shard_map.shards)
         yield "slots", format_slot_range(self.own_slots)
+        if (cluster_view := self._status.cluster_view) is not None:
+            # After a start, the rest of the log may still contain a split.
+            yield "slots_are_current", int(cluster_view.has_replayed_log)
+        if (held := self._machine.stored_shard_map.held_slots) is not None:
+            yield "held_slots", format_slot_range(held.slots)
         if store_id := self._machine.stored_shard_map.store_id:
             yield "store_id", f"{store_id:016x}"
         yield "division_waits_for", ",".join(self._splitting_node_names)

@@ -24,7 +24,7 @@ from typing import Final, TypeAlias
 
 import attrs
 
-from leto.raft.types import EntryId, NodeId
+from leto.raft.types import NodeId
 from leto.salvage.scan import CannotSalvage, LogScan
 from leto.server.host.disk_queue import DiskJobs
 from leto.server.host.host import EXIT_BAD_DATA, Host
@@ -173,15 +173,14 @@ class Startup:
         """Ask the leader for a replacement, and examine the damaged log if that takes a while."""
         excluded_prefix = f"{EXCLUDED_PREFIX}{record.old_id:016x}-"
 
-        def store_last_intact_id(entry_id: EntryId | None) -> None:
-            self._state.last_intact_id = entry_id
+        def on_scanned(_result: None) -> None:
             self._is_scanning = False
             if self._after_scan is not None:
                 self._after_scan()
 
         def scan_log() -> None:
             self._is_scanning = True
-            self._host.disk_queue.submit_all(self._find_last_intact_id(), store_last_intact_id)
+            self._host.disk_queue.submit_all(self._scan_damaged_log(record), on_scanned)
 
         ReplaceRequest(
             self._host,
@@ -192,8 +191,8 @@ class Startup:
             on_waiting=scan_log,
         ).send()
 
-    def _find_last_intact_id(self) -> DiskJobs[EntryId | None]:
-        """Return the id of the newest entry that `leto repair` could get from the damaged log.
+    def _scan_damaged_log(self, record: RepairRecord) -> DiskJobs[None]:
+        """Record the newest entry that `leto repair` could get from the damaged log.
 
         An operator needs it to choose between that command and RAFT RECOVER.
         """
@@ -208,11 +207,14 @@ class Startup:
             try:
                 scan.add_segment(number, content)
             except CannotSalvage:
-                return None
+                return
             scan.finish()
             if scan.entries:
-                return max([*scan.entries, *[mark.last_included for mark in scan.snapshots]])
-        return None
+                snapshot_ids = [mark.last_included for mark in scan.snapshots]
+                self._state.last_intact_id = max([*scan.entries, *snapshot_ids])
+                # The segment's head names the former shard if the node has since left in a split.
+                self._state.last = attrs.evolve(record, cluster_id=ClusterId(scan.cluster_id))
+                return
 
     def _replace_log(self, record: RepairRecord, prefix: str, cluster_id: ClusterId) -> None:
         """Create an empty log for the new node id, now that the old id is no longer a member.

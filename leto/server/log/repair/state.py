@@ -26,8 +26,6 @@ DAMAGED_PREFIX: Final = "damaged-"
 EXCLUDED_PREFIX: Final = "excluded-"
 PARTIAL_RECORD_FILE: Final = "repair.partial"
 
-_REQUEST_LIFETIME_US: Final = 10_000_000  # a waiting node repeats its request much more often
-
 
 @attrs.frozen(kw_only=True)
 class RepairRecord:
@@ -74,7 +72,8 @@ class RepairState:
         is_rewriting: Whether the node is replacing damaged or deleted files from its memory.
         is_directory_deleted: Whether the data directory is gone, so that nothing can be stored.
         checked_at_ms: The Unix time at which this process last finished a check of all files.
-        requested_at: When each other member last asked this node to have it replaced.
+        waiting_members: The members that have recently asked this node to have them replaced,
+            with the time of their last request.
     """
 
     last: RepairRecord | None = None
@@ -84,12 +83,7 @@ class RepairState:
     is_rewriting: bool = False
     is_directory_deleted: bool = False
     checked_at_ms: int | None = None
-    requested_at: dict[NodeId, Micros] = attrs.field(factory=dict[NodeId, Micros])
-
-    def is_member_waiting(self, node_id: NodeId, now: Micros) -> bool:
-        """Return whether another member has recently asked to be replaced."""
-        requested_at = self.requested_at.get(node_id)
-        return requested_at is not None and now - requested_at < _REQUEST_LIFETIME_US
+    waiting_members: dict[NodeId, Micros] = attrs.field(factory=dict[NodeId, Micros])
 
     @property
     def count(self) -> int:

@@ -1,0 +1,325 @@
+"""`leto recover`: its arguments, and its dialogue with the operator.
+
+`leto_adapters.recovery` does the work.
+"""
+
+import json
+import os
+import shlex
+import socket
+import sys
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from leto.resp.quoting import escape_unprintable
+from leto.server.settings import InvalidSettings, Settings
+from leto_adapters.archive.folders import find_folders, format_time
+from leto_adapters.commands import subcommand
+from leto_adapters.commands.subcommand import Credentials, Failed
+from leto_adapters.commands.typed_times import parse_time
+from leto_adapters.option_values import WrongOption, read_secret
+from leto_adapters.options import read_options
+from leto_adapters.recovery import report, swap
+from leto_adapters.recovery.directories import has_log, read_owner_name
+from leto_adapters.recovery.nodes import Network
+from leto_adapters.recovery.observations import Request, Shard
+from leto_adapters.recovery.plan import Copy, Plan, Stop
+from leto_adapters.recovery.remedies import copy_path, join_names
+from leto_adapters.recovery.runner import Observer, Outcome, Runner
+from leto_adapters.recovery.sources import read_sources
+from leto_adapters.recovery.state_file import load_state
+
+EXIT_OPERATOR_NEEDED: Final = 3
+
+_EXIT_CODES: Final = {
+    Outcome.HEALTHY: 0,
+    Outcome.RECOVERED: 0,
+    Outcome.PLANNED: EXIT_OPERATOR_NEEDED,
+    Outcome.UNCONFIRMED: EXIT_OPERATOR_NEEDED,
+    Outcome.OPERATOR_STEPS: EXIT_OPERATOR_NEEDED,
+    Outcome.REFUSED: subcommand.EXIT_FAILURE,
+    Outcome.STUCK: subcommand.EXIT_FAILURE,
+}
+_DEFAULT_RAFTDIR: Final = "./"
+
+
+def main(
+    arguments: Sequence[str], new_network: Callable[[Credentials, str], Network] = Network
+) -> int:
+    """Run `leto recover`; return 0 if the cluster is whole, and 3 if the operator has to act."""
+    parser = _build_parser()
+    options = parser.parse_intermixed_args(arguments)
+    if options.set_aside is None and options.replace_with is not None:
+        parser.error("--replace-with needs --set-aside")
+    if options.set_aside is not None and options.dry_run:
+        parser.error("--set-aside has no dry run")
+    if options.set_aside is not None:
+        return subcommand.run("recover", lambda: _set_aside(options))
+    return subcommand.run("recover", lambda: _recover(options, arguments, new_network))
+
+
+def _build_parser() -> subcommand.Parser:
+    parser = subcommand.Parser("recover")
+    parser.add_argument(
+        "paths",
+        type=Path,
+        nargs="*",
+        metavar="PATH",
+        help="archives, backups, and data directories of stopped nodes; they are only read",
+    )
+    parser.add_argument(
+        "--before",
+        type=parse_time,
+        metavar="TIME",
+        help="return all shards to the state just before this time, such as 2026-01-31T14:03Z",
+    )
+    parser.add_switch("--dry-run", "show the plan, and change nothing")
+    parser.add_switch("--json", "print the result as JSON, and ask no questions")
+    parser.add_switch("--yes", "accept the plan and its losses without a question")
+    for flag, help_text in (
+        ("--stopped", "confirm that these nodes will never run again with their present data"),
+        ("--unreadable", "continue without the data directories of these nodes"),
+    ):
+        parser.add_argument(
+            flag, type=_parse_names, action="extend", default=[], metavar="NAMES", help=help_text
+        )
+    parser.add_argument(
+        "--node",
+        type=_parse_node,
+        action="append",
+        default=[],
+        metavar="NAME=DIR",
+        help="the data directory of a node on this host, whose files may be set aside and replaced;"
+        " needed only if neither --config nor the node itself has named it",
+    )
+    parser.add_argument(
+        "--state",
+        type=Path,
+        default=Path("leto-recover.json"),
+        metavar="FILE",
+        help="file that remembers the nodes until the recovery is complete (default %(default)s)",
+    )
+    parser.add_path(
+        "--set-aside",
+        "only move the files in a stopped node's data directory into a subdirectory",
+        metavar="DIR",
+    )
+    parser.add_path(
+        "--replace-with", "after --set-aside, move the files of this directory in", metavar="DIR"
+    )
+    subcommand.add_client_flags(parser)
+    return parser
+
+
+def _parse_names(text: str) -> list[str]:
+    return [name.strip() for name in text.split(",") if name.strip()]
+
+
+def _parse_node(text: str) -> tuple[str, Path]:
+    name, _, directory = text.partition("=")
+    if not directory:
+        raise ArgumentTypeError(f"{text!r} lacks a directory: write it as leto1=/var/lib/leto")
+    try:
+        return Settings(name=name).name, Path(directory).resolve()
+    except InvalidSettings as error:
+        raise ArgumentTypeError(str(error)) from error
+
+
+def _set_aside(options: Namespace) -> int:
+    """Serve `--set-aside`."""
+    path, replacement = options.set_aside, options.replace_with
+    if replacement is None:
+        set_aside = swap.swap(path) if path.exists() else None
+    elif replacement.resolve().parent != path.resolve() or not any(replacement.iterdir()):
+        raise Failed(f"{replacement} must be a subdirectory of {path}, with the new files")
+    else:
+        set_aside = swap.swap(path, replacement.replace)
+    print(
+        f"{path} had no files of a node"
+        if set_aside is None
+        else f"the old files are in {set_aside}"
+    )
+    return 0
+
+
+def _recover(
+    options: Namespace,
+    arguments: Sequence[str],
+    new_network: Callable[[Credentials, str], Network],
+) -> int:
+    """Run the recovery as far as possible, print the result, and return the exit code."""
+    console = _Console(options)
+    runner = Runner(
+        observer=_build_observer(options, new_network),
+        operator=console,
+        request=Request(
+            before_ms=options.before,
+            stopped_names=frozenset(options.stopped),
+            unreadable_names=frozenset(options.unreadable),
+        ),
+        state_path=options.state,
+        remembered=_load_remembered(options),
+    )
+    outcome = runner.run(is_dry_run=options.dry_run)
+    manual_steps = runner.manual_steps if outcome is Outcome.OPERATOR_STEPS else []
+    stopped_names = {*runner.request.stopped_names}
+    stopped_names.update([step.place.name for step in manual_steps if isinstance(step, Stop)])
+    next_command = ["leto", "recover", *arguments]
+    next_command += [copy_path(step.place) for step in manual_steps if isinstance(step, Copy)]
+    if added_names := stopped_names.difference(options.stopped):
+        next_command += ["--stopped", ",".join(sorted(added_names))]
+    if options.json:
+        result = {
+            "result": outcome.value,
+            **report.plan_to_json(runner.plan),
+            "accepted_losses": runner.accepted_losses,
+            "done": console.progress,
+            "operator_steps": [report.step_to_json(step) for step in manual_steps],
+            "next_command": next_command if manual_steps else None,
+            "error": runner.last_error or None,
+        }
+        print(json.dumps(result, indent=2))
+    elif manual_steps:
+        _print_lines(["", "Your next steps:", *report.format_instructions(manual_steps)])
+        _print_lines(["Then continue here:", f"    {shlex.join(next_command)}"])
+    else:
+        _print_lines(_conclude(outcome, runner))
+    return _EXIT_CODES[outcome]
+
+
+def _build_observer(
+    options: Namespace, new_network: Callable[[Credentials, str], Network]
+) -> Observer:
+    """Combine the flags with the settings of this host's node."""
+    credentials = subcommand.load_credentials(options)
+    try:
+        settings = read_options(
+            ["-config", options.config] if options.config else [], os.environ
+        ).values
+        secret = read_secret(settings, "secret")
+    except WrongOption as error:
+        raise Failed(str(error)) from error
+    paths = [path.resolve(strict=True) for path in options.paths]
+    directories = [path for path in paths if path.is_dir() and not find_folders(path)]
+    for path in directories:
+        if not (has_log(path) or swap.find_set_aside(path) or swap.is_interrupted(path)):
+            raise Failed(f"{path} is neither an archive nor the data directory of a node")
+    source_paths = [path for path in paths if path not in directories]
+    if settings["archive"] and Path(settings["archive"]).is_dir():
+        archive = Path(settings["archive"]).resolve()
+        source_paths += [archive] if find_folders(archive) else []
+    return Observer(
+        network=new_network(credentials, secret),
+        addresses=[str(address) for address in options.address],
+        directories=directories,
+        local_directories=_find_local_directories(options, settings),
+        sources=tuple(read_sources(list(dict.fromkeys(source_paths)), options.before)),
+    )
+
+
+def _find_local_directories(options: Namespace, settings: Mapping[str, str]) -> dict[str, Path]:
+    """Return the data directories that `--node` and the settings name, by node name."""
+    directories: dict[str, Path] = dict(options.node)
+    for name, path in directories.items():
+        if (owner := read_owner_name(path)) not in {"", name}:
+            raise Failed(f"{path} belongs to node {owner!r}, not to {name!r}")
+    path = Path(settings["raftdir"]).resolve()
+    if settings["raftdir"] != _DEFAULT_RAFTDIR and path not in directories.values():
+        # The example unit for systemd names the node after its host.
+        directories.setdefault(
+            read_owner_name(path) or settings["id"] or socket.gethostname(), path
+        )
+    return directories
+
+
+def _load_remembered(options: Namespace) -> tuple[Shard, ...]:
+    """Return the shards of an unfinished recovery. A new `--before` applies to all of them."""
+    state = load_state(options.state)
+    if state is None or state.before_ms == options.before:
+        return () if state is None else state.shards
+    if options.before is None and state.before_ms is not None:
+        raise Failed(
+            f"a recovery with --before {format_time(state.before_ms)} is unfinished: repeat that"
+            f" flag, or delete {options.state} to abandon it"
+        )
+    return tuple(
+        [attrs.evolve(shard, is_rolled_back=False, rebuild=None) for shard in state.shards]
+    )
+
+
+def _conclude(outcome: Outcome, runner: Runner) -> list[str]:
+    """Return the last lines of a run that leaves no steps to the operator."""
+    plan, stopped_names = runner.plan, runner.request.stopped_names
+    names = [name for name in plan.excluded_names if name not in stopped_names]
+    if outcome is Outcome.UNCONFIRMED and names:
+        return [
+            (
+                f"Nothing more was changed. Make sure that {join_names(names)} cannot run again with the"
+                f" present data, and repeat the command with --stopped {','.join(names)} --yes"
+            )
+        ]
+    if outcome is Outcome.STUCK:
+        reasons = [runner.last_error] if runner.last_error else plan.problems
+        return [f"This takes too long: {'; '.join(reasons)}. Repeat the command to continue"]
+    conclusions = {
+        Outcome.HEALTHY: "Nothing needs recovery: each shard has a leader and all its nodes.",
+        Outcome.RECOVERED: "The cluster has recovered. Check your data, and take a backup.",
+        Outcome.PLANNED: "This was a dry run, so nothing was changed.",
+        Outcome.UNCONFIRMED: "Nothing more was changed. To follow this plan, add --yes.",
+    }
+    return [conclusions[outcome]] if outcome in conclusions else []
+
+
+def _print_lines(lines: Iterable[str]) -> None:
+    for line in lines:
+        print(escape_unprintable(line), flush=True)
+
+
+@attrs.define
+class _Console:
+    """The operator at a terminal, or a script that has answered with flags."""
+
+    _options: Namespace
+    progress: list[str] = attrs.field(factory=list[str], init=False)
+
+    def show(self, plan: Plan) -> None:
+        """Print a plan, unless the result is to be JSON."""
+        if not self._options.json:
+            _print_lines(report.format_plan(plan))
+
+    def confirm(self, plan: Plan, unconfirmed_names: Sequence[str]) -> bool:
+        """Ask for the names and for consent, as far as the flags have not given them."""
+        can_ask = sys.stdin.isatty() and not self._options.json
+        if unconfirmed_names:
+            if not can_ask:
+                return False
+            answer = _prompt(
+                f"If {join_names(unconfirmed_names)} ever ran again with the present data, there"
+                " could be two clusters. Disable the service there, or unplug the machine.\nType the"
+                " names to confirm that these nodes stay off: "
+            )
+            if set(answer.replace(",", " ").split()) != set(unconfirmed_names):
+                return False
+        question = (
+            "Accept the losses, and follow this plan?" if plan.losses else "Follow this plan?"
+        )
+        return self._options.yes or (
+            can_ask and _prompt(f"{question} [y/N] ").lower() in {"y", "yes"}
+        )
+
+    def report(self, text: str) -> None:
+        """Print a line of progress, to stderr if the result is to be JSON."""
+        self.progress.append(text)
+        file = sys.stderr if self._options.json else sys.stdout
+        print(escape_unprintable(text), file=file, flush=True)
+
+
+def _prompt(question: str) -> str:
+    try:
+        return input(question).strip()
+    except EOFError:
+        return ""

@@ -1,0 +1,41 @@
+"""`leto remove`: remove a node from its shard."""
+
+from collections.abc import Sequence
+
+from leto_adapters.commands import subcommand
+from leto_adapters.commands.shards import LeaderFinder, NoSuchMember, RetryLater, retry_until_done
+from leto_adapters.commands.subcommand import Failed
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run `leto remove`; return 0 once the node is no longer a member."""
+    parser = subcommand.Parser("remove")
+    parser.add_argument("name", metavar="NAME", help="name of the node; it need not be running")
+    subcommand.add_client_flags(parser)
+    options = parser.parse_args(arguments)
+
+    def remove() -> int:
+        credentials = subcommand.load_credentials(options)
+        leaders = LeaderFinder(options.address, credentials)
+        try:
+            slots = leaders.find_for_member(options.name).slots
+        except RetryLater as error:
+            raise Failed(
+                f"the shard of {options.name} has no leader: leto recover shows what to do"
+            ) from error
+        retry_until_done(lambda: _leave(leaders, options.name))
+        print(
+            f"{options.name} no longer serves the slots {slots}. Remove it from -join on all nodes"
+        )
+        return 0
+
+    return subcommand.run("remove", remove)
+
+
+def _leave(leaders: LeaderFinder, name: str) -> None:
+    """Send LEAVE, unless an earlier attempt with an unknown outcome has succeeded."""
+    try:
+        leader = leaders.find_for_member(name)
+    except NoSuchMember:
+        return
+    leader.execute("LEAVE", name)

@@ -1,0 +1,19 @@
+"""`leto recover`: find the way back from a disaster that loses least, and follow it.
+
+The command repeats three things: it observes, makes a plan, and performs the plan's first step.
+So it needs no record of which steps are done, and an interrupted run can simply be repeated.
+
+These modules are pure:
+
+- `observations` has the facts from which a plan is made, and `plan` has its steps.
+- `shards` derives the cluster's shards and their nodes from the observations.
+- `remedies` chooses what to do about a shard without a leader, and `planner` makes the whole plan.
+- `report` formats a plan.
+
+These do the I/O:
+
+- `nodes` talks to running nodes, `directories` reads data directories, and `sources` reads
+  archives and backups. `swap` replaces the files in a data directory.
+- `state_file` remembers the nodes between two runs, since a stopped node cannot be asked.
+- `runner` has the loop.
+"""

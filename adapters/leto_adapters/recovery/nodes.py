@@ -1,0 +1,213 @@
+"""The running nodes: finding them, reading their INFO, and sending them commands."""
+
+import random
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+import attrs
+
+from leto.raft.types import EntryId
+from leto.resp import ErrorReply, Reply
+from leto.server.addresses import parse_address
+from leto.server.host.randomness import SecureRandom
+from leto.server.host.secret import ClusterSecret
+from leto.server.log.errors import LOADING_AWAITS_REPAIR
+from leto.server.settings import Settings
+from leto_adapters.commands.shards import (
+    ALL_SLOTS,
+    InfoFields,
+    numbered_fields,
+    parse_join_addresses,
+    parse_member_fields,
+    parse_other_shards,
+    parse_slot_range,
+)
+from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable, parse_info
+from leto_adapters.recovery.observations import Node, NodeState, RunningNode, Shard
+
+_INFO_TIMEOUT_S: Final = 3.0
+_PARALLEL_REQUESTS_MAX: Final = 16
+
+
+@attrs.frozen
+class Network:
+    """The connections to the nodes, and the passing of time.
+
+    Args:
+        credentials: The operator's login.
+        secret: The cluster's secret, or empty. It opens the nodes that do not know the password:
+            damaged ones, and those that were restored from a time with another password.
+    """
+
+    _credentials: Credentials
+    _secret: str = ""
+
+    def execute(self, address: str, args: Sequence[str], timeout_s: float) -> Reply:
+        """Send one command, and return its reply or that of the rejected login.
+
+        Raises:
+            Failed: The node does not answer, or is not a Leto node.
+        """
+        parsed_address, credentials = parse_address(address), self._credentials
+        if parsed_address is None:
+            raise Unreachable(f"{address!r} is not an address")
+        with Client(parsed_address, Credentials(tls=credentials.tls), timeout_s) as client:
+            if credentials.password:
+                reply = client.execute(
+                    "AUTH", *filter(None, (credentials.user, credentials.password))
+                )
+                if isinstance(reply, ErrorReply) and not self._prove_secret(client):
+                    return reply
+            return client.execute(*args)
+
+    def fetch_infos(self, addresses: Sequence[str]) -> list[Reply]:
+        """Return each node's reply to INFO, or None if it does not answer."""
+
+        def fetch(address: str) -> Reply:
+            try:
+                return self.execute(address, ("INFO",), _INFO_TIMEOUT_S)
+            except Unreachable:
+                return None
+            except Failed as error:
+                return ErrorReply(str(error))
+
+        with ThreadPoolExecutor(_PARALLEL_REQUESTS_MAX) as threads:
+            return list(threads.map(fetch, addresses))
+
+    def sleep(self, seconds: float) -> None:
+        """Let time pass."""
+        time.sleep(seconds)
+
+    def _prove_secret(self, client: Client) -> bool:
+        """Log in as nodes do, and return whether that has succeeded."""
+        if not self._secret:
+            return False
+        settings = Settings(name="recover", secret=self._secret)
+        exchange = ClusterSecret(settings, SecureRandom(random.SystemRandom())).auth_exchange()
+        request = next(exchange)
+        try:
+            while True:
+                request = exchange.send(client.execute(*request))
+        except StopIteration as stop:
+            return stop.value is None
+
+
+def find_running_nodes(
+    network: Network, addresses: Iterable[str], known_nodes: Iterable[Node]
+) -> tuple[RunningNode, ...]:
+    """Ask the nodes at `addresses`, the known nodes, and all nodes that any of them names."""
+    name_by_address = {node.address: node.name for node in known_nodes if node.address}
+    pending = list(dict.fromkeys([*addresses, *name_by_address]))
+    visited = set(pending)
+    nodes: list[RunningNode] = []
+    while pending:
+        replies = list(zip(pending, network.fetch_infos(pending), strict=True))
+        pending = []
+        for address, reply in replies:
+            if reply is None:
+                continue
+            info = parse_info(reply)
+            nodes.append(_parse_node(address, info) if info else _parse_rejection(address, reply))
+            for name, other_address in _named_addresses(info):
+                if name:
+                    name_by_address.setdefault(other_address, name)
+                if other_address not in visited:
+                    visited.add(other_address)
+                    pending.append(other_address)
+    # A node may have answered at several addresses.
+    unique: dict[tuple[str, int], RunningNode] = {}
+    for node in nodes:
+        name = node.name or name_by_address.get(node.address, "")
+        unique.setdefault((name or node.address, node.node_id), attrs.evolve(node, name=name))
+    return tuple(unique.values())
+
+
+def _named_addresses(info: InfoFields) -> Iterator[tuple[str, str]]:
+    """Yield the client addresses in a node's INFO, each with its node's name if that is given."""
+    for name, fields in parse_member_fields(info).items():
+        if fields.get("client_address"):
+            yield name, fields["client_address"]
+    for shard in parse_other_shards(info):
+        yield from [(name, str(address)) for name, address in shard.nodes.items()]
+    yield from [("", str(address)) for address in parse_join_addresses(info)]
+
+
+def _parse_rejection(address: str, reply: Reply) -> RunningNode:
+    """Describe a node that has not answered INFO with its fields."""
+    message = reply.message if isinstance(reply, ErrorReply) else "it is not a Leto node"
+    if reply == LOADING_AWAITS_REPAIR:
+        state = NodeState.DAMAGED
+    elif message.startswith("LOADING"):
+        state = NodeState.STARTING
+    else:
+        state, message = NodeState.DENIED, f"{message}; see --config and --password-file"
+    return RunningNode(address=address, name="", state=state, problems=(message,))
+
+
+def _parse_node(address: str, info: InfoFields) -> RunningNode:
+    """Describe a node by its INFO."""
+    state = _parse_state(info)
+    id_prefix = "damaged_" if state is NodeState.DAMAGED else ""
+    # An older release does not say whether it has applied its log, but with a leader it soon has.
+    has_applied = info.get("slots_are_current", "1" if info.get("leader") else "0") == "1"
+    knows_slots = has_applied and state is NodeState.INTACT
+    slots_text = info.get("held_slots", info.get("slots", ALL_SLOTS))
+    return RunningNode(
+        address=address,
+        name=info.get("name", ""),
+        state=state,
+        node_id=int(info.get(f"{id_prefix}node_id", "0"), 16),
+        cluster_id=int(info.get(f"{id_prefix}cluster_id", "0"), 16),
+        directory=info.get("data_directory", ""),
+        leader=info.get("leader", ""),
+        term=int(info.get("term", 0)),
+        last_id=EntryId(int(info["last_log_term"]), int(info["last_log_index"]))
+        if "last_log_index" in info
+        else None,
+        members=tuple(
+            [
+                Node(
+                    name=name,
+                    node_id=int(fields["id"], 16),
+                    role=fields["role"],
+                    address=fields.get("client_address", ""),
+                )
+                for name, fields in sorted(parse_member_fields(info).items())
+            ]
+        ),
+        slots=parse_slot_range(slots_text) if knows_slots else None,
+        other_shards=_parse_other_shards(info) if knows_slots else (),
+        is_held="held" in info,
+        rejects_writes="refuses writes" in info.get("two_clusters", ""),
+        problems=tuple(numbered_fields(info, "problem")),
+    )
+
+
+def _parse_state(info: InfoFields) -> NodeState:
+    if info.get("repair_state") == "replacing":
+        return NodeState.DAMAGED
+    if "node_id" not in info or info.get("loading") == "1":
+        return NodeState.STARTING
+    return NodeState.INTACT if "member0" in info else NodeState.EMPTY
+
+
+def _parse_other_shards(info: InfoFields) -> tuple[Shard, ...]:
+    """Return the other shards in a node's INFO. One without nodes has no meaningful id."""
+    return tuple(
+        [
+            Shard(
+                shard_id=int(shard.shard_id, 16) if shard.nodes else 0,
+                slots=parse_slot_range(shard.slots),
+                nodes=tuple(
+                    [
+                        Node(name=name, address=str(address))
+                        for name, address in sorted(shard.nodes.items(), key=lambda item: item[0])
+                    ]
+                ),
+            )
+            for shard in parse_other_shards(info)
+            if shard.slots
+        ]
+    )

@@ -1,0 +1,182 @@
+"""A recovery plan and its steps."""
+
+from enum import IntEnum
+from typing import ClassVar, TypeAlias
+
+import attrs
+
+from leto_adapters.recovery.observations import Shard
+
+
+class Phase(IntEnum):
+    """The order of the steps of all shards. A step waits for all steps of earlier phases."""
+
+    RESUME = 0
+    FORCE = 1
+    STOP = 2
+    COPY = 3
+    REBUILD = 4
+    START = 5
+    ELECT = 6
+    CONNECT = 7
+    STOP_OUTDATED = 8
+    SET_ASIDE = 9
+    REJOIN = 10
+    CATCH_UP = 11
+
+
+@attrs.frozen(kw_only=True)
+class Place:
+    """A node's data directory.
+
+    Attributes:
+        name: The node's name.
+        address: The node's client address, or empty if that is unknown.
+        directory: The path on the node's host.
+        is_local: Whether that is this host, so that `leto recover` can change the directory.
+    """
+
+    name: str
+    address: str
+    directory: str
+    is_local: bool
+
+
+@attrs.frozen
+class ResumeSwap:
+    """Finish moving the files in a local data directory, after an interruption."""
+
+    phase: ClassVar = Phase.RESUME
+    directory: str
+
+
+@attrs.frozen
+class Force:
+    """Send RAFT RECOVER to a survivor."""
+
+    phase: ClassVar = Phase.FORCE
+    survivor: Place
+    lost_names: tuple[str, ...]
+    accepts_loss: bool  # a damaged node may have newer entries, which are of no use
+
+
+@attrs.frozen
+class Stop:
+    """Have the operator stop a node."""
+
+    place: Place
+    phase: Phase = Phase.STOP
+
+
+@attrs.frozen
+class Copy:
+    """Have the operator copy a stopped node's data directory to this host."""
+
+    phase: ClassVar = Phase.COPY
+    place: Place
+
+
+@attrs.frozen
+class Rebuild:
+    """Create the first node of a shard with `leto restore` or `leto repair`.
+
+    Attributes:
+        place: The node. Its old files are set aside.
+        command: The name of the subcommand.
+        arguments: Its arguments, apart from the node's directory and name.
+    """
+
+    phase: ClassVar = Phase.REBUILD
+    place: Place
+    command: str
+    arguments: tuple[str, ...]
+
+
+@attrs.frozen
+class Start:
+    """Have the operator start a node. If `join_address` is set, the node joins as a new one."""
+
+    place: Place
+    phase: Phase = Phase.START
+    join_address: str = ""
+
+
+@attrs.frozen
+class Connect:
+    """Send RAFT MEET to a rebuilt shard, or RAFT SERVE if `other_address` is empty."""
+
+    phase: ClassVar = Phase.CONNECT
+    leader: Place
+    other_address: str
+
+
+@attrs.frozen
+class SetAside:
+    """Move the files of a node that is no longer a member into a subdirectory."""
+
+    phase: ClassVar = Phase.SET_ASIDE
+    place: Place
+
+
+@attrs.frozen
+class Wait:
+    """Wait for something that the nodes do by themselves."""
+
+    event: str
+    phase: Phase = Phase.CATCH_UP
+
+
+Step: TypeAlias = ResumeSwap | Force | Stop | Copy | Rebuild | Start | Connect | SetAside | Wait
+
+
+def is_manual(step: Step) -> bool:
+    """Return whether the operator must perform the step."""
+    if isinstance(step, Rebuild | SetAside):
+        return not step.place.is_local
+    return isinstance(step, Stop | Copy | Start)
+
+
+def needs_confirmation(step: Step) -> bool:
+    """Return whether the step changes a node's data or membership."""
+    return isinstance(step, Force | Rebuild | Connect | SetAside)
+
+
+@attrs.frozen(kw_only=True)
+class Plan:
+    """What is wrong, and what to do about it. An empty plan means that nothing needs recovery.
+
+    Attributes:
+        problems: What is wrong.
+        steps: What to do, in order.
+        losses: What the steps lose or may lose. If it is empty, every acknowledged write is kept.
+        notes: What could not be found out, and what would lose less.
+        needs: What the operator must provide before a plan can be made for some shard.
+        excluded_names: The nodes that do not answer, and must stay stopped if the plan is followed.
+        shards: The shards to remember if the plan is followed.
+    """
+
+    problems: tuple[str, ...] = ()
+    steps: tuple[Step, ...] = ()
+    losses: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+    needs: tuple[str, ...] = ()
+    excluded_names: tuple[str, ...] = ()
+    shards: tuple[Shard, ...] = ()
+
+    @property
+    def next_steps(self) -> tuple[Step, ...]:
+        """The steps that can be performed now."""
+        return tuple([step for step in self.steps if step.phase == self.steps[0].phase])
+
+    def __add__(self, other: "Plan") -> "Plan":
+        """Combine two plans, and order their steps by phase."""
+        steps = dict.fromkeys([*self.steps, *other.steps])
+        return Plan(
+            problems=self.problems + other.problems,
+            steps=tuple(sorted(steps, key=lambda step: step.phase)),
+            losses=self.losses + other.losses,
+            notes=self.notes + other.notes,
+            needs=self.needs + other.needs,
+            excluded_names=tuple(sorted({*self.excluded_names, *other.excluded_names})),
+            shards=self.shards + other.shards,
+        )

@@ -1,0 +1,491 @@
+"""The choice of a remedy for one shard that has no leader, or must return to a past moment.
+
+If a majority of the voters is intact, starting it loses nothing. Otherwise the remedy is the one
+whose log is most up to date (§3.6.1), because such a log has every committed entry of the others:
+
+    force     the running intact nodes continue without the others (RAFT RECOVER)
+    repair    the logs of all stopped nodes are merged (`leto repair`)
+    restore   an archive or a backup is loaded (`leto restore`)
+
+If they are equal, the earlier one in this list wins, since it is less work. How far a repair gets
+is known only after the nodes have been stopped, so until then the plan assumes the best.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import attrs
+
+from leto.kv.sharding.slots import format_slot_range
+from leto.raft.types import EntryId
+from leto_adapters.archive.folders import format_time
+from leto_adapters.recovery.observations import (
+    EVERY_SLOT,
+    Merge,
+    Node,
+    NodeState,
+    Observations,
+    PendingRebuild,
+    Request,
+    RunningNode,
+    Shard,
+    Source,
+)
+from leto_adapters.recovery.plan import Copy, Force, Phase, Place, Plan, Rebuild, Start, Stop, Wait
+
+DEFAULT_DIRECTORY: Final = "/var/lib/leto"
+
+_NO_ENTRY: Final = EntryId(0, 0)
+_ANY_ENTRY: Final = EntryId(1 << 63, 1 << 63)
+
+
+def place_of(node: Node, observations: Observations) -> Place:
+    """Return where a node's data directory is."""
+    local_directory = observations.local_directories.get(node.name)
+    return Place(
+        name=node.name,
+        address=node.address,
+        directory=local_directory or node.directory or DEFAULT_DIRECTORY,
+        is_local=local_directory is not None,
+    )
+
+
+def join_names(names: Iterable[str]) -> str:
+    """Return a list of names as a phrase, such as `a1, a2 and a3`."""
+    *others, last = sorted(names)
+    return f"{', '.join(others)} and {last}" if others else last
+
+
+@attrs.frozen
+class Remedies:
+    """The planner for one shard.
+
+    Args:
+        shard: The shard to plan for.
+        all_shards: All shards of the cluster.
+        observations: The observations.
+        request: The operator's request.
+    """
+
+    _shard: Shard
+    _all_shards: Sequence[Shard]
+    _observations: Observations
+    _request: Request
+
+    # --- the choice ------------------------------------------------------------------------
+
+    def plan_without_leader(self) -> Plan:
+        """Return the plan that gives the shard a leader, and loses least."""
+        problems = (f"{self._shard.label} has no leader", *self._describe_nodes())
+        plan = self._continue_rebuild() or self._plan_election() or self._plan_with_loss()
+        return Plan(problems=problems) + plan
+
+    def plan_rollback(self) -> Plan:
+        """Return the plan that takes the shard back to the moment of `--before`."""
+        before_ms, label = self._request.before_ms, self._shard.label
+        assert before_ms is not None, "only `--before` asks for a rollback"
+        if (plan := self._continue_rebuild()) is not None:
+            return plan
+        source = self._find_source()
+        logs = [
+            node
+            for node in self._observations.stored_nodes_of(self._shard.shard_id)
+            if not node.is_damaged
+        ]
+        if logs and not (source and source.reaches_cutoff):
+            backups = [other.path for other in self._observations.sources if other.is_backup]
+            arguments = (logs[0].path, *dict.fromkeys(backups), "--before", format_time(before_ms))
+            loss = f"all writes to {label} since {format_time(before_ms)} are lost"
+            return self._rebuild("restore", (*arguments, *self._slots_flag(None)), 0, [loss])
+        if source is not None:
+            return self._restore(source)
+        return self._refuse(
+            f"nothing has the data of {label} from before {format_time(before_ms)}: pass the path"
+            " of an archive or a backup. If there is no archive, stop one follower at once, and"
+            " pass its data directory"
+        )
+
+    def _continue_rebuild(self) -> Plan | None:
+        """Return the plan to start the shard's first node, if that has already been created."""
+        rebuild = self._shard.rebuild
+        for node in self._shard.nodes if rebuild is not None else ():
+            running, files = (
+                self._observations.running_named(node.name),
+                self._observations.files_of(node.name),
+            )
+            if running is not None and running.state is NodeState.STARTING:
+                return self._keep(Wait(f"{node.name} has loaded its data", Phase.START))
+            if rebuild and files and files.members and files.cluster_id not in rebuild.existing_ids:
+                return self._keep(Start(self._place(node)))
+        return None
+
+    def _plan_election(self) -> Plan | None:
+        """Return a plan without any loss, if an intact majority can elect a leader."""
+        voters, stopped_names = self._shard.voters, self._request.stopped_names
+        for node in self._shard.nodes:
+            running = self._observations.running_named(node.name)
+            if running is not None and running.state is NodeState.STARTING:
+                return self._keep(Wait(f"{node.name} has loaded its data", Phase.ELECT))
+        running_ids = {node.node_id for node in self._survivors}
+        stored_ids = {
+            node.node_id
+            for node in self._observations.stored_nodes_of(self._shard.shard_id)
+            if not (node.is_damaged or node.is_set_aside or node.name in stopped_names)
+        }
+        running_voters = [node for node in voters if node.node_id in running_ids]
+        startable = [
+            node for node in self._silent_nodes if node in voters and node.node_id in stored_ids
+        ]
+        if 2 * len(running_voters) > len(voters):
+            names = join_names([node.name for node in running_voters])
+            return self._keep(Wait(f"a leader is elected among {names}", Phase.ELECT))
+        if 2 * (len(running_voters) + len(startable)) > len(voters):
+            return self._keep(*[Start(self._place(node)) for node in startable])
+        return None
+
+    def _plan_with_loss(self) -> Plan:
+        """Choose between a forced recovery, a repair and a restore."""
+        survivor = next(iter(self._survivors), None)
+        survivor_id = (survivor and survivor.last_id) or _NO_ENTRY
+        repair_id, source = self._best_repair_result, self._find_source()
+        stopped_id, stopped_node = self._best_stopped_node
+        best_id = max(survivor_id, repair_id, stopped_id)
+        if source is not None and self._is_newer(source, best_id):
+            return self._restore(source)
+        if survivor is not None and survivor_id == best_id:
+            return self._force(survivor)
+        if repair_id == best_id != _NO_ENTRY:
+            return self._repair()
+        if stopped_node is not None:  # the logs cannot be merged, but this one can be used
+            shard = attrs.evolve(self._shard, repair_limit=repair_id)
+            return Plan(steps=(Start(self._place(stopped_node)),), shards=(shard,))
+        return self._refuse(self._describe_missing_data())
+
+    def _is_newer(self, source: Source, entry_id: EntryId) -> bool:
+        """Return whether a source has more of this shard's committed entries than such a log."""
+        if source.cluster_id != self._shard.shard_id:
+            return entry_id == _NO_ENTRY
+        return source.last_id.index > entry_id.index or source.last_id > entry_id
+
+    # --- what there is -----------------------------------------------------------------------
+
+    @property
+    def _survivors(self) -> list[RunningNode]:
+        """The intact running members, with the most up-to-date log first."""
+        ids = {node.node_id for node in self._shard.nodes if node.role}
+        return [
+            node
+            for node in self._observations.intact_nodes_of(self._shard.shard_id)
+            # The newest log may end with its own node's removal, which need not be committed.
+            if node.node_id in ids or node.last_id == self._shard.known_up_to
+        ]
+
+    @property
+    def _silent_nodes(self) -> list[Node]:
+        """The members that do not answer."""
+        return [
+            node
+            for node in self._shard.nodes
+            if node.role and self._observations.running_named(node.name) is None
+        ]
+
+    @property
+    def _unread_nodes(self) -> list[Node]:
+        """The nodes that have a log which a repair needs, and which has not been read yet."""
+        read_names = {
+            node.name for node in self._observations.stored_nodes_of(self._shard.shard_id)
+        }
+        return [
+            node
+            for node in self._shard.nodes
+            if node.has_log
+            and node.name not in read_names | self._request.unreadable_names
+            # A local directory is read as soon as its node has stopped.
+            and not (node in self._silent_nodes and self._place(node).is_local)
+        ]
+
+    @property
+    def _merge(self) -> Merge:
+        return self._observations.merges.get(self._shard.shard_id, Merge())
+
+    @property
+    def _best_repair_result(self) -> EntryId:
+        """The last entry that a repair can keep at best."""
+        if not self._unread_nodes:
+            return self._merge.last_id
+        stored = self._observations.stored_nodes_of(self._shard.shard_id)
+        best_id = max(
+            [
+                *[node.last_id or _ANY_ENTRY for node in self._unread_nodes],
+                *[node.last_id for node in stored],
+            ]
+        )
+        return min(best_id, self._shard.repair_limit or _ANY_ENTRY)
+
+    @property
+    def _best_stopped_node(self) -> tuple[EntryId, Node | None]:
+        """The last entry and the node of the best intact directory whose node can be started."""
+        for stored in self._observations.stored_nodes_of(self._shard.shard_id):
+            node = next((n for n in self._silent_nodes if n.node_id == stored.node_id), None)
+            if node is not None and not (stored.is_damaged or stored.is_set_aside):
+                return stored.last_id, node
+        return _NO_ENTRY, None
+
+    def _find_source(self) -> Source | None:
+        """Return the archive folder or backup with the newest wanted state of the shard's slots."""
+        shard, sources = self._shard, self._observations.sources
+        known_ids = {
+            known_id
+            for other in self._all_shards
+            for known_id in (other.shard_id, *other.former_ids)
+        }
+        known_ids |= {source.store_id for source in sources if source.cluster_id in known_ids}
+        known_ids.discard(0)
+
+        def has_slots(source: Source) -> bool:
+            if not shard.slots:
+                return source.cluster_id == shard.shard_id
+            return shard.slots[0] in source.slots and shard.slots[-1] in source.slots
+
+        def rank(source: Source) -> tuple[bool, bool, bool, int, int]:
+            is_related = not known_ids.isdisjoint((source.cluster_id, source.store_id))
+            is_own = source.cluster_id == shard.shard_id
+            index = source.last_id.index if is_own else 0
+            return is_related, source.reaches_cutoff, is_own, index, source.unix_ms
+
+        return max(filter(has_slots, sources), key=rank, default=None)
+
+    # --- the remedies ------------------------------------------------------------------------
+
+    def _force(self, survivor: RunningNode) -> Plan:
+        """Return the plan to continue with the running intact nodes."""
+        surviving_ids = {node.node_id for node in self._survivors}
+        lost = [node for node in survivor.members if node.node_id not in surviving_ids]
+        lost_names = tuple(sorted([node.name for node in lost]))
+        first = Node(name=survivor.name, address=survivor.address, directory=survivor.directory)
+        accepts_loss = any(self._observations.running_named(name) for name in lost_names)
+        if not lost:
+            return self._keep(Wait(f"{survivor.name} has a leader", Phase.ELECT))
+        return Plan(
+            steps=(Force(self._place(first), lost_names, accepts_loss),),
+            losses=(
+                (
+                    f"{self._shard.label} keeps the log of {survivor.name}, up to entry"
+                    f" {(survivor.last_id or _NO_ENTRY).index}. Later writes that only"
+                    f" {join_names(lost_names)} had are lost, if there are any"
+                ),
+            ),
+            notes=self._describe_silent_nodes(),
+            excluded_names=tuple([node.name for node in self._silent_nodes]),
+            shards=(attrs.evolve(self._shard, keeps_nodes=True),),
+        )
+
+    def _repair(self) -> Plan:
+        """Return the plan to merge the logs of all nodes, after those have been stopped."""
+        shard, merge, unread = self._shard, self._merge, self._unread_nodes
+        stored = self._observations.stored_nodes_of(shard.shard_id)
+        copies = [Copy(place) for node in unread if not (place := self._place(node)).is_local]
+        paths = [node.path for node in stored]
+        paths += [place.directory for node in unread if (place := self._place(node)).is_local]
+        paths += [copy_path(copy.place) for copy in copies]
+        complete_ids = {node.node_id for node in stored if node.has_complete_end}
+        unknown = [
+            node.name
+            for node in shard.voters
+            if node.node_id not in complete_ids and node not in unread
+        ]
+        losses: list[str] = []
+        if merge.lost_up_to and not unread:
+            losses.append(
+                f"the entries {merge.last_id.index + 1} to {merge.lost_up_to} of {shard.label} are"
+                " lost, because no directory has the first of them"
+            )
+        if 2 * len(unknown) >= len(shard.voters):
+            losses.append(
+                f"the end of the log of {join_names(unknown)} cannot be read, so the last writes to"
+                f" {shard.label} may be lost"
+            )
+        index = 0 if unread else merge.last_id.index
+        plan = self._rebuild("repair", (*paths, "--accept-loss"), index, losses)
+        if unread:
+            note = (
+                "whether the repair loses anything is known only when all directories have been"
+                " read; the plan is shown again before it changes anything"
+            )
+            plan += Plan(steps=tuple(copies), notes=(note,))
+        return plan
+
+    def _restore(self, source: Source) -> Plan:
+        """Return the plan to restore the shard from an archive folder or a backup."""
+        before_ms, label = self._request.before_ms, self._shard.label
+        arguments = [source.path, *self._slots_flag(source)]
+        if source.reaches_cutoff and before_ms is not None:
+            arguments += ["--before", format_time(before_ms)]
+            loss = f"all writes to {label} since {format_time(before_ms)} are lost"
+        else:
+            if before_ms is not None and not source.is_backup:
+                arguments += ["--before-index", str(source.last_id.index + 1)]
+            end_text = ", where it is damaged" if source.has_lost_end else ""
+            loss = (
+                f"{label} returns to {format_time(source.unix_ms)}, the end of {source.path}"
+                f"{end_text}. Later writes are lost, if there are any"
+            )
+        if source.has_lost_end:
+            arguments.append("--accept-loss")
+        plan = self._rebuild("restore", tuple(arguments), source.last_id.index, [loss])
+        if self._shard.shard_id not in {0, source.cluster_id}:
+            note = f"{source.path} is from before a split or a restore, or from another cluster"
+            plan += Plan(notes=(note,))
+        return plan
+
+    def _slots_flag(self, source: Source | None) -> tuple[str, ...]:
+        """Return the flag that makes a restored shard wait until it has met the other shards."""
+        slots = self._shard.slots or (source and source.slots)
+        return ("--slots", format_slot_range(slots)) if slots and slots != EVERY_SLOT else ()
+
+    def _rebuild(
+        self, command: str, arguments: tuple[str, ...], index: int, losses: Sequence[str]
+    ) -> Plan:
+        """Return the plan to stop the shard's nodes, and to create and start a new first node."""
+        shard, observations = self._shard, self._observations
+        first = self._choose_first_node()
+        if first is None:
+            return self._refuse(
+                f"no node of {shard.label} is known: name its first node and that node's data"
+                " directory with --node NAME=DIR"
+            )
+        nodes = shard.nodes if first in shard.nodes else (*shard.nodes, first)
+        stops = [
+            Stop(self._place(node))
+            for node in nodes
+            if (running := observations.running_named(node.name)) is not None
+            and (running.state is not NodeState.EMPTY or node == first)
+        ]
+        stops += [  # a removed node would make the new first node reject writes
+            Stop(self._place(Node(name=running.name, address=running.address)))
+            for running in observations.intact_nodes_of(shard.shard_id)
+            if running.name not in shard.names
+        ]
+        existing_ids = {node.cluster_id for node in observations.running}
+        existing_ids |= {node.cluster_id for node in observations.stored}
+        if shard.rebuild is not None:
+            existing_ids.update(shard.rebuild.existing_ids)
+        rebuild = PendingRebuild(
+            index=index, existing_ids=tuple(sorted({*existing_ids, shard.shard_id}))
+        )
+        place = self._place(first)
+        start = Start(place, Phase.START if place.is_local else Phase.REBUILD)
+        return Plan(
+            steps=(*stops, Rebuild(place, command, arguments), start),
+            losses=tuple(losses),
+            notes=self._describe_silent_nodes() if self._request.before_ms is None else (),
+            excluded_names=tuple([node.name for node in self._silent_nodes]),
+            shards=(attrs.evolve(shard, nodes=nodes, rebuild=rebuild),),
+        )
+
+    def _choose_first_node(self) -> Node | None:
+        """Return the node to rebuild: preferably on this host, or else one whose host is up."""
+        taken_names = {name for shard in self._all_shards for name in shard.names}
+        unassigned = [
+            Node(name=name, role="")
+            for name in sorted(self._observations.local_directories)
+            if name not in taken_names
+            and self._observations.running_named(name) is None
+            and self._observations.files_of(name) is None
+        ]
+        # Several shards must not take the same new node.
+        waiting = [
+            shard
+            for shard in self._all_shards
+            if self._observations.leader_of(shard.shard_id) is None
+            and self._observations.local_directories.keys().isdisjoint(shard.names)
+        ]
+        position = waiting.index(self._shard) if self._shard in waiting else len(unassigned)
+        return min(
+            [*self._shard.nodes, *unassigned[position : position + 1]],
+            key=lambda node: (
+                not self._place(node).is_local,
+                not node.directory,
+                node not in self._shard.voters,
+            ),
+            default=None,
+        )
+
+    # --- helpers -----------------------------------------------------------------------------
+
+    def _place(self, node: Node) -> Place:
+        return place_of(node, self._observations)
+
+    def _keep(self, *steps: Start | Wait) -> Plan:
+        """Return a plan of steps that change nothing that must be remembered."""
+        return Plan(steps=steps, shards=(self._shard,))
+
+    def _refuse(self, need: str) -> Plan:
+        return Plan(needs=(need,), shards=(self._shard,))
+
+    def _describe_nodes(self) -> list[str]:
+        """Return a line about each member of the shard."""
+        stored = {
+            node.name: node for node in self._observations.stored_nodes_of(self._shard.shard_id)
+        }
+        lines: list[str] = []
+        for node in self._shard.nodes:
+            running, files = self._observations.running_named(node.name), stored.get(node.name)
+            if running is not None:
+                has_end = running.last_id is not None and running.state is not NodeState.EMPTY
+                end = (
+                    f", with a log up to entry {running.last_id.index}"
+                    if running.last_id and has_end
+                    else ""
+                )
+                lines.append(f"{node.name} is running and {running.state.value}{end}")
+            elif files is not None:
+                state = "damaged" if files.is_damaged else "intact"
+                lines.append(
+                    f"{node.name} does not answer; {files.path} is {state}, with a log up to entry"
+                    f" {files.last_id.index}"
+                )
+            elif node.role:
+                lines.append(f"{node.name} does not answer")
+        return lines
+
+    def _describe_silent_nodes(self) -> tuple[str, ...]:
+        """Return a note about the members of which nothing is known, if there are any."""
+        read_names = {
+            node.name for node in self._observations.stored_nodes_of(self._shard.shard_id)
+        }
+        names = [
+            node.name
+            for node in self._silent_nodes
+            if node.name not in read_names and node not in self._unread_nodes
+        ]
+        if not names:
+            return ()
+        return (
+            (
+                f"nothing is known about the data of {join_names(names)}. A node that does not answer"
+                " may still be serving behind a network fault. Starting such a node, or passing the"
+                " path of its data directory, may lose less than this plan"
+            ),
+        )
+
+    def _describe_missing_data(self) -> str:
+        """Return what the operator must provide, because no data of the shard was found."""
+        shard = self._shard
+        reason = f" ({self._merge.error})" if self._merge.error else ""
+        start_hint = f"start {join_names(shard.names)}, or " if self._silent_nodes else ""
+        text = (
+            f"no usable data of {shard.label} was found{reason}: {start_hint}pass the path of a data"
+            " directory, an archive or a backup"
+        )
+        if shard.slots and shard.slots != EVERY_SLOT:
+            text += (
+                ". To continue without these keys, create the shard's first node with leto restore"
+                f" --empty --slots {format_slot_range(shard.slots)}, and start it"
+            )
+        return text
+
+
+def copy_path(place: Place) -> str:
+    """Return the directory on this host to which a remote node's files are to be copied."""
+    return f"copy-of-{place.name}"

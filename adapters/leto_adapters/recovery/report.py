@@ -1,0 +1,142 @@
+"""The text and the JSON in which `leto recover` shows a plan."""
+
+import shlex
+from collections.abc import Mapping, Sequence
+from typing import assert_never
+
+from leto.server.addresses import parse_address
+from leto_adapters.recovery.plan import (
+    Connect,
+    Copy,
+    Force,
+    Place,
+    Plan,
+    Rebuild,
+    ResumeSwap,
+    SetAside,
+    Start,
+    Step,
+    Stop,
+    Wait,
+    is_manual,
+)
+from leto_adapters.recovery.remedies import copy_path, join_names
+
+
+def describe_step(step: Step) -> str:
+    """Return a sentence that says what a step does."""
+    match step:
+        case ResumeSwap():
+            return f"Finish moving the files in {step.directory}"
+        case Force():
+            return (
+                f"Let {step.survivor.name} continue without {join_names(step.lost_names)}"
+                " (RAFT RECOVER)"
+            )
+        case Stop():
+            return f"Stop {step.place.name}"
+        case Copy():
+            return f"Copy the data directory of {step.place.name} to this host"
+        case Rebuild():
+            return f"Set the files of {step.place.name} aside, and create new ones (leto {step.command})"
+        case Start(join_address=""):
+            return f"Start {step.place.name}"
+        case Start():
+            return f"Start {step.place.name}, with {step.join_address} or another node of its shard first in -join"
+        case Connect(other_address=""):
+            return f"Let {step.leader.name} serve its slots (RAFT SERVE)"
+        case Connect():
+            return f"Connect {step.leader.name} to the shard at {step.other_address} (RAFT MEET)"
+        case SetAside():
+            return f"Set the old files of {step.place.name} aside"
+        case Wait():
+            return f"Wait until {step.event}"
+        case _:
+            assert_never(step)
+
+
+def shell_commands(step: Step) -> list[list[str]]:
+    """Return the commands with which the operator performs a manual step."""
+    match step:
+        case Stop():
+            return [["systemctl", "stop", "leto"]]
+        case Start():
+            return [["systemctl", "start", "leto"]]
+        case Copy(place=place):
+            return [["scp", "-rp", f"{_host_of(place)}:{place.directory}", copy_path(place)]]
+        case SetAside(place=place):
+            return [["leto", "recover", "--set-aside", place.directory]]
+        case Rebuild(place=place):
+            rebuilt = f"{place.directory}/rebuilt"
+            return [
+                ["leto", step.command, *step.arguments, "-raftdir", rebuilt, "-id", place.name],
+                ["leto", "recover", "--set-aside", place.directory, "--replace-with", rebuilt],
+            ]
+        case _:
+            return []
+
+
+def _host_of(place: Place) -> str:
+    """Return a node's host as scp expects it. Without an address, assume the node's name."""
+    address = parse_address(place.address)
+    host = address.host if address is not None and address.host else place.name
+    return f"[{host}]" if ":" in host else host
+
+
+def _where(step: Step) -> str | None:
+    """Return the host on which a step's commands run, or None for this host."""
+    if isinstance(step, Stop | Start | SetAside | Rebuild) and not step.place.is_local:
+        return _host_of(step.place)
+    return None
+
+
+def format_plan(plan: Plan) -> list[str]:
+    """Return the lines that show a whole plan."""
+    lines = _format_section("Problems", plan.problems)
+    if plan.steps:
+        lines += ["Plan:"]
+        lines += [f"  {n}. {describe_step(step)}." for n, step in enumerate(plan.steps, 1)]
+        lines += _format_section("Losses", plan.losses or ["none that this plan causes"])
+    lines += _format_section("Notes", plan.notes)
+    return lines + _format_section("Needed", plan.needs)
+
+
+def _format_section(title: str, items: Sequence[str]) -> list[str]:
+    return [f"{title}:", *[f"  - {item}" for item in items]] if items else []
+
+
+def format_instructions(steps: Sequence[Step]) -> list[str]:
+    """Return the lines that tell the operator how to perform manual steps."""
+    lines: list[str] = []
+    for step in steps:
+        host = _where(step)
+        lines.append(f"  {describe_step(step)}. On {host or 'this host'}:")
+        if host is not None and isinstance(step, Rebuild):
+            lines.append("    # first copy the files that the command reads, unless they are there")
+        lines += [f"    {shlex.join(command)}" for command in shell_commands(step)]
+    return lines
+
+
+def plan_to_json(plan: Plan) -> Mapping[str, object]:
+    """Convert a plan to JSON data."""
+    return {
+        "problems": plan.problems,
+        "steps": [step_to_json(step) for step in plan.steps],
+        "losses": plan.losses,
+        "notes": plan.notes,
+        "needs": plan.needs,
+        "must_be_stopped": plan.excluded_names,
+    }
+
+
+def step_to_json(step: Step) -> Mapping[str, object]:
+    """Convert a step to JSON data. Only a manual step has commands."""
+    place = getattr(step, "place", None)
+    return {
+        "action": type(step).__name__.lower(),
+        "node": place.name if isinstance(place, Place) else None,
+        "text": describe_step(step),
+        "manual": is_manual(step),
+        "host": _where(step),
+        "commands": shell_commands(step) if is_manual(step) else [],
+    }

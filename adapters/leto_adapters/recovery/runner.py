@@ -1,0 +1,304 @@
+"""The loop of `leto recover`: observe, plan, and perform one step.
+
+Invariants:
+    1. Every step is taken from a plan that was made after the previous step had ended.
+    2. No step changes anything unless the operator has confirmed all losses of that plan, and has
+       declared each of its excluded nodes stopped.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import redirect_stdout
+from enum import Enum
+from io import StringIO
+from pathlib import Path
+from typing import Final, Protocol
+
+import attrs
+
+from leto.resp import ErrorReply
+from leto_adapters.commands import repair, restore
+from leto_adapters.commands.subcommand import Failed, Unreachable
+from leto_adapters.recovery import swap
+from leto_adapters.recovery.directories import DirectoryReader, read_owner_name
+from leto_adapters.recovery.nodes import Network, find_running_nodes
+from leto_adapters.recovery.observations import Observations, Request, Shard, Source
+from leto_adapters.recovery.plan import (
+    Connect,
+    Force,
+    Phase,
+    Plan,
+    Rebuild,
+    ResumeSwap,
+    SetAside,
+    Step,
+    Wait,
+    is_manual,
+    needs_confirmation,
+)
+from leto_adapters.recovery.planner import make_plan
+from leto_adapters.recovery.report import describe_step
+from leto_adapters.recovery.state_file import State, save_state
+
+_POLL_S: Final = 0.5
+_ATTEMPTS_MAX: Final = 120  # of one step; RAFT MEET needs ten seconds of silence from a lost shard
+_COMMAND_TIMEOUT_S: Final = 20.0  # RAFT RECOVER can take fifteen seconds
+
+_TRANSIENT_PREFIXES: Final = ("BUSY", "CLUSTERDOWN", "LOADING", "UNKNOWN", "not leader")
+_TRANSIENT_TEXTS: Final = ("is still running", "still seems to be running", "has not voted")
+
+
+class Outcome(Enum):
+    """The reason why a run has ended. The values appear in the JSON report."""
+
+    HEALTHY = "healthy"
+    RECOVERED = "recovered"
+    PLANNED = "planned"  # in a dry run
+    UNCONFIRMED = "unconfirmed"
+    OPERATOR_STEPS = "operator_steps"
+    REFUSED = "refused"
+    STUCK = "stuck"
+
+
+class Operator(Protocol):
+    """The person who runs the command."""
+
+    def show(self, plan: Plan) -> None:
+        """Show a plan before it is followed."""
+
+    def confirm(self, plan: Plan, unconfirmed_names: Sequence[str]) -> bool:
+        """Return whether the plan may be followed, and the named nodes are permanently stopped."""
+
+    def report(self, text: str) -> None:
+        """Show progress."""
+
+
+@attrs.define(kw_only=True)
+class Observer:
+    """The collector of observations.
+
+    Attributes:
+        network: The connections to the nodes.
+        addresses: The client addresses at which to start looking for nodes.
+        directories: The data directories that may only be read.
+        local_directories: The data directories of this host's nodes, by name.
+        sources: What the archives and backups contain.
+    """
+
+    network: Network
+    addresses: Sequence[str]
+    directories: Sequence[Path] = ()
+    local_directories: Mapping[str, Path] = attrs.field(factory=dict[str, Path])
+    sources: tuple[Source, ...] = ()
+    _reader: DirectoryReader = attrs.field(factory=DirectoryReader, init=False)
+
+    def observe(self, remembered: tuple[Shard, ...]) -> Observations:
+        """Ask all nodes, and read the directories."""
+        known_nodes = [node for shard in remembered for node in shard.nodes]
+        running = find_running_nodes(self.network, self.addresses, known_nodes)
+        reported = {node.name: node.directory for node in known_nodes if node.directory}
+        reported |= {node.name: node.directory for node in running if node.directory}
+        # All hosts may use the same path, so only the log in it shows whose directory it is.
+        local_directories = {
+            name: Path(path)
+            for name, path in reported.items()
+            if read_owner_name(Path(path)) == name
+        } | dict(self.local_directories)
+        paths = [*local_directories.values(), *self.directories]
+        interrupted = [path for path in dict.fromkeys(paths) if swap.is_interrupted(path)]
+        stored, merges = self._reader.read(() if interrupted else paths)
+        return Observations(
+            running=running,
+            stored=stored,
+            merges=merges,
+            sources=self.sources,
+            local_directories={name: str(path) for name, path in local_directories.items()},
+            interrupted_directories=tuple(map(str, interrupted)),
+            remembered=remembered,
+        )
+
+
+@attrs.define(kw_only=True)
+class Runner:
+    """One run of `leto recover`.
+
+    Attributes:
+        observer: Collects the observations.
+        operator: Sees the plan and the progress, and confirms.
+        request: The operator's request. The names that the operator confirms are added to it.
+        state_path: The state file.
+        remembered: The shards in the state file.
+        plan: The latest plan.
+        last_error: Why the latest step has not succeeded yet, or empty.
+        accepted_losses: The losses of the plans that the operator has confirmed.
+    """
+
+    observer: Observer
+    operator: Operator
+    request: Request
+    state_path: Path
+    remembered: tuple[Shard, ...] = ()
+    plan: Plan = attrs.field(factory=Plan, init=False)
+    last_error: str = attrs.field(default="", init=False)
+    accepted_losses: list[str] = attrs.field(factory=list[str], init=False)
+    _has_consent: bool = attrs.field(default=False, init=False)
+
+    def run(self, *, is_dry_run: bool) -> Outcome:
+        """Follow the plan until it is done, or needs the operator.
+
+        Raises:
+            Failed: A step has failed.
+            OSError: A file cannot be read or written.
+        """
+        self._replan()
+        shown_plan, was_recovering = self.plan, bool(self.plan.steps or self.remembered)
+        self.operator.show(shown_plan)
+        if is_dry_run and self.plan.steps:
+            return Outcome.PLANNED
+        last_step, attempts = None, 0
+        while self.plan.steps:
+            next_steps = self.plan.next_steps
+            step = next((step for step in next_steps if not is_manual(step)), None)
+            if any(map(needs_confirmation, [step] if step else self.manual_steps)):
+                if not self._is_confirmed() and self.plan != shown_plan:
+                    self.operator.show(shown_plan := self.plan)
+                if not self._is_confirmed():
+                    if not self._confirm():
+                        return Outcome.UNCONFIRMED
+                    self._replan()  # the operator may have taken a while
+                    continue
+            self._remember()
+            if step is None:
+                return Outcome.OPERATOR_STEPS
+            attempts = attempts + 1 if step == last_step else 1
+            if attempts > (_ATTEMPTS_MAX if isinstance(step, Force | Connect | Wait) else 1):
+                return Outcome.STUCK
+            if step != last_step:
+                self.operator.report(f"{describe_step(step)}.")
+            last_step = step
+            self._perform(step)
+            self._replan()
+        if self.plan.needs:
+            if self.plan != shown_plan:
+                self.operator.show(self.plan)
+            return Outcome.REFUSED
+        if not is_dry_run:
+            self.state_path.unlink(missing_ok=True)
+        return Outcome.RECOVERED if was_recovering else Outcome.HEALTHY
+
+    @property
+    def manual_steps(self) -> list[Step]:
+        """The steps that the operator can perform before anything has to be observed again.
+
+        Nodes are stopped and started in one visit to their hosts. But no shard is rebuilt until all
+        its nodes have been seen to be stopped, so those steps wait for the next run.
+        """
+        steps = self.plan.steps
+        last_phase = {Phase.STOP: Phase.COPY, Phase.STOP_OUTDATED: Phase.STOP_OUTDATED}.get(
+            steps[0].phase, Phase.REJOIN if steps[0].phase >= Phase.SET_ASIDE else steps[0].phase
+        )
+        if steps[0].phase is Phase.REBUILD:
+            last_phase = Phase.START
+        return [step for step in steps if step.phase <= last_phase and is_manual(step)]
+
+    def _replan(self) -> None:
+        self.plan = make_plan(self.observer.observe(self.remembered), self.request)
+
+    def _remember(self) -> None:
+        """Store the plan's shards, once a recovery has begun that makes nodes forget each other."""
+        has_begun = self.remembered or any(
+            shard.keeps_nodes or shard.rebuild or shard.repair_limit for shard in self.plan.shards
+        )
+        if has_begun and self.plan.shards != self.remembered:
+            self.remembered = self.plan.shards
+            save_state(self.state_path, State(self.request.before_ms, self.remembered))
+
+    def _is_confirmed(self) -> bool:
+        """Return whether the operator's confirmations cover the latest plan (invariant 2)."""
+        return (
+            self._has_consent
+            and set(self.plan.losses).issubset(self.accepted_losses)
+            and self.request.stopped_names.issuperset(self.plan.excluded_names)
+        )
+
+    def _confirm(self) -> bool:
+        """Ask the operator to confirm the latest plan, and record the answer."""
+        stopped_names = self.request.stopped_names
+        names = [name for name in self.plan.excluded_names if name not in stopped_names]
+        if not self.operator.confirm(self.plan, names):
+            return False
+        self._has_consent = True
+        self.accepted_losses += [
+            loss for loss in self.plan.losses if loss not in self.accepted_losses
+        ]
+        self.request = attrs.evolve(self.request, stopped_names=stopped_names.union(names))
+        return True
+
+    # --- the steps -----------------------------------------------------------------------------
+
+    def _perform(self, step: Step) -> None:
+        """Perform a step that needs no operator, or one attempt at it."""
+        self.last_error = ""
+        match step:
+            case Force():
+                self._force(step)
+            case Connect(other_address=""):
+                self._send(step.leader.address, "RAFT", "SERVE")
+            case Connect():
+                self._send(step.leader.address, "RAFT", "MEET", step.other_address)
+            case Rebuild():
+                create = _creator(step, self.operator.report)
+                self._report_swap(swap.swap(Path(step.place.directory), create))
+            case SetAside():
+                self._report_swap(swap.swap(Path(step.place.directory)))
+            case ResumeSwap():
+                self._report_swap(swap.finish_swap(Path(step.directory)))
+            case _:
+                assert isinstance(step, Wait), "the other steps are manual"
+                self.observer.network.sleep(_POLL_S)
+
+    def _force(self, step: Force) -> None:
+        """Send RAFT RECOVER. ACCEPT-LOSS is added only on demand, since older releases lack it."""
+        address = step.survivor.address
+        try:
+            self._send(address, "RAFT", "RECOVER", "LOST", *step.lost_names)
+        except Failed as error:
+            if not (step.accepts_loss and "ACCEPT-LOSS" in str(error)):
+                raise
+            self._send(address, "RAFT", "RECOVER", "ACCEPT-LOSS", "LOST", *step.lost_names)
+
+    def _send(self, address: str, *args: str) -> None:
+        """Send a command. If it may succeed later, the next plan has the same step again."""
+        network = self.observer.network
+        try:
+            reply = network.execute(address, args, _COMMAND_TIMEOUT_S)
+        except Unreachable as error:
+            reply = ErrorReply(f"UNKNOWN {error}")
+        if isinstance(reply, ErrorReply):
+            message = self.last_error = reply.message
+            if not (
+                message.startswith(_TRANSIENT_PREFIXES)
+                or any(text in message for text in _TRANSIENT_TEXTS)
+            ):
+                raise Failed(f"{address} answers {' '.join(args[:2])} with: {message}")
+        network.sleep(_POLL_S)  # so that the next observation shows the effect
+
+    def _report_swap(self, set_aside: Path | None) -> None:
+        if set_aside is not None:
+            self.operator.report(f"The old files are in {set_aside}.")
+
+
+def _creator(step: Rebuild, report: Callable[[str], None]) -> Callable[[Path], None]:
+    """Return the function that runs a step's subcommand, with a given directory as its target."""
+
+    def create(directory: Path) -> None:
+        main = repair.main if step.command == "repair" else restore.main
+        with redirect_stdout(StringIO()) as output:
+            exit_code = main([*step.arguments, "-raftdir", str(directory), "-id", step.place.name])
+        # The rest of the output advises the steps that this command takes anyway.
+        for line in output.getvalue().splitlines():
+            if line.startswith("warning") or "have expired" in line:
+                report(line)
+        if exit_code:
+            raise Failed(f"leto {step.command} has failed, and {step.place.directory} is unchanged")
+
+    return create
