@@ -58,6 +58,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="in a test with hosts, inject only the random faults that have these numbers",
     )
     group.addoption(
+        "--leto-stalls",
+        type=_parse_names,
+        metavar="MODULE:LINE,...|none",
+        help="in a test with hosts, let threads stall only before these lines",
+    )
+    group.addoption(
+        "--leto-private-packages",
+        type=_parse_names,
+        metavar="A,B",
+        help="in a test with hosts, give each process its own copy of these installed packages",
+    )
+    group.addoption(
         "--leto-attempts",
         type=int,
         default=100,
@@ -68,7 +80,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--leto-shrink",
         type=float,
         metavar="SECONDS",
-        help="the time limit for shrinking, in seconds (default 30 on simulated hosts, otherwise none)",
+        help="the time limit for shrinking, in seconds (default 30 for @world.test, otherwise none)",
     )
     group.addoption(
         "--leto-view",
@@ -134,7 +146,7 @@ def leto_cluster(request: pytest.FixtureRequest, leto_seed: int) -> SimulatedClu
 @pytest.fixture
 def leto_world(request: pytest.FixtureRequest, leto_seed: int) -> World:
     """Return simulated servers for your own programs: use `leto_world.run(test)`."""
-    from leto_sim.programs.report import add_failure_note  # noqa: PLC0415 - lazy import
+    from leto_sim.programs.runner import explain_single_run  # noqa: PLC0415 - lazy import
     from leto_sim.programs.world import World  # noqa: PLC0415 - lazy import
 
     options = _marker_options(request.node)
@@ -142,8 +154,9 @@ def leto_world(request: pytest.FixtureRequest, leto_seed: int) -> World:
     world = World(
         nodes=options["nodes"], seed=leto_seed, keeps=options["keeps"], recorded=is_recorded
     )
-    headline = f"seed {leto_seed}"
-    world.on_failure = lambda error: add_failure_note(error, world, headline, request, leto_seed)
+    world.on_failure = lambda error: explain_single_run(
+        error, world, request, is_recorded=is_recorded
+    )
     return world
 
 
@@ -301,9 +314,14 @@ def _marker_options(item: pytest.Item) -> Mapping[str, Any]:
     return {**_OPTIONS, **options}
 
 
+def _parse_names(text: str) -> frozenset[str]:
+    """Parse a comma-separated list, or `none`."""
+    return frozenset(() if text == "none" else text.split(","))
+
+
 def _parse_faults(text: str) -> frozenset[int]:
     """Parse `--leto-faults`: comma-separated fault numbers, or `none`."""
-    return frozenset(() if text == "none" else map(int, text.split(",")))
+    return frozenset(map(int, _parse_names(text)))
 
 
 def _parse_seeds(text: str) -> range:

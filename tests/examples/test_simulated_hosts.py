@@ -48,8 +48,8 @@ def test_the_tutorial_finds_the_missing_sync_and_repeats_the_run(run, pytester):
             "E*view        leto-runs/test_transfers.py-test_all_agree.html",
         ]
     )
-    assert [line for line in report_of(found) if not line.startswith("seed")] == [
-        line for line in report_of(again) if not line.startswith("seed")
+    assert [line for line in report_of(found) if not line.startswith(("seed", "shrunk"))] == [
+        line for line in report_of(again) if not line.startswith(("seed", "shrunk"))
     ]
     page = (pytester.path / "leto-runs" / "test_transfers.py-test_all_agree.html").read_text()
     document = json.loads(re.search(r'id="run"[^>]*>(.*?)</script>', page, re.DOTALL)[1])

@@ -3,22 +3,24 @@
 The system calls are simulated, not the event loop. Programs keep asyncio's own loop, their threads
 and real files.
 
-The modules, in reading order:
-    - For tests: `world`, `host`, `storm`.
-    - Running processes: `kernel`, `process`, `threads`, `dispatcher`, `current`, `teardown`.
-    - The network: `network`, `endpoints`, `sockets`.
-    - Files: `disk`, `power_loss`.
-    - What programs call: `fakes`. What each has for itself: `isolation`.
-    - Checks and failures: `raft`, `search`, `journal`, `report`, `page`.
+The modules, from the top down. Each imports only those that follow it.
+    - For tests: `world`, with `report` and `page`; `storm`, `injection` and `host`.
+    - Running a test: `execution` and `teardown`; `raft` checks Raft nodes, and `journal` records.
+    - What programs call: `fakes`.
+    - A process: `process`, with `signals`, `network`, `storage` and `isolation`.
+    - Interrupting a thread: `selection`, `stalls`, `crash_points`, `locks` and `hangs`.
+    - Scheduling: `threads` and `dispatcher`.
+    - Basics: `clock`, `current`, `errors`, `failures` and `frames`.
 """
 
-from leto_sim.hosts.errors import OutsideTheWorld, SimulationWarning, Stuck, TookTooLong
+from leto_sim.hosts.errors import Deadlock, OutsideTheWorld, SimulationWarning, Stuck, TookTooLong
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.storm import FAULTS
 from leto_sim.hosts.world import HostWorld
 
 __all__ = [
     "FAULTS",
+    "Deadlock",
     "Host",
     "HostWorld",
     "OutsideTheWorld",

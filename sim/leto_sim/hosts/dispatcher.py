@@ -11,9 +11,10 @@ stops, and meanwhile watches for a thread that never gives up control.
 import ctypes
 import sys
 import time
-from _thread import allocate_lock
+from _thread import LockType, allocate_lock
+from threading import Thread
 from traceback import format_stack, walk_stack
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from leto_sim.hosts.current import set_current_thread
 from leto_sim.hosts.errors import Killed, Stuck
@@ -22,14 +23,38 @@ from leto_sim.world.time import Scheduler
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from leto_sim.hosts.process import Process
-    from leto_sim.hosts.threads import SimulatedThread
-
 BLOCKED_LIMIT_S = 30.0  # real time without any use of the processor
 BUSY_LIMIT_S = 60.0  # processor time
 _WATCH_INTERVAL_S: Final = 0.25
 _IDLE_PROCESSOR_SHARE: Final = 0.005  # the watchdog's own checks use less than this
 _STACK_FRAMES_MAX: Final = 8
+
+acquire_real_lock: Final = LockType.acquire
+"""The original method, which blocks for real even while the fakes are installed."""
+
+
+class Swappable(Protocol):
+    """What the dispatcher needs of a process."""
+
+    name: str
+    has_ended: bool
+
+    def swap_in(self) -> None: ...
+
+    def swap_out(self) -> None: ...
+
+
+class Runnable(Protocol):
+    """What the dispatcher needs of a thread."""
+
+    real_thread: Thread
+    resume_lock: LockType
+    is_done: bool
+
+    @property
+    def process(self) -> Swappable: ...
+
+    def wake(self) -> None: ...
 
 
 class Dispatcher:
@@ -39,6 +64,8 @@ class Dispatcher:
         step: Runs the next event.
         failure: The first error of the run.
         is_stopped: Whether the run is over, so that no further event runs.
+        probes: For each thread that waits for something real, such as a pipe, the function that
+            tells whether it can continue.
     """
 
     def __init__(self, scheduler: Scheduler) -> None:
@@ -49,14 +76,15 @@ class Dispatcher:
         self.step: Callable[[], object] = scheduler.step
         self.failure: BaseException | None = None
         self.is_stopped = False
-        self._next_thread: SimulatedThread | None = None
-        self._running_thread: SimulatedThread | None = None  # None while the watchdog has control
-        self._active_process: Process | None = None
+        self.probes: dict[Runnable, Callable[[], object]] = {}
+        self._next_thread: Runnable | None = None
+        self._running_thread: Runnable | None = None  # None while the watchdog has control
+        self._active_process: Swappable | None = None
         self._event_count = 0  # lets the watchdog see whether the run makes progress
         self._watchdog_resume_lock = allocate_lock()
         self._watchdog_resume_lock.acquire()
 
-    def choose(self, thread: "SimulatedThread") -> None:
+    def choose(self, thread: Runnable) -> None:
         """Let `thread` run after the current event."""
         self._next_thread = thread
 
@@ -65,7 +93,16 @@ class Dispatcher:
         if not self.is_stopped:
             self.failure, self.is_stopped = error, True
 
-    def activate_process(self, process: "Process | None") -> None:
+    def run_probes(self) -> None:
+        """Wake the threads whose real pipe or lock has become ready.
+
+        Only simulated code changes those, so it is enough to look when a thread stops running.
+        """
+        for thread, is_ready in self.probes.items():
+            if not thread.process.has_ended and is_ready():
+                thread.wake()
+
+    def activate_process(self, process: Swappable | None) -> None:
         """Put the modules and settings of `process` into effect, or the test's for None."""
         if process is not self._active_process:
             previous, self._active_process = self._active_process, None
@@ -77,7 +114,7 @@ class Dispatcher:
 
     # --- In a simulated thread ---
 
-    def switch_from(self, thread: "SimulatedThread") -> None:
+    def switch_from(self, thread: Runnable) -> None:
         """Suspend the calling `thread`, and return once the scheduler has chosen it again.
 
         Meanwhile, run the scheduler's events, and pass control to any other thread that they
@@ -87,10 +124,10 @@ class Dispatcher:
         chosen = self._run_events()
         if chosen is not thread:
             self._pass_control_to(chosen)
-            thread.resume_lock.acquire()
+            acquire_real_lock(thread.resume_lock)
         set_current_thread(thread)
 
-    def return_control(self, thread: "SimulatedThread") -> None:
+    def return_control(self, thread: Runnable) -> None:
         """Pass control to the watchdog from a thread that will never run again."""
         if self._running_thread is thread:  # otherwise the watchdog has already abandoned it
             self._watchdog_resume_lock.release()
@@ -102,7 +139,7 @@ class Dispatcher:
         while (thread := self._run_events()) is not None:
             self.run_thread(thread)
 
-    def run_thread(self, thread: "SimulatedThread") -> None:
+    def run_thread(self, thread: Runnable) -> None:
         """Pass control to `thread`, and block until control returns to the watchdog.
 
         If the wait is interrupted, stop the run, and abandon the running thread unless it gives up
@@ -119,9 +156,8 @@ class Dispatcher:
         finally:
             last_running, self._running_thread = self._running_thread, None
             if last_running is not None and last_running.is_done:
-                last_running.real_thread.join(
-                    BLOCKED_LIMIT_S
-                )  # its thread-local objects are being finalized
+                # Its thread-local objects are being finalized.
+                last_running.real_thread.join(BLOCKED_LIMIT_S)
             set_current_thread(None)
 
     def _wait_for_control(self) -> None:
@@ -143,9 +179,13 @@ class Dispatcher:
                 busy_s + cpu_used_s,
             )
             if blocked_s >= BLOCKED_LIMIT_S:
-                self._raise_stuck("blocks on a pipe, or on a lock that was created before the run")
+                self._raise_stuck(
+                    "blocks in C code, or on an object that was created before the run"
+                )
             elif busy_s >= BUSY_LIMIT_S:
-                self._raise_stuck("computes without ever waiting, so simulated time stands still")
+                self._raise_stuck(
+                    "computes without ever waiting or reading the clock, so simulated time stands still"
+                )
 
     def _raise_stuck(self, reason: str) -> None:
         """Raise `Stuck` with the running thread's stack, unless it is gone or in the debugger."""
@@ -169,9 +209,11 @@ class Dispatcher:
 
     # --- In any thread ---
 
-    def _run_events(self) -> "SimulatedThread | None":
+    def _run_events(self) -> Runnable | None:
         """Run events until one chooses a thread, and return that; None if the run has stopped."""
         try:
+            if self.probes and not self.is_stopped:
+                self.run_probes()
             while not self.is_stopped:
                 self._event_count += 1
                 self.step()
@@ -183,7 +225,7 @@ class Dispatcher:
             self.fail(error)
         return None
 
-    def _pass_control_to(self, thread: "SimulatedThread | None") -> None:
+    def _pass_control_to(self, thread: Runnable | None) -> None:
         """Resume `thread`, or the watchdog for None, by releasing the lock it blocks on."""
         if thread is None:
             self._watchdog_resume_lock.release()

@@ -11,6 +11,10 @@ class TookTooLong(AssertionError):
     """The test did not end within its limit of simulated time."""
 
 
+class Deadlock(TookTooLong):
+    """Threads wait for each other's locks in a cycle, so none of them can ever continue."""
+
+
 class Stuck(AssertionError):
     """A thread blocks on something that is not simulated, or computes without ever waiting."""
 

@@ -1,21 +1,18 @@
 """The record of faults, starts and exits in a simulated run, and a digest of all its traffic."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
 from leto.raft.events import Event
 from leto.raft.types import Micros
 from leto.server.world import BytesReceived, ServerEvent
-from leto_sim.hosts.network import TrafficObserver
-from leto_sim.hosts.power_loss import Loss
+from leto_sim.hosts.network.base import SocketTable, TrafficObserver
+from leto_sim.hosts.storage.power_loss import Loss
 from leto_sim.world.time import Scheduler
-
-if TYPE_CHECKING:
-    from leto_sim.hosts.process import Process
 
 TLS_HANDSHAKE: Final = b"\x16"
 """The first byte on a TLS connection."""
@@ -23,21 +20,28 @@ TLS_HANDSHAKE: Final = b"\x16"
 
 @attrs.frozen
 class Entry:
-    """A fault, or the start or end of a process."""
+    """An event of a run, such as a fault, or the start or end of a process."""
 
     time_us: Micros
     source: str  # the name of a host, or "network"
     text: str
     losses: Sequence[Loss] = ()  # of a power loss
+    is_minor: bool = False  # a stall, or an error that the program has survived
 
 
 class Journal(TrafficObserver):
-    """The journal of a run. `page.RecordingJournal` extends it with every message."""
+    """The journal of a run. `page.RecordingJournal` extends it with every message.
+
+    Attributes:
+        listeners: Functions that are called with each new entry.
+        errors: The number of exceptions that programs have survived, by type.
+        restarts: The number of exits that were excused, by reason.
+    """
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.entries: list[Entry] = []
-        self.errors = Counter[str]()  # the exceptions that programs survived, by type
-        self.restarts = Counter[str]()  # the exits that were excused, by reason
+        self.listeners: list[Callable[[Entry], None]] = []
+        self.errors, self.restarts = Counter[str](), Counter[str]()
         self.logged_assertions: list[str] = []
         self._scheduler = scheduler
         self._hash = blake2b(digest_size=8)
@@ -48,28 +52,32 @@ class Journal(TrafficObserver):
         """A hash of all entries, and of all data that has arrived, with their times."""
         return self._hash.hexdigest()
 
-    def record(self, source: str, text: str, losses: Sequence[Loss] = ()) -> None:
+    def record(
+        self, source: str, text: str, losses: Sequence[Loss] = (), *, is_minor: bool = False
+    ) -> None:
         """Append an entry at the current time. `losses` is the data that a power loss destroyed."""
-        self.entries.append(Entry(self._scheduler.now, source, text, losses))
+        self.entries.append(Entry(self._scheduler.now, source, text, losses, is_minor))
         self._add_to_digest(source, b"")
+        for listener in self.listeners:
+            listener(self.entries[-1])
 
     def on_raft_event(self, host: str, event: Event) -> None:
         """Observe an event that a Raft node has handled."""
 
-    def on_event(self, process: "Process", event: ServerEvent) -> bool:
+    def on_event(self, table: SocketTable, event: ServerEvent) -> bool:
         """Add the bytes of a network event to the digest; return True to deliver it."""
         if type(event) is BytesReceived:
             # OpenSSL has a random generator of its own, so ciphertext differs between runs.
             connection_key, is_handshake = (
-                (process.pid, event.connection),
+                (table.process.pid, event.connection),
                 event.data.startswith(TLS_HANDSHAKE),
             )
             is_encrypted = self._is_encrypted.setdefault(connection_key, is_handshake)
-            self._add_to_digest(process.name, b"" if is_encrypted else event.data)
+            self._add_to_digest(table.process.name, b"" if is_encrypted else event.data)
         return True
 
-    def on_datagram_arrived(self, number: int, process: "Process", data: bytes) -> None:  # noqa: ARG002
-        self._add_to_digest(process.name, data)
+    def on_datagram_arrived(self, number: int, table: SocketTable, data: bytes) -> None:  # noqa: ARG002
+        self._add_to_digest(table.process.name, data)
 
     def _add_to_digest(self, source: str, data: bytes) -> None:
         self._hash.update(b"%d %s %s" % (self._scheduler.now, source.encode(), data))

@@ -4,48 +4,77 @@ import asyncio
 import concurrent.futures.thread
 import inspect
 import os
-import signal
 import threading
-from collections import deque
+from _thread import get_ident
 from collections.abc import Callable
 from contextvars import copy_context
-from math import ceil
 from pathlib import Path
 from traceback import clear_frames
-from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 from weakref import WeakValueDictionary
 
+import attrs
+
 from leto.raft.types import Micros
-from leto_sim.hosts.current import current_thread, outside
-from leto_sim.hosts.endpoints import SocketTable
-from leto_sim.hosts.errors import OutsideTheWorld
+from leto_sim.hosts.clock import HostClock
+from leto_sim.hosts.crash_points import CrashPoints
+from leto_sim.hosts.current import CURRENT, outside
+from leto_sim.hosts.dispatcher import Dispatcher
 from leto_sim.hosts.failures import causes_of
 from leto_sim.hosts.isolation.marshalling import copy_for_current_modules, rebind_error_class
-from leto_sim.hosts.threads import SimulatedThread
-from leto_sim.server_level.process import FIRST_UNIX_MS
+from leto_sim.hosts.isolation.modules import IsolatedModules
+from leto_sim.hosts.isolation.packages import PackageWatch
+from leto_sim.hosts.locks import RealLocks
+from leto_sim.hosts.network.base import Network, SocketTable
+from leto_sim.hosts.network.polling import Descriptors
+from leto_sim.hosts.signals import Signals
+from leto_sim.hosts.stalls import Stalls
+from leto_sim.hosts.storage.disk import Disk
+from leto_sim.hosts.threads import BaseProcess, SimulatedThread, current_thread
 from leto_sim.world.randomness import stream
-from leto_sim.world.time import SECOND, Clock
+from leto_sim.world.time import Scheduler
 
 if TYPE_CHECKING:
     from functools import partial
 
-    from leto_sim.hosts.disk import Disk
-    from leto_sim.hosts.isolation.modules import IsolatedModules
-    from leto_sim.hosts.kernel import Kernel
-
-TURN_US: Final = 10
-"""The least time between two resumptions of a thread, so that time passes even if it polls."""
-
 _EXIT_INTERRUPTED: Final = 130  # the shell's exit code for SIGINT
-_FIRST_PID: Final = 1_000
+_FIRST_PID: Final = 5_000_000  # above all real ones, in case C code gets it
 
-Handler: TypeAlias = Callable[[int, None], object] | int | None  # as for `signal.signal`
 ExitListener: TypeAlias = Callable[[object, BaseException | None], None]
 """A callback for the result of a main function, or the error with which it ended."""
 
 
-class Process:
-    """A simulated process.
+@attrs.define(kw_only=True, eq=False)
+class Kernel:
+    """What the processes of one run share.
+
+    Attributes:
+        jitter_us: The largest random delay with which a thread wakes up.
+        on_program_error: Called with a process's name, an exception that has not ended the process,
+            and whether the program has caught it.
+        processes: The test, and then every incarnation of every program.
+        scratch: A directory for temporary files, which is deleted after the run.
+        test_directory: The test's working directory.
+        pipes: The inode numbers of the real pipes that processes have created.
+    """
+
+    seed: int
+    scheduler: Scheduler
+    dispatcher: Dispatcher
+    network: Network
+    stalls: Stalls
+    packages: PackageWatch
+    jitter_us: Micros
+    on_program_error: Callable[[str, BaseException, bool], None]
+    processes: list["Process"] = attrs.Factory(list)
+    scratch: Path = attrs.Factory(Path.cwd)
+    test_directory: Path = attrs.Factory(Path.cwd)
+    pipes: set[int] = attrs.Factory(set)
+    real_locks: RealLocks = attrs.Factory(RealLocks)
+
+
+class Process(BaseProcess):
+    """A simulated process. It has no thread until `start`.
 
     Args:
         kernel: The simulation that it is part of.
@@ -55,47 +84,50 @@ class Process:
         modules: Its own copy of the user's modules. The test has none.
         disk: Its host's disk. Without one, it uses real files and is not restricted in that.
         clock: Its host's clock. The default shows the time of the world.
+        crash_points: Its host's crash points, if it can crash at them.
+
+    Attributes:
+        tasks: Its asyncio tasks, by their IDs.
+        unread_errors: The exception of each executor job whose outcome it has not asked for.
+        open_files: The inode number of each real descriptor to close after the run.
     """
 
     def __init__(
         self,
-        kernel: "Kernel",
+        kernel: Kernel,
         name: str,
         address: str,
         on_exit: ExitListener,
         *,
-        modules: "IsolatedModules | None" = None,
-        disk: "Disk | None" = None,
-        clock: Clock | None = None,
+        modules: IsolatedModules | None = None,
+        disk: Disk | None = None,
+        clock: HostClock | None = None,
+        crash_points: CrashPoints | None = None,
     ) -> None:
-        """Create the process and register it with the kernel. It has no thread until `start`.
-
-        `modules` is its private copy of the user's modules. `run_interval_min_us` is the least
-        simulated time between two runs of a thread, `_jitter` draws the random delays of wake-ups,
-        and `is_unwinding` is set during the clean-up after the run.
-        """
-        self.kernel: Kernel = kernel
-        self.name: str = name
-        self.modules, self.disk = modules, disk
-        incarnation = 1 + sum(earlier_process.name == name for earlier_process in kernel.processes)
-        self.pid = _FIRST_PID + len(kernel.processes)
-        self.rng = stream(kernel.seed, name, incarnation)
-        self.sockets = SocketTable(self, address)
-        self.threads: list[SimulatedThread] = []  # the main thread comes first
+        incarnation = 1 + sum(earlier.name == name for earlier in kernel.processes)
+        draw, jitter_us = stream(kernel.seed, name, incarnation, "threads").random, kernel.jitter_us
+        super().__init__(
+            name,
+            _FIRST_PID + len(kernel.processes),
+            scheduler=kernel.scheduler,
+            dispatcher=kernel.dispatcher,
+            clock=clock or HostClock(kernel.scheduler),
+            rng=stream(kernel.seed, name, incarnation),
+            draw_jitter_us=lambda: int(draw() * jitter_us),
+        )
+        self.kernel, self.modules, self.disk = kernel, modules, disk
+        self.crash_points = crash_points
+        self.slice_delays_us = kernel.stalls.delays_of(self.pid)
+        self.sockets = SocketTable(self, kernel.network, address)
+        self.descriptors = Descriptors(self.sockets, kernel.pipes)
+        self.signals = Signals(self.sockets, self.exit_now)
         self.loops: list[asyncio.BaseEventLoop] = []
-        self.exit_handlers: list[partial[object]] = []  # from `atexit.register`
-        self.open_files: dict[int, int] = {}  # the inode of each descriptor from `os.open`
-        self.run_interval_min_us: Micros = TURN_US
-        self.is_paused = self.has_ended = self.is_killed = self.is_unwinding = False
-        self.last_disk_error_us: Micros | None = None
         self.tasks = WeakValueDictionary[int, asyncio.Task[object]]()
-        self.unread_errors: dict[int, BaseException] = {}  # of executors' jobs, by the future's ID
+        self.unread_errors: dict[int, BaseException] = {}
+        self.exit_handlers: list[partial[object]] = []  # from `atexit.register`
+        self.open_files: dict[int, int] = {}
+        self.is_killed = False
         self._reported_error: BaseException | None = None
-        self.wakeup_descriptor = -1  # see `signal.set_wakeup_fd`
-        self.signal_handlers: dict[int, Handler] = {signal.SIGINT: signal.default_int_handler}
-        self._pending_signals: deque[int] = deque()
-        self._clock = clock or Clock(0)
-        self._jitter = stream(kernel.seed, name, incarnation, "threads")
         self._directory = None if disk is None else disk.path
         self._on_exit = on_exit
         kernel.processes.append(self)
@@ -128,7 +160,10 @@ class Process:
             is_success = isinstance(raised, SystemExit) and not raised.code and self.modules
             result, error = None, None if is_success else raised
         while self.exit_handlers and not self.has_ended:
-            self.exit_handlers.pop()()
+            try:
+                self.exit_handlers.pop()()
+            except Exception as raised:  # noqa: BLE001 - Python only prints it
+                self.on_unhandled_error(raised)
         self.exit(result, error)
 
     def _join_threads(self) -> None:
@@ -139,11 +174,7 @@ class Process:
         workers = vars(concurrent.futures.thread)["_threads_queues"]
         for thread in self.threads if self.modules else ():
             real_thread = thread.real_thread
-            if (
-                thread is not self.threads[0]
-                and not real_thread.daemon
-                and real_thread not in workers
-            ):
+            if thread.number and not real_thread.daemon and real_thread not in workers:
                 real_thread.join()
 
     def exit(self, result: object, error: BaseException | None) -> None:
@@ -154,54 +185,44 @@ class Process:
         """
         if self.has_ended:
             return
-        self.report_unread_errors()
-        self.has_ended = True
         with outside():
+            self.report_unread_errors()
+            self.has_ended = True
             self.sockets.close_all()
-            self.kernel.dispatcher.activate_process(None)
+            self.dispatcher.activate_process(None)
             if self.modules is not None:
-                result, error = (
-                    copy_for_current_modules(result),
-                    error and _convert_error_for_test(error),
-                )
+                result = copy_for_current_modules(result)
+                error = error and _convert_error_for_test(error)
             self._on_exit(result, error)
+            self.dispatcher.run_probes()
+
+    def exit_now(self, status: SystemExit) -> None:
+        """End the process without unwinding any of its threads."""
+        self.exit(None, status if status.code else None)
+        if thread := current_thread():
+            thread.stop_if_interrupted()
 
     def kill(self, *, loses_power: bool = False) -> None:
         """End the process at once. Its threads stay suspended, so no `finally` block runs."""
         self.report_unread_errors()
         self.has_ended = self.is_killed = True
         self.sockets.break_all(loses_power=loses_power)
-
-    def pause(self) -> None:
-        self.is_paused = True
+        self.dispatcher.run_probes()  # another process may wait for a lock of a shared package
 
     def resume(self) -> None:
-        """End a pause, and wake each live thread, because wake-ups are dropped during a pause."""
+        """End a pause."""
         self.is_paused = False
-        for thread in self.threads:
-            if not thread.is_done:
-                thread.wake()
+        self.wake_threads()
 
-    def on_thread_error(self, error: BaseException) -> None:
-        """Handle an exception that ended a thread other than the main one, by ending the process.
-
-        Python would only print it, and the test would fail later for a less obvious reason.
-        """
-        self.exit(None, error)
+    # --- Errors that do not end the process ---
 
     def on_unhandled_error(self, error: BaseException) -> None:
-        """Report an exception that has ended a task, callback or handler, but not the process."""
+        """Report an exception that has ended a task, callback or handler."""
         self._report_error(error, is_handled=False)
 
     def on_logged_error(self, error: BaseException) -> None:
         """Report an exception that the program has caught and logged as an error."""
         self._report_error(error, is_handled=True)
-
-    def _report_error(self, error: BaseException, *, is_handled: bool) -> None:
-        if not self.has_ended and not (is_handled and error is self._reported_error):
-            self._reported_error = error  # asyncio logs it next
-            with outside():
-                self.kernel.on_program_error(self.name, error, is_handled)
 
     def report_unread_errors(self) -> None:
         """Report the exceptions of the tasks and jobs whose outcome the program never asked for."""
@@ -212,13 +233,30 @@ class Process:
         while self.unread_errors:
             self.on_unhandled_error(self.unread_errors.popitem()[1])
 
-    def reject(self, operation: str) -> NoReturn:
-        """Fail the run because `operation` is not simulated, even if the program catches that."""
-        error = OutsideTheWorld(
-            f"{self.name} used something that the simulator does not support: {operation}"
-        )
-        self.kernel.dispatcher.fail(error)
-        raise error
+    def _report_error(self, error: BaseException, *, is_handled: bool) -> None:
+        if is_handled and error is self._reported_error:  # asyncio logs what it has reported
+            self._reported_error = None
+        elif not self.has_ended:
+            self._reported_error = None if is_handled else error
+            with outside():
+                self.kernel.on_program_error(self.name, error, is_handled)
+
+    # --- For threads, sockets and files ---
+
+    def on_thread_started(self, thread: SimulatedThread) -> None:  # noqa: ARG002
+        self.kernel.stalls.watch_current_thread(self)
+
+    def on_thread_error(self, error: BaseException) -> None:
+        """End the process. Python would only print the error, and the test would fail obscurely."""
+        self.exit(None, error)
+
+    def before_effect(self, call: str) -> None:
+        if self.crash_points is not None:
+            self.crash_points.before_call(call)
+
+    def handle_signals(self, thread: SimulatedThread) -> None:
+        if self.signals.pending and not thread.number:
+            self.signals.run_handlers()
 
     def swap_in(self) -> None:
         """Put the process's modules, settings and working directory into effect, before it runs.
@@ -233,67 +271,22 @@ class Process:
 
     def swap_out(self) -> None:
         """Save the process's working directory, and restore the test's directory and modules."""
-        if self._directory is not None:
+        if self.disk is not None:
+            self.disk.apply_times()
             if not self.has_ended:
                 self._directory = Path.cwd()
             os.chdir(self.kernel.test_directory)
         if self.modules is not None:
             self.modules.__exit__()
 
-    # --- Time ---
 
-    @property
-    def now_us(self) -> Micros:
-        """The reading of the host's monotonic clock."""
-        return self._clock.reading_at(self.kernel.scheduler.now)
-
-    @property
-    def unix_us(self) -> Micros:
-        """The reading of the host's wall clock."""
-        return FIRST_UNIX_MS * 1000 + self.now_us - self._clock.offset_us
-
-    def time_after(self, seconds: float) -> Micros:
-        """Return the simulated time at which `seconds` will have passed on the host's clock."""
-        if seconds <= 0:
-            return self.kernel.scheduler.now
-        duration_us = ceil(min(seconds, threading.TIMEOUT_MAX) * SECOND)
-        return self._clock.virtual_time_of(self.now_us + duration_us)
-
-    def draw_jitter_us(self) -> Micros:
-        """Return a random delay for the wake-up of a thread, which varies the order of threads."""
-        return int(self._jitter.random() * self.kernel.jitter_us)
-
-    # --- Signals ---
-
-    def send_signal(self, signal_number: int) -> bool:
-        """Queue a signal for the main thread; return False if the process has no handler for it."""
-        handler = self.signal_handlers.get(signal_number, signal.SIG_DFL)
-        if callable(handler):
-            self._pending_signals.append(signal_number)
-            self.threads[0].wake()
-            if wakeup_socket := self.sockets.endpoints.get(self.wakeup_descriptor):
-                wakeup_socket.send(bytes([signal_number]))
-        return handler != signal.SIG_DFL
-
-    def raise_signal(self, signal_number: int) -> None:
-        """Send a signal from the process to itself. Without a handler, the process ends."""
-        if not self.send_signal(signal_number):
-            self.exit_now(SystemExit(-signal_number))
-        elif thread := current_thread():
-            self.handle_signals(thread)
-
-    def handle_signals(self, thread: SimulatedThread) -> None:
-        """Run the handlers of the pending signals, if `thread` is the main thread."""
-        while self._pending_signals and thread is self.threads[0]:
-            signal_number = self._pending_signals.popleft()
-            if callable(handler := self.signal_handlers.get(signal_number)):
-                handler(signal_number, None)
-
-    def exit_now(self, status: SystemExit) -> None:
-        """End the process from one of its threads, without unwinding any of them."""
-        self.exit(None, status if status.code else None)
-        if thread := current_thread():
-            thread.stop_if_interrupted()
+def current_process() -> Process | None:
+    """Return the simulated process whose code is calling, if any."""
+    thread = CURRENT.thread
+    process: Process | None = (
+        thread.process if thread is not None and CURRENT.ident == get_ident() else None
+    )
+    return process
 
 
 def _convert_error_for_test(error: BaseException) -> BaseException:

@@ -8,7 +8,7 @@ hold all that was reported, and nothing that the node has not asked to write.
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Hashable, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import attrs
 
@@ -21,13 +21,11 @@ from leto.raft.status import Status
 from leto.raft.types import BEFORE_LOG, NodeId
 from leto_sim.checkers import Checkers
 from leto_sim.checkers.observed_node import node_violation
-from leto_sim.hosts.current import current_process, current_thread
+from leto_sim.hosts.journal import Journal
+from leto_sim.hosts.process import Process, current_process
+from leto_sim.hosts.threads import current_thread
 from leto_sim.world.durable_log import DurableState, LogImage
 from leto_sim.world.result import PropertyViolated
-
-if TYPE_CHECKING:
-    from leto_sim.hosts.journal import Journal
-    from leto_sim.hosts.process import Process
 
 WRITTEN_IS_RESTORED: Final = "everything reported as Written survives a restart"
 RESTORED_WAS_WRITTEN: Final = "a node restarts only with entries that were in its log"
@@ -65,9 +63,7 @@ class _Group:
 class WatchedNode:
     """One incarnation (start) of a Raft node, whose events are passed to the safety checkers."""
 
-    def __init__(
-        self, group: _Group, process: "Process", status: Status, restored: Restored
-    ) -> None:
+    def __init__(self, group: _Group, process: Process, status: Status, restored: Restored) -> None:
         """Set up the models of the node's durable state and in-memory log from `restored`."""
         self.name, self.node_id, self.status = process.name, restored.node_id, status
         self.durable_state = _ReportedState(restored)
@@ -233,7 +229,7 @@ class RaftChecks:
         event_count: The number of events that they handled.
     """
 
-    def __init__(self, journal: "Journal", group_of: GroupOf | None) -> None:
+    def __init__(self, journal: Journal, group_of: GroupOf | None) -> None:
         """Start without nodes.
 
         `group_of` returns a new node's Raft group; None means a single group.
@@ -309,8 +305,8 @@ class RaftChecks:
         return observe
 
 
-def _end_run(process: "Process", violation: PropertyViolated) -> None:
+def _end_run(process: Process, violation: PropertyViolated) -> None:
     """Fail the run and stop the calling thread, so that the program cannot catch the violation."""
-    process.kernel.dispatcher.fail(violation)
+    process.dispatcher.fail(violation)
     if thread := current_thread():
         thread.stop_if_interrupted()

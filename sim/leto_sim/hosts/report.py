@@ -1,77 +1,125 @@
 """The text that explains a run on hosts: what happened, what was lost, and what was checked."""
 
 from collections import Counter
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator, Sequence
+from typing import Final
 
 import attrs
 
+from leto.raft.types import Micros
+from leto_sim.hosts.host import Host
+from leto_sim.hosts.journal import Entry, Journal
+from leto_sim.hosts.process import Kernel
+from leto_sim.hosts.raft import RaftChecks
+from leto_sim.hosts.stalls import Stalls
+from leto_sim.hosts.storm import Storms
 from leto_sim.reports.text import pluralize
 
-if TYPE_CHECKING:
-    from leto_sim.hosts.journal import Entry
-    from leto_sim.hosts.world import HostWorld
-
 _ENTRIES_MAX: Final = 20
-_LOSSES_MAX: Final = 8
+_MINOR_ENTRIES_MAX: Final = 6
+_CAUSES_MAX: Final = 8
 _COLUMNS: Final = 110
 
 
-def describe_run(world: "HostWorld") -> Iterator[str]:
-    """Yield the lines about a failed run: its last events, its losses, and Raft's checks."""
-    entries = world.journal.entries
-    shown = entries[-_ENTRIES_MAX:]
+def format_row(time_us: Micros, source: str, width: int, text: str) -> str:
+    """Return one line of a table of events, whose column of sources has this `width`."""
+    line = f"{time_us / 1e6:>10.4f}  {source:<{width}}  {text}".partition("\n")[0]
+    return line if len(line) <= _COLUMNS else f"{line[: _COLUMNS - 1]}…"
+
+
+def describe_events(entries: Sequence[Entry], failed_at_us: Micros) -> Iterator[str]:
+    """Yield a table of the last events of a failed run. Minor ones never displace a fault."""
+    major = [entry for entry in entries if not entry.is_minor][-_ENTRIES_MAX:]
+    minor = [entry for entry in entries if entry.is_minor][-_MINOR_ENTRIES_MAX:]
+    shown_ids = set(map(id, major + minor))
+    shown = [entry for entry in entries if id(entry) in shown_ids]
     width = max(map(len, ["test", *(entry.source for entry in shown)]))
     if len(entries) > len(shown):
         yield f"{'…':>10}  ({len(entries) - len(shown)} earlier events)"
-    rows = [(entry.time_us, entry.source, entry.text) for entry in shown]
-    for time_us, source, text in [*rows, (world.now_us, "test", "fails")]:
-        line = f"{time_us / 1e6:>10.4f}  {source:<{width}}  {text}".partition("\n")[0]
-        yield line if len(line) <= _COLUMNS else f"{line[: _COLUMNS - 1]}…"
-    yield ""
-    yield from describe_losses(entries)
-    yield f"checked     {Totals().add(world).describe_raft()}"
+    for entry in [*shown, Entry(failed_at_us, "test", "fails")]:
+        yield format_row(entry.time_us, entry.source, width, entry.text)
 
 
-def describe_losses(entries: "list[Entry]") -> Iterator[str]:
-    """Yield two lines for each file recently damaged by a power loss: the damage, and its cause."""
+def describe_causes(entries: Sequence[Entry], stalls: Stalls) -> Iterator[str]:
+    """Yield the lines before which threads have stalled, and the damage of recent power losses."""
+    lines = list(stalls.source_lines.values())
+    if len(lines) > _CAUSES_MAX:
+        yield f"stalled     ({len(lines) - _CAUSES_MAX} other lines)"
+    yield from (f"stalled     before {line}" for line in lines[-_CAUSES_MAX:])
     losses = [(entry, loss) for entry in entries for loss in entry.losses]
-    if len(losses) > _LOSSES_MAX:
-        yield f"lost        ({len(losses) - _LOSSES_MAX} earlier losses)"
-    for entry, loss in losses[-_LOSSES_MAX:]:
+    if len(losses) > _CAUSES_MAX:
+        yield f"lost        ({len(losses) - _CAUSES_MAX} earlier losses)"
+    for entry, loss in losses[-_CAUSES_MAX:]:
         path = entry.source if loss.path == "." else f"{entry.source}/{loss.path}"
         yield f"lost        {path}, at {entry.time_us / 1e6:.4f}: {loss.description}"
         yield f"            {loss.remedy}"
 
 
-@attrs.define
+@attrs.define(kw_only=True)
 class Totals:
-    """The sums over the runs of a test."""
+    """What has really happened in the runs of a test.
+
+    Attributes:
+        crash_points: The number of crashes before each call.
+        stalls: The number of stalls before each line.
+        shared_packages: The warning about each package with shared state.
+    """
 
     runs: int = 0
     simulated_us: int = 0
-    faults: Counter[str] = attrs.Factory(Counter)
     storms: int = 0
+    faults: Counter[str] = attrs.Factory(Counter)
+    crash_points: Counter[str] = attrs.Factory(Counter)
+    stalls: Counter[str] = attrs.Factory(Counter)
+    runs_with_tracer: int = 0
+    missed_deadlines: int = 0
     errors: Counter[str] = attrs.Factory(Counter)
     restarts: Counter[str] = attrs.Factory(Counter)
     logged_assertions: list[str] = attrs.Factory(list)
+    private_packages: frozenset[str] = frozenset()
+    shared_packages: dict[str, str] = attrs.Factory(dict)
     raft_nodes: int = 0
     raft_starts: int = 0
     raft_events: int = 0
 
-    def add(self, world: "HostWorld") -> "Totals":
-        """Add a world that has run, and return the totals."""
-        self.runs += 1
-        self.simulated_us += world.now_us
-        self.faults += world.storms.counts
-        self.storms += world.storms.storm_count
-        self.errors += world.journal.errors
-        self.restarts += world.journal.restarts
-        self.logged_assertions += world.journal.logged_assertions
-        self.raft_nodes += len(world.raft.nodes)
-        self.raft_starts += world.raft.start_count
-        self.raft_events += world.raft.event_count
-        return self
+    @classmethod
+    def of(
+        cls,
+        kernel: Kernel,
+        hosts: Sequence[Host],
+        journal: Journal,
+        storms: Storms,
+        raft: RaftChecks,
+    ) -> "Totals":
+        """Return the totals of one run."""
+        return cls(
+            runs=1,
+            simulated_us=kernel.scheduler.now,
+            storms=storms.storm_count,
+            faults=storms.counts,
+            crash_points=Counter(call for host in hosts for call in host.crash_points.crashed_at),
+            stalls=Counter(stall.site for stall in kernel.stalls.history),
+            runs_with_tracer=kernel.stalls.is_blocked_by_tracer,
+            errors=journal.errors,
+            restarts=journal.restarts,
+            logged_assertions=journal.logged_assertions,
+            shared_packages={
+                package: _describe_sharing(
+                    package, variable, kernel.packages.with_dependents(package)
+                )
+                for package, variable in kernel.packages.changed.items()
+            },
+            raft_nodes=len(raft.nodes),
+            raft_starts=raft.start_count,
+            raft_events=raft.event_count,
+        )
+
+    def add(self, other: "Totals") -> None:
+        for name, value in attrs.asdict(other, recurse=False).items():
+            is_union = type(value) in {dict, frozenset}
+            setattr(
+                self, name, getattr(self, name) | value if is_union else getattr(self, name) + value
+            )
 
     def describe_raft(self) -> str:
         """Return the numbers of Raft nodes, starts and events that were checked, as text."""
@@ -84,28 +132,50 @@ class Totals:
         """Yield the reasons why a test that has passed may still hide a bug."""
         if self.storms and not self.faults:
             yield (
-                "the test started a storm, but no fault was injected in any run: w.storm() returns"
-                " at once, so keep the test running while w.is_stormy, or lower every_s"
+                "the test started a storm, but no fault was injected: w.storm() returns at once, so"
+                " keep the test running while w.is_stormy, or lower every_s"
             )
         if self.logged_assertions:
             yield (
                 f"{pluralize(len(self.logged_assertions), 'assertion')} failed in programs, which"
                 f" caught them; the first time, {self.logged_assertions[0]}"
             )
+        yield from self.shared_packages.values()
 
     def __str__(self) -> str:
+        call_sites = f", at {pluralize(len(self.crash_points), 'call site')}" * bool(
+            self.crash_points
+        )
+        stalling_lines = pluralize(len(self.stalls), "line")
+        stalls = [f"{self.stalls.total():,}, before {stalling_lines}" if self.stalls else "none"]
+        if self.runs_with_tracer:
+            stalls.append(
+                f"a debugger or coverage prevented them in {pluralize(self.runs_with_tracer, 'run')}"
+            )
+        if self.missed_deadlines:
+            stalls.append(
+                f"left out of {pluralize(self.missed_deadlines, 'run')} that they made too slow"
+            )
         rows = {
             "faults": _list_counts(self.faults) or "none injected at random",
+            "crashes": f"{self.crash_points.total():,} between two system calls{call_sites}",
+            "stalls": "; ".join(stalls),
             "errors": self.errors and f"{_list_counts(self.errors)}, logged or left unhandled",
             "restarts": self.restarts and _list_counts(self.restarts, "after "),
+            "private": ", ".join(sorted(self.private_packages)),
             "checked": self.describe_raft(),
         }
-        headline = (
-            f"{pluralize(self.runs, 'run')} passed, in {self.simulated_us / 1e6:,.0f} simulated s"
-        )
-        return "\n".join(
-            [headline, *(f"{title:<12}{text}" for title, text in rows.items() if text)]
-        )
+        seconds = f"{self.simulated_us / 1e6:,.0f} simulated s"
+        lines = [f"{title:<12}{text}" for title, text in rows.items() if text]
+        return "\n".join([f"{pluralize(self.runs, 'run')} passed, in {seconds}", *lines])
+
+
+def _describe_sharing(package: str, variable: str, group: set[str]) -> str:
+    return (
+        f"all processes share the state of the installed package {package}, so it survives a kill"
+        f" ({variable} has changed): pass private_packages={sorted(group)} to give each process its"
+        f" own copy, or shared_packages={[package]} to accept that"
+    )
 
 
 def _list_counts(counts: Counter[str], prefix: str = "") -> str:

@@ -11,7 +11,7 @@ import logging
 import os
 import sys
 import warnings
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from io import StringIO
 from traceback import walk_tb
@@ -19,18 +19,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 from leto_sim.hosts.current import set_current_thread
 from leto_sim.hosts.errors import OutsideTheWorld, Stuck
+from leto_sim.hosts.process import Kernel, Process
+from leto_sim.hosts.threads import SimulatedThread
 from leto_sim.world.result import PropertyViolated
 
 if TYPE_CHECKING:
     from types import FrameType
 
-    from leto_sim.hosts.kernel import Kernel
-    from leto_sim.hosts.process import Process
-
 _CLOSE_ATTEMPTS_MAX: Final = 10
 
 
-def tear_down(kernel: "Kernel") -> None:
+def tear_down(kernel: Kernel) -> None:
     """End all processes of a run that has stopped, and free what they hold."""
     kernel.dispatcher.is_stopped = True
     for process in kernel.processes:
@@ -44,10 +43,11 @@ def tear_down(kernel: "Kernel") -> None:
             _unwind(process)
         kernel.dispatcher.activate_process(None)
         kernel.scheduler.queue.clear()
+        kernel.real_locks.release_after_run()
         _collect_garbage(kernel)
 
 
-def _unwind(process: "Process") -> None:
+def _unwind(process: Process) -> None:
     """Close the tasks of a process, then unwind its threads, then close its event loops.
 
     A resumed thread raises `Killed`, which unwinds its stack. The tasks of a killed process without
@@ -55,18 +55,24 @@ def _unwind(process: "Process") -> None:
     """
     # Such a process uses the real files, which a killed program must never touch again.
     leaks_tasks = process.is_killed and process.disk is None
+    # A thread at a crash point comes first, because it may hold the C lock of a buffered file.
+    _unwind_threads([thread for thread in process.threads if thread.is_at_crash_point])
     with _run_as(process):
         for loop in process.loops:
             _close_tasks(loop, leak=leaks_tasks)
-    for thread in process.threads:
-        if not thread.is_done:
-            with suppress(Stuck):
-                process.kernel.dispatcher.run_thread(thread)
+    _unwind_threads(process.threads)
     with _run_as(process):
         for loop in process.loops:
             _close_loop(loop)
     if leaks_tasks and process.modules is not None:
         process.modules.clear_modules()
+
+
+def _unwind_threads(threads: Sequence[SimulatedThread]) -> None:
+    for thread in threads:
+        if not thread.is_done:
+            with suppress(Stuck):
+                thread.process.dispatcher.run_thread(thread)
 
 
 def _close_tasks(loop: asyncio.AbstractEventLoop, *, leak: bool) -> None:
@@ -100,17 +106,17 @@ def _close_loop(loop: asyncio.BaseEventLoop) -> None:
         asyncio.BaseEventLoop.close(loop)  # the subclass would use sockets that are gone
 
 
-def _collect_garbage(kernel: "Kernel") -> None:
+def _collect_garbage(kernel: Kernel) -> None:
     """Drop what the processes refer to and finalize it, then close the files that remain open."""
     open_files = [process.open_files for process in kernel.processes]
-    with _run_as(kernel.test):
+    with _run_as(kernel.processes[0]):
         if isinstance(failure := kernel.dispatcher.failure, OutsideTheWorld | PropertyViolated):
             _clear_stack(failure)
         for process in kernel.processes:
             process.sockets.forget_all()
             process.loops.clear()
             process.unread_errors.clear()
-            process.signal_handlers.clear()
+            process.signals.handlers.clear()
             process.exit_handlers.clear()
             process.threads.clear()
             process.modules = None
@@ -142,7 +148,7 @@ def _clear_stack(error: BaseException) -> None:
 
 
 @contextmanager
-def _run_as(process: "Process") -> Generator[None]:
+def _run_as(process: Process) -> Generator[None]:
     """Run the block as the ended main thread of `process`, so that system calls stay simulated."""
     thread = process.threads[0]
     was_done, thread.is_done = thread.is_done, True

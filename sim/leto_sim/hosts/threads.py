@@ -1,55 +1,145 @@
-"""Simulated threads and locks, of which only one thread runs at a time.
+"""Simulated threads, of which only one runs at a time, and their scheduling within a process.
 
-Each simulated thread runs on a real one, so blocking code runs unchanged. Threads switch only where
-they wait: for a lock, a socket, a timer or a sync. Python's conditions, events, queues and
-executors are all built on `Lock`, and need nothing of their own.
+Each simulated thread runs on a real one, so blocking code runs unchanged. A thread runs until it
+waits, for a lock, a socket, a timer or a sync, or until it stalls (see `stalls`). The code between
+two waits is a *time slice*, and takes no simulated time.
 """
 
 import threading
-from _thread import allocate_lock
+from _thread import allocate_lock, get_ident
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from math import ceil
+from random import Random
+from typing import Final, NoReturn, TypeAlias
 
 from leto.raft.types import Micros
-from leto_sim.hosts.current import current_thread, outside, set_current_thread
-from leto_sim.hosts.errors import Killed
-
-if TYPE_CHECKING:
-    from leto_sim.hosts.process import Process
+from leto_sim.hosts.clock import HostClock
+from leto_sim.hosts.current import CURRENT, outside, set_current_thread
+from leto_sim.hosts.dispatcher import Dispatcher, acquire_real_lock
+from leto_sim.hosts.errors import Killed, OutsideTheWorld
+from leto_sim.world.time import MS, SECOND, Scheduler
 
 WaitQueue: TypeAlias = list["SimulatedThread"]
 
+TURN_US: Final = 10
+"""The least time between two resumptions of a thread, so that time passes even if it polls."""
+
 _KILL_ATTEMPTS_MAX: Final = 1_000
+_CLOCK_READS_MAX: Final = 1_000  # in one time slice; more than that is a busy loop
+_CLOCK_READS_PER_STEP: Final = 50
+_BUSY_STEP_MAX_US: Final = 10 * MS
+
+
+class BaseProcess:
+    """The part of a process that threads, sockets and files depend on. `Process` completes it.
+
+    Attributes:
+        threads: All threads that it has started. The main thread comes first.
+        run_interval_min_us: The least simulated time between two runs of a thread.
+        is_unwinding: Whether the run is over, and its threads are being cleaned up.
+        only_thread: While set, the other threads do not run.
+        slice_delays_us: Delays before certain time slices, by the numbers of thread and slice.
+        last_disk_error_us: When it last got an injected disk error.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        pid: int,
+        *,
+        scheduler: Scheduler,
+        dispatcher: Dispatcher,
+        clock: HostClock,
+        rng: Random,
+        draw_jitter_us: Callable[[], Micros],
+    ) -> None:
+        self.name, self.pid = name, pid
+        self.scheduler, self.dispatcher, self.clock = scheduler, dispatcher, clock
+        self.rng, self.draw_jitter_us = rng, draw_jitter_us
+        self.threads: list[SimulatedThread] = []
+        self.run_interval_min_us: Micros = TURN_US
+        self.is_paused = self.has_ended = self.is_unwinding = False
+        self.only_thread: SimulatedThread | None = None
+        self.slice_delays_us: dict[tuple[int, int], Micros] = {}
+        self.last_disk_error_us: Micros | None = None
+
+    def time_after(self, seconds: float) -> Micros:
+        """Return the simulated time at which `seconds` will have passed on the host's clock."""
+        if seconds <= 0:
+            return self.scheduler.now
+        return self.clock.time_after(ceil(min(seconds, threading.TIMEOUT_MAX) * SECOND))
+
+    def wake_threads(self) -> None:
+        """Wake each live thread, because wake-ups are dropped while threads may not run."""
+        for thread in self.threads:
+            if not thread.is_done:
+                thread.wake()
+
+    def reject(self, operation: str) -> NoReturn:
+        """Fail the run because `operation` is not simulated, even if the program catches that."""
+        error = OutsideTheWorld(
+            f"{self.name} used something that the simulator does not support: {operation}"
+        )
+        self.dispatcher.fail(error)
+        raise error
+
+    def swap_in(self) -> None:
+        """Put the process's own state into effect, before one of its threads runs."""
+
+    def swap_out(self) -> None:
+        """Undo `swap_in`, before another process runs."""
+
+    def before_effect(self, call: str) -> None:
+        """Offer a crash point before a system call whose effect would outlive the process."""
+
+    def handle_signals(self, thread: "SimulatedThread") -> None:
+        """Run the handlers of the pending signals, if `thread` is the main thread."""
+
+    def on_thread_started(self, thread: "SimulatedThread") -> None:
+        """Prepare a new thread. This is called in that thread."""
+
+    def on_thread_error(self, error: BaseException) -> None:
+        """Handle an exception that has ended a thread."""
 
 
 class SimulatedThread:
     """A thread of a simulated process: a real thread that runs only when the scheduler resumes it.
 
     Attributes:
+        number: Its position in the process's `threads`.
         real_thread: The real thread, which is also the object that the program sees.
         resume_lock: The lock on which the real thread blocks until the dispatcher resumes it.
         joiners: The threads that wait for this one to end.
         has_timer: Whether its current wait has a timeout.
         last_ran_at: When it was last resumed.
+        slice_count: The number of time slices that it has begun.
+        import_depth: The number of nested imports that it is executing.
+        awaited_lock: The lock for which it waits without a timeout, if any.
     """
 
-    def __init__(self, process: "Process", real_thread: threading.Thread) -> None:
+    def __init__(self, process: BaseProcess, real_thread: threading.Thread) -> None:
         """Start the real thread suspended, add it to `process`, and schedule its first run."""
-        self.process = process
-        self.real_thread = real_thread
+        self.process, self.number, self.real_thread = process, len(process.threads), real_thread
         self.joiners: WaitQueue = []
-        self.is_done = self.has_timer = False
-        self._scheduler, self._dispatcher = process.kernel.scheduler, process.kernel.dispatcher
+        self.is_done = self.has_timer = self.is_stalled = self.is_at_crash_point = False
+        self._scheduler, self._dispatcher = process.scheduler, process.dispatcher
         self.last_ran_at: Micros = self._scheduler.now
+        self.slice_count = self.import_depth = 0
+        self.awaited_lock: object = None
         self._current_wait_id = 0  # lets a wake-up for an earlier wait be ignored
         self._is_wakeup_scheduled = False
-        self._kill_attempts = 0
+        self._kill_attempts = self._clock_reads = 0
         with outside():
             self.resume_lock = allocate_lock()
-            self.resume_lock.acquire()
+            acquire_real_lock(self.resume_lock)
             self._start_real_thread()
         process.threads.append(self)
         self.wake()
+
+    @property
+    def label(self) -> str:
+        """The thread's name in reports. Its `Thread.name` may differ from one run to the next."""
+        return f"thread {self.number}" if self.number else "the main thread"
 
     def wake(self) -> None:
         """Schedule the thread to resume soon, unless that is already scheduled.
@@ -59,20 +149,27 @@ class SimulatedThread:
         """
         if not self._is_wakeup_scheduled:
             self._is_wakeup_scheduled = True
-            wake_at = max(self._scheduler.now, self.last_ran_at + self.process.run_interval_min_us)
-            self._scheduler.at(
-                wake_at + self.process.draw_jitter_us(), self._resume, self._current_wait_id
-            )
+            self._schedule_resume(self._scheduler.now)
+
+    # --- Waiting, in the thread itself ---
 
     def wait(
         self,
         is_ready: Callable[[], object],
         queues: Sequence[WaitQueue] = (),
         timeout_s: float | None = None,
+        *,
+        probe: Callable[[], object] | None = None,
+        is_interruptible: bool = True,
     ) -> bool:
-        """Wait until `is_ready()`, which is checked again whenever one of `queues` is woken.
+        """Wait until `is_ready()`, and return False if the timeout expires first.
 
-        Return False if the timeout expires first. The main thread runs signal handlers meanwhile.
+        Args:
+            is_ready: The condition, which is checked again whenever the thread is woken.
+            queues: The thread is woken with each of these.
+            timeout_s: The timeout on the host's clock.
+            probe: For something real, which wakes no queue: see `Dispatcher.probes`.
+            is_interruptible: Whether the main thread runs signal handlers meanwhile.
         """
         deadline_us = None if timeout_s is None else self.process.time_after(timeout_s)
         while not is_ready():
@@ -80,31 +177,48 @@ class SimulatedThread:
                 return False
             for queue in queues:
                 queue.append(self)
+            if probe is not None:
+                self._dispatcher.probes[self] = probe
             try:
                 self._suspend(deadline_us)
+                self._begin_slice()
             finally:
                 for queue in queues:
                     queue.remove(self)
-            self.process.handle_signals(self)
+                if probe is not None:
+                    del self._dispatcher.probes[self]
+            if is_interruptible:
+                self.process.handle_signals(self)
         return True
 
     def sleep(self, seconds: float) -> None:
-        """Let other threads run until `seconds` of simulated time have passed. Zero only yields.
-
-        The wait's condition `bool()` is always False, so only the timeout ends it.
-        """
+        """Let other threads run until `seconds` of simulated time have passed. Zero only yields."""
         if seconds > 0:
-            self.wait(bool, timeout_s=seconds)
+            self.wait(lambda: False, timeout_s=seconds)
         else:
             self.wake()
             self._suspend(None)
+            self._begin_slice()
             self.process.handle_signals(self)
 
     def block_until(self, time_us: Micros) -> None:
         """Wait until the simulated time `time_us` without handling signals, as disk I/O does."""
-        self._suspend(time_us)
-        while self._scheduler.now < time_us:
-            self._suspend(time_us)
+        self._suspend_until(time_us)
+        self._begin_slice()
+
+    def stall(self, duration_us: Micros) -> None:
+        """Suspend the thread in the middle of its time slice."""
+        self.is_stalled = True  # it stays set if the thread never continues
+        self._suspend_until(self._scheduler.now + duration_us)
+        self.is_stalled = False
+
+    def on_clock_read(self) -> None:
+        """Let time pass, in growing steps, if the thread keeps reading the clock."""
+        self._clock_reads += 1
+        step, reads_in_step = divmod(self._clock_reads - _CLOCK_READS_MAX, _CLOCK_READS_PER_STEP)
+        if step >= 0 and not reads_in_step:
+            self._suspend_until(self._scheduler.now + min(TURN_US * step, _BUSY_STEP_MAX_US))
+            self.process.handle_signals(self)
 
     def stop_if_interrupted(self) -> None:
         """Suspend the calling thread if its process is paused or has ended, or the run is over."""
@@ -112,39 +226,56 @@ class SimulatedThread:
             self.wake()
             self._suspend(None)
 
+    def _begin_slice(self) -> None:
+        self.slice_count += 1
+        self._clock_reads = 0
+        delays_us = self.process.slice_delays_us
+        if delays_us and (delay_us := delays_us.get((self.number, self.slice_count))):
+            self.stall(delay_us)
+
+    def _suspend_until(self, time_us: Micros) -> None:
+        self._suspend(time_us)
+        while self._scheduler.now < time_us:
+            self._suspend(time_us)
+
     def _suspend(self, deadline_us: Micros | None) -> None:
         """Suspend the thread until `wake` is called, or until the simulated time `deadline_us`.
 
-        It resumes no sooner than `run_interval_min_us` after its last run. During the clean-up
-        after the run (`is_unwinding`), raise `Killed` instead, to unwind the thread.
+        During the clean-up after the run, raise `Killed` instead, to unwind the thread.
         """
         if not self.process.is_unwinding and not self.is_done:
             self.has_timer = deadline_us is not None
             if deadline_us is not None:
-                wake_at = max(deadline_us, self.last_ran_at + self.process.run_interval_min_us)
-                jitter_us = self.process.draw_jitter_us()
-                self._scheduler.at(wake_at + jitter_us, self._resume, self._current_wait_id)
+                self._schedule_resume(deadline_us)
             self._dispatcher.switch_from(self)
         if self.process.is_unwinding or self.is_done:
             self._kill_attempts += 1
             if self._kill_attempts > _KILL_ATTEMPTS_MAX and not self.is_done:
                 # The program keeps catching `Killed`, so give up, and block this thread forever.
                 self._dispatcher.return_control(self)
-                self.resume_lock.acquire()
+                acquire_real_lock(self.resume_lock)
             raise Killed
+
+    # --- Scheduling ---
+
+    def _schedule_resume(self, time_us: Micros) -> None:
+        process = self.process
+        time_us = max(time_us, self.last_ran_at + process.run_interval_min_us)
+        self._scheduler.at(time_us + process.draw_jitter_us(), self._resume, self._current_wait_id)
 
     def _resume(self, wait_id: int) -> None:
         """Handle a scheduled wake-up: let the thread run next, unless its process is paused.
 
         The wake-up is stale, and is ignored, if the thread has been resumed since it was scheduled.
         """
-        if wait_id != self._current_wait_id or self.is_done or self.process.has_ended:
+        process = self.process
+        if wait_id != self._current_wait_id or self.is_done or process.has_ended:
             return
-        if self.process.is_paused:
-            self._is_wakeup_scheduled = False  # `Process.resume` wakes it again
-            return
+        self._is_wakeup_scheduled = False
+        if process.is_paused or process.only_thread not in (None, self):
+            return  # `wake_threads` wakes it again
         self._current_wait_id += 1
-        self._is_wakeup_scheduled, self.last_ran_at = False, self._scheduler.now
+        self.last_ran_at = self._scheduler.now
         self._dispatcher.choose(self)
 
     def _start_real_thread(self) -> None:
@@ -157,11 +288,13 @@ class SimulatedThread:
 
     def _run(self, run: Callable[[], None]) -> None:
         """Be the real thread's body: wait to be scheduled, call `run`, then give up control."""
-        self.resume_lock.acquire()
+        acquire_real_lock(self.resume_lock)
         set_current_thread(self)
         del vars(self.real_thread)["run"]
         try:
             if not self.process.is_unwinding:
+                self._begin_slice()
+                self.process.on_thread_started(self)
                 run()
         except SystemExit:
             pass
@@ -173,45 +306,12 @@ class SimulatedThread:
             self._dispatcher.return_control(self)
 
 
+def current_thread() -> SimulatedThread | None:
+    """Return the simulated thread whose code is calling, if any."""
+    thread: SimulatedThread | None = CURRENT.thread if CURRENT.ident == get_ident() else None
+    return thread
+
+
 def wake_all(queue: WaitQueue) -> None:
     for thread in queue:
         thread.wake()
-
-
-class Lock:
-    """A `threading.Lock` that waits in simulated time.
-
-    It also works after the run, because a package that a program has imported may keep it.
-    """
-
-    def __init__(self) -> None:
-        with outside():
-            self._real = allocate_lock()
-        self._waiters: WaitQueue = []
-
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:  # noqa: FBT001, FBT002
-        """Acquire the lock like `threading.Lock`. A simulated thread waits in simulated time."""
-        if self._real.acquire(blocking=False):
-            return True
-        thread = current_thread()
-        if thread is None or not blocking:
-            return self._real.acquire(blocking, timeout)
-        timeout_s = None if timeout < 0 else timeout
-        return thread.wait(lambda: self._real.acquire(blocking=False), [self._waiters], timeout_s)
-
-    def release(self) -> None:
-        self._real.release()
-        wake_all(self._waiters)
-
-    def locked(self) -> bool:
-        return self._real.locked()
-
-    def __enter__(self) -> bool:
-        return self.acquire()
-
-    def __exit__(self, *_: object) -> None:
-        self.release()
-
-    def _at_fork_reinit(self) -> None:
-        """Unlock it in a forked child, as `threading` expects of every lock."""
-        self._real = allocate_lock()

@@ -2,27 +2,40 @@
 
 import re
 import shutil
+import sys
 import tempfile
-from collections.abc import Callable, Collection, Sequence
+import warnings
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Final
 
 from leto.raft.types import Micros
-from leto_sim.hosts.errors import TookTooLong
+from leto_sim.faults import AnyFault
+from leto_sim.hosts.current import outside
+from leto_sim.hosts.dispatcher import Dispatcher
+from leto_sim.hosts.errors import SimulationWarning, TookTooLong
+from leto_sim.hosts.execution import TEST, TEST_ADDRESS, Execution
 from leto_sim.hosts.failures import is_assertion
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.fakes.sqlite import simulate_sqlite
-from leto_sim.hosts.fakes.unhandled import report_unraisable_errors
 from leto_sim.hosts.fakes.unsupported import block_unsupported_packages
+from leto_sim.hosts.hangs import describe_tasks, describe_threads
 from leto_sim.hosts.host import Host
+from leto_sim.hosts.injection import NETWORK, Injector
+from leto_sim.hosts.isolation.modules import make_private
+from leto_sim.hosts.isolation.packages import PackageWatch
 from leto_sim.hosts.journal import Journal
-from leto_sim.hosts.kernel import TEST, TEST_ADDRESS, Kernel
-from leto_sim.hosts.network import Address, Network
+from leto_sim.hosts.network.base import Address, Network
 from leto_sim.hosts.page import RecordingJournal
+from leto_sim.hosts.process import Kernel
 from leto_sim.hosts.raft import GroupOf, RaftChecks
-from leto_sim.hosts.storm import FAULTS, Selection, Storms
+from leto_sim.hosts.report import Totals, describe_causes, describe_events
+from leto_sim.hosts.selection import Selection
+from leto_sim.hosts.stalls import StallPlan, Stalls
+from leto_sim.hosts.storm import FAULTS, Storms
 from leto_sim.server_level.network import StreamConditions, StreamNetwork
 from leto_sim.world.time import SECOND, Scheduler
 
@@ -30,7 +43,6 @@ TIME_LIMIT_S: Final = 600.0
 _HOSTS_MAX: Final = 250
 _HOST_NAME: Final = re.compile(r"[a-z][a-z0-9.-]*")
 _JITTER_US: Final = 32
-_NETWORK: Final = "network"
 
 
 class HostWorld:
@@ -46,6 +58,11 @@ class HostWorld:
         raft_group: For programs with several Raft groups, a function that returns the group of a
             new node. It gets the host's name, the number of nodes that the process has created
             before, and the node's `Restored`.
+        stalls: Whether threads stall at random lines. By default, those of programs do so briefly.
+            With True, stalls are longer, and also happen in the test's own threads.
+        crash_points: Whether a storm's kills and power cuts can happen between two system calls.
+        private_packages: Installed packages of which each process imports its own copy.
+        shared_packages: Installed packages that all processes share, without a warning.
         selection: The part of the faults to inject; used for shrinking.
         recorded: Whether to record the run, so that it can be rendered as an HTML page.
 
@@ -64,22 +81,49 @@ class HostWorld:
         time_limit_s: float = TIME_LIMIT_S,
         check_raft: bool = True,
         raft_group: GroupOf | None = None,
+        stalls: bool | None = None,
+        crash_points: bool = True,
+        private_packages: Collection[str] = (),
+        shared_packages: Collection[str] = (),
         selection: Selection | None = None,
         recorded: bool = False,
     ) -> None:
         self.seed = seed
         self.hosts: list[Host] = []
         self.selection = selection or Selection()
-        self._addresses = {name: f"10.0.1.{n}" for n, name in enumerate(host_names(hosts), 1)}
+        self.private_packages = package_names(private_packages)
+        self.on_failure: Callable[[Exception], None] = lambda _error: None
+        self._names = self._check_names(hosts)
         self._time_limit_s, self._checks_raft = time_limit_s, check_raft
-        scheduler = Scheduler()
-        self.journal = RecordingJournal(scheduler, self) if recorded else Journal(scheduler)
-        streams = StreamNetwork(scheduler, seed, StreamConditions())
-        network = Network(scheduler, seed, streams, self._resolve, self.journal)
-        self.kernel = Kernel(seed, scheduler, network, jitter_us=_JITTER_US)
+        scheduler, streams = self._create_streams()
+        self.journal = (
+            RecordingJournal(scheduler, streams, self.hosts) if recorded else Journal(scheduler)
+        )
         self.raft = RaftChecks(self.journal, raft_group)
-        self.storms = Storms(self)
-        self.kernel.on_program_error = self._on_program_error
+        if isinstance(self.journal, RecordingJournal):
+            self.journal.raft = self.raft
+        can_stall = bool(self._names) if stalls is None else stalls
+        self.kernel = Kernel(
+            seed=seed,
+            scheduler=scheduler,
+            dispatcher=Dispatcher(scheduler),
+            network=Network(scheduler, seed, streams, self._resolve, self.journal),
+            stalls=Stalls(
+                seed,
+                self.selection.stalls if can_stall else StallPlan(frozenset()),
+                is_requested=bool(stalls),
+                record=partial(self.journal.record, is_minor=True),
+            ),
+            packages=PackageWatch(
+                is_enabled=bool(self._names), accepted=package_names(shared_packages)
+            ),
+            jitter_us=_JITTER_US if self._names else 0,
+            on_program_error=self._on_program_error,
+        )
+        self.injector = Injector(self.hosts, self.kernel.network, self.journal, crash_points)
+        self.storms = Storms(self.injector, seed, self.selection.faults)
+        self._execution = Execution(self.kernel)
+        self._has_run = False
 
     @property
     def now_us(self) -> Micros:
@@ -121,17 +165,26 @@ class HostWorld:
         Raises:
             ValueError: A fault's name is unknown, or `every_s` is not positive.
         """
-        fault_names = [faults] if isinstance(faults, str) else sorted(faults)
-        if unknown := [fault_name for fault_name in fault_names if fault_name not in FAULTS]:
-            raise ValueError(f"unknown fault {unknown[0]!r}; the faults are {', '.join(FAULTS)}")
+        fault_names = [faults] if isinstance(faults, str) else list(faults)
         if round(every_s * SECOND) <= 0:
             raise ValueError(f"every_s must be positive, not {every_s}")
-        targets = self.hosts if hosts is None else list(hosts)
+        targets = list(self.hosts if hosts is None else hosts)
         self.storms.begin(round(for_s * SECOND), fault_names, targets, round(every_s * SECOND))
+
+    def inject(self, fault: AnyFault) -> None:
+        """Inject a value of `leto_sim.faults` now. It ends by itself after its duration.
+
+        Args:
+            fault: The fault. Its `victim` is a position in `hosts`.
+
+        Raises:
+            UnsupportedFault: Hosts cannot have this fault.
+        """
+        self.injector.inject(fault)
 
     def isolate(self, host: Host) -> Callable[[], None]:
         """Partition a host from all other hosts; return a function that reconnects it."""
-        return self.partition([host], [peer for peer in self.hosts if peer is not host])
+        return self.injector.partition([host], self.injector.peers_of(host))
 
     def partition(
         self, side: Sequence[Host], other_side: Sequence[Host], *, one_way: bool = False
@@ -146,21 +199,7 @@ class HostWorld:
         Returns:
             A function that restores these links.
         """
-        links = [(source.address, target.address) for source in side for target in other_side]
-        links += [] if one_way else [(target, source) for source, target in links]
-        names = (" ".join(sorted(host.name for host in group)) for group in (side, other_side))
-        sides = (" to " if one_way else " and ").join(names)
-        text = f"the links from {sides}" if one_way else f"the links between {sides}"
-        streams = self.kernel.network.streams
-
-        def change(apply: Callable[[Sequence[tuple[str, str]]], None], verb: str) -> None:
-            """Cut or restore the links with `apply`, and record that in the journal."""
-            if links:
-                apply(links)
-                self.journal.record(_NETWORK, f"{verb} {text}")
-
-        change(streams.cut, "cuts")
-        return lambda: change(streams.restore, "restores")
+        return self.injector.partition(side, other_side, one_way=one_way)
 
     def lose_packets(self, probability: float, duplication: float = 0.0) -> None:
         """Lose packets on all links: datagrams vanish, and TCP is delayed by retransmissions.
@@ -169,25 +208,11 @@ class HostWorld:
             probability: The probability that a packet is lost; 0 ends the loss.
             duplication: The probability that a datagram arrives twice.
         """
-        network = self.kernel.network
-        network.loss, network.duplication = probability, duplication
-        network.streams.conditions = StreamConditions(slow_chance=probability)
-        text = f"loses {probability:.0%} of packets" if probability else "stops losing packets"
-        self.journal.record(_NETWORK, text)
+        self.injector.lose_packets(probability, duplication)
 
     def heal(self) -> None:
         """Stop injecting faults, undo those in effect, and restart the killed programs."""
-        self.storms.cancel()
-        network = self.kernel.network
-        if network.streams.cut_links:
-            network.streams.heal()
-            self.journal.record(_NETWORK, "restores all links")
-        if network.loss or network.duplication:
-            self.lose_packets(0)
-        for host in self.hosts:
-            host.repair_disk()
-            host.resume()
-            host._restart()  # noqa: SLF001
+        self.storms.end_all()
 
     # --- For the test runner ---
 
@@ -201,57 +226,131 @@ class HostWorld:
             Exception: The error of the test, of a program, or of a check.
             RuntimeError: The world has already run.
         """
-        if self.hosts:
+        result = self.simulate(test)
+        totals = self.totals()
+        totals.storms = (
+            self.storms.active_count
+        )  # one run's storm may well be too short for a fault
+        for text in totals.warnings():
+            warnings.warn(text, SimulationWarning, stacklevel=2)
+        return result
+
+    def simulate(self, test: "Callable[[HostWorld], object]") -> object:
+        """Run the test like `run`, but give no warnings."""
+        if self._has_run:
             raise RuntimeError("a world runs only once; create a new one")
+        self._has_run = True
         # In a checkout, Leto asks git for its version, once. A simulated program could not.
         import_module("leto_adapters.version").running_version()
         with ExitStack() as stack:
-            self._create_hosts(stack)
-            for context in (
-                install_fakes,
-                block_unsupported_packages,
-                simulate_sqlite,
-                report_unraisable_errors,
-            ):
-                stack.enter_context(context())
-            if self._checks_raft:
-                stack.enter_context(self.raft.watching())
-            self.kernel.scheduler.at(round(self._time_limit_s * SECOND), self._time_out)
-            return self.kernel.run(lambda: test(self))
+            stack.enter_context(install_fakes())
+            stack.enter_context(make_private(self.private_packages))
+            if self._names:
+                self._create_hosts(stack)
+            return self._execution.run(partial(self._call_test, test), self.on_failure)
+
+    def totals(self) -> Totals:
+        """Return what has happened in the run."""
+        return Totals.of(self.kernel, self.hosts, self.journal, self.storms, self.raft)
+
+    def explain(self) -> Iterator[str]:
+        """Yield the lines about a failed run: its last events, their causes, and Raft's checks."""
+        yield from self._describe_events()
+        yield ""
+        yield from describe_causes(self.journal.entries, self.kernel.stalls)
+        if self._names:
+            yield f"checked     {self.totals().describe_raft()}"
+
+    def draw(self, error: BaseException, headline: str, command: str) -> str:  # noqa: ARG002
+        """Return the HTML page of a recorded run that has failed with `error`."""
+        assert isinstance(self.journal, RecordingJournal), "only a recorded run can be shown"
+        causes = list(describe_causes(self.journal.entries, self.kernel.stalls))
+        return self.journal.render(self.seed, error, causes, command)
+
+    # --- Parts that a world with servers replaces ---
+
+    def _check_names(self, hosts: int | Sequence[str]) -> Sequence[str]:
+        return host_names(hosts)
+
+    def _create_streams(self) -> tuple[Scheduler, StreamNetwork]:
+        scheduler = Scheduler()
+        return scheduler, StreamNetwork(scheduler, self.seed, StreamConditions())
+
+    def _call_test(self, test: "Callable[[HostWorld], object]") -> object:
+        return test(self)
+
+    def _describe_events(self) -> Iterator[str]:
+        return describe_events(self.journal.entries, self.now_us)
+
+    def _resolve(self, name: str, port: int) -> Sequence[Address]:
+        """Return the address of the host, or of the test, that has this name or IP address."""
+        addresses = {host.name: host.address for host in self.hosts} | {TEST: TEST_ADDRESS}
+        return [(address, port) for host, address in addresses.items() if name in {host, address}]
+
+    # --- Helpers ---
 
     def _create_hosts(self, stack: ExitStack) -> None:
-        """Create the hosts and a directory for temporary files; `stack` removes them."""
+        """Create the hosts and all that simulated disks need; `stack` removes them."""
         root = Path(tempfile.mkdtemp(prefix="leto-hosts-")).resolve()
         stack.callback(shutil.rmtree, root, ignore_errors=True)
+        stack.callback(self._close_disks)
         self.kernel.scratch = root / ".tmp"
         self.kernel.scratch.mkdir()
         stack.callback(setattr, tempfile, "tempdir", tempfile.tempdir)
         tempfile.tempdir = str(self.kernel.scratch)
-        for name, address in self._addresses.items():
-            self.hosts.append(Host(self, name, address, root / name))
-            stack.callback(self.hosts[-1]._disk.close)  # noqa: SLF001
+        for number, name in enumerate(self._names, 1):
+            self.hosts.append(Host(self, name, f"10.0.1.{number}", root / name))
+        stack.enter_context(block_unsupported_packages())
+        stack.enter_context(simulate_sqlite())
+        if self._checks_raft:
+            stack.enter_context(self.raft.watching())
+        self.kernel.scheduler.after(round(self._time_limit_s * SECOND), self._time_out)
+
+    def _close_disks(self) -> None:
+        for host in self.hosts:
+            if host.disk is not None:
+                host.disk.close()
 
     def _on_program_error(self, host: str, error: BaseException, is_handled: bool) -> None:  # noqa: FBT001
         """Record an exception that a program has survived; fail on an unhandled assertion."""
         description = f"{type(error).__name__}: {error}".partition("\n")[0]
         self.journal.errors[type(error).__name__] += 1
-        self.journal.record(host, f"{'logs' if is_handled else 'does not handle'} {description}")
+        verb = "logs" if is_handled else "does not handle"
+        self.journal.record(host, f"{verb} {description}", is_minor=True)
         if is_assertion(error) and is_handled:
             self.journal.logged_assertions.append(f"{host} logged {description}")
         elif is_assertion(error):
             self.kernel.dispatcher.fail(error)
 
-    def _resolve(self, name: str, port: int) -> Sequence[Address]:
-        """Return the address of the host, or of the test, that has this name or IP address."""
-        addresses = {**self._addresses, TEST: TEST_ADDRESS}
-        return [(address, port) for host, address in addresses.items() if name in {host, address}]
-
     def _time_out(self) -> None:
         """Fail the run, because the test has exceeded its limit of simulated time."""
-        raise TookTooLong(
+        raise self._hang(
             f"the test has not ended after {self._time_limit_s:g} s of simulated time: check"
             " whether it waits for something that never happens, or raise time_limit_s"
         )
+
+    def _hang(self, message: str) -> TookTooLong:
+        """Return the error for a run that hangs, which says where each thread and task waits."""
+        lines = [message]
+        with outside():
+            for process in self.kernel.processes:
+                if not process.has_ended:
+                    lines += describe_threads(process.threads)
+                    for loop in process.loops:
+                        lines += describe_tasks(process.name, loop)
+        return TookTooLong("\n".join(lines))
+
+
+def package_names(packages: Collection[str]) -> frozenset[str]:
+    """Return the names of packages as a set, or raise `ValueError` if one is not importable."""
+    names = frozenset([packages] if isinstance(packages, str) else packages)
+    if invalid := sorted(name for name in names if not name.isidentifier()):
+        raise ValueError(f"{invalid[0]!r} is not the name of a top-level package, as in `import`")
+    if reserved := sorted(names & {*sys.stdlib_module_names, "leto", "leto_adapters", "leto_sim"}):
+        raise ValueError(
+            f"{reserved[0]} is always shared, like all of Leto and the standard library"
+        )
+    return names
 
 
 def host_names(hosts: int | Sequence[str]) -> Sequence[str]:
@@ -262,7 +361,7 @@ def host_names(hosts: int | Sequence[str]) -> Sequence[str]:
     if not 1 <= len(names) <= _HOSTS_MAX:
         raise ValueError(f"a world has 1 to {_HOSTS_MAX} hosts, not {hosts!r}")
     for name in names:
-        if not _HOST_NAME.fullmatch(name) or name in {TEST, _NETWORK, "localhost"}:
+        if not _HOST_NAME.fullmatch(name) or name in {TEST, NETWORK, "localhost"}:
             raise ValueError(f"{name!r} is reserved, or is not a lower-case host name")
         if names.count(name) > 1:
             raise ValueError(f"two hosts are named {name!r}")

@@ -16,7 +16,7 @@ import attrs
 from leto.raft.types import Micros
 from leto.resp import Reply, ReplySplitter, Request, RequestParser, decode_reply, replies
 
-Victim: TypeAlias = Literal["leader", "node", "program", "pause"]
+Victim: TypeAlias = Literal["leader", "node", "program", "power", "pause"]
 
 _NO_REQUEST_LIMIT: Final = 1 << 30
 _HANDSHAKE_COMMANDS: Final = {b"AUTH", b"CLIENT", b"HELLO", b"READONLY", b"SELECT"}
@@ -50,7 +50,9 @@ class CallFault:
     def __str__(self) -> str:
         victim = {"leader": "the leader", "node": "its server"}.get(self.victim, self.program)
         occurrence = "" if self.nth == 1 else f" (no. {self.nth})"
-        effect = "was paused for a minute" if self.victim == "pause" else "was killed"
+        effect = {"pause": "was paused for a minute", "power": "lost power"}.get(
+            self.victim, "was killed"
+        )
         return f"{victim} {effect} at {self.program}'s {self.call}{occurrence}, {self.phase.value}"
 
 

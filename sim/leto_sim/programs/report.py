@@ -1,32 +1,22 @@
-"""The report for a failed test: the injected faults, and the programs' requests and replies."""
+"""The table of a failed run's events and Redis calls, and the suppression of programs' output."""
 
 import logging
-import shlex
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
 from typing import TYPE_CHECKING, Final
 
+from leto_sim.hosts.report import format_row
 from leto_sim.programs.calls import Call, CallTracker
-from leto_sim.programs.real_world import RealWorld
-from leto_sim.reports.artifacts import FOLDER, file_name, write_artifact
 
 if TYPE_CHECKING:
-    import pytest
-
     from leto.raft.types import Micros
-    from leto_sim.programs.simulated_world import World
 
 _ROWS_MAX: Final = 18
 _ROWS_BEFORE_FAULT: Final = 5  # rows shown before the first fault
 _ROWS_AT_END: Final = 10  # rows shown from the end, in addition to `_ROWS_MAX`
-_COLUMNS: Final = 110
 _REQUEST_COLUMNS: Final = 50
 _IMMEDIATE_US: Final = 10_000
-NOT_REPEATABLE: Final = (
-    "\nThe run behaved differently when it was replayed. It depends on something that the seed does not"
-    "\ndetermine, such as the order of a set of strings (which PYTHONHASHSEED=0 fixes)."
-)
 
 
 @contextmanager
@@ -39,29 +29,6 @@ def suppress_output() -> Generator[None]:
             yield
     finally:
         logging.disable(previous_disable_level)
-
-
-def add_failure_note(
-    error: BaseException,
-    world: "World | RealWorld",
-    headline: str,
-    request: "pytest.FixtureRequest | None",
-    run_number: int,
-) -> None:
-    """Attach the call table and the command that repeats run `run_number` to `error` as a note.
-
-    For a recorded simulation under pytest, also write the HTML page of the run.
-    """
-    lines = [headline, "", *format_call_table(world.calls)]
-    if request is not None:
-        test_id = shlex.quote(request.node.nodeid)
-        lines += ["", f"rerun       pytest {test_id} --leto-seeds {run_number}..{run_number}"]
-        if not isinstance(world, RealWorld) and world.is_recorded:
-            page = request.config.rootpath / FOLDER / f"{file_name(request.node.nodeid)}.html"
-            lines += [
-                f"view        {write_artifact(page, world.servers.page(headline, world.calls.all))}"
-            ]
-    error.add_note("\n".join(lines))
 
 
 def _needs_separate_rows(call: Call, calls: CallTracker) -> bool:
@@ -115,5 +82,4 @@ def format_call_table(calls: CallTracker) -> Iterator[str]:
     for position, (time_us, _, source, description) in enumerate(visible_rows):
         if position == _ROWS_MAX and gap_end > gap_start:
             yield f"{'…':>10}  ({gap_end - gap_start} lines omitted)"
-        line = f"{time_us / 1e6:>10.4f}  {source:<{width}}  {description}"
-        yield line if len(line) <= _COLUMNS else f"{line[: _COLUMNS - 1]}…"
+        yield format_row(time_us, source, width, description)

@@ -14,7 +14,7 @@ from leto.raft.config import KIB
 from leto.server import Limits, WriteMode
 from leto.wal import disk_ops
 from leto_sim.checkers import Checkers
-from leto_sim.hosts.network import Address
+from leto_sim.hosts.network.base import Address
 from leto_sim.nemesis.cluster_view import ClusterView
 from leto_sim.programs.calls import Call
 from leto_sim.reports.text import ClientOperation
@@ -176,7 +176,7 @@ class Servers(ClusterView):
         if journal.is_traced:
             journal.trace(f"{source} {text}")
 
-    def page(self, failure: str, calls: Sequence[Call]) -> str:
+    def page(self, failure: str, calls: Sequence[Call], command: str) -> str:
         """Render the recorded run and the programs' calls as HTML, opening at the first kill."""
         assert self._recording is not None, "only a recorded run can be shown"
         self._run.calls = calls
@@ -185,4 +185,4 @@ class Servers(ClusterView):
             property_name="the test", explanation=failure, event=event, time_us=time_us
         )
         result = attrs.evolve(self._run.result(), violation=violation)
-        return render_page(build_document(self._recording, result, self._run))
+        return render_page(build_document(self._recording, result, self._run, command))

@@ -1,26 +1,19 @@
 """The public API for testing a program: `@world.test` runs a test while servers or programs die."""
 
 import inspect
-import warnings
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast, get_args
-
-import attrs
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_args
 
 from leto_sim.hosts import Host, HostWorld
-from leto_sim.hosts.fakes import install_fakes
-from leto_sim.hosts.kernel import TEST
 from leto_sim.hosts.raft import GroupOf
-from leto_sim.hosts.world import TIME_LIMIT_S, host_names
-from leto_sim.programs.calls import Call, Victim
-from leto_sim.programs.fault_search import Failure, Trial, search_for_failure
-from leto_sim.programs.host_tests import SEEDS, HostTest
+from leto_sim.hosts.world import TIME_LIMIT_S, host_names, package_names
+from leto_sim.programs.calls import Victim
 from leto_sim.programs.real_world import RealWorld
-from leto_sim.programs.report import NOT_REPEATABLE, add_failure_note, suppress_output
+from leto_sim.programs.runner import AnyWorld, ProgramTest
 from leto_sim.programs.servers import KEEPS
 from leto_sim.programs.simulated_world import Program, World
+from leto_sim.programs.trials import Trial
 
 if TYPE_CHECKING:
     import pytest
@@ -28,6 +21,8 @@ if TYPE_CHECKING:
 __all__ = ["Host", "HostWorld", "Program", "RealWorld", "World", "test"]
 
 _VICTIMS: Final = get_args(Victim)
+_SEEDS: Final = 20  # with hosts, and without faults at calls
+_NODES: Final = 3
 
 _Request: TypeAlias = "pytest.FixtureRequest | None"
 _Runner: TypeAlias = Callable[[Callable[[Any], Any], _Request], None]
@@ -36,36 +31,48 @@ _Runner: TypeAlias = Callable[[Callable[[Any], Any], _Request], None]
 
 def test(
     *,
-    nodes: int = 3,
+    nodes: int | None = None,
     seeds: int | None = None,
-    kill: Victim | Sequence[Victim] = "leader",
-    keeps: str = "everysec",
+    kill: Victim | Sequence[Victim] | None = None,
+    keeps: str | None = None,
     server: str | None = None,
     hosts: int | Sequence[str] | None = None,
     time_limit_s: float = TIME_LIMIT_S,
     check_raft: bool = True,
     raft_group: GroupOf | None = None,
+    stalls: bool | None = None,
+    crash_points: bool = True,
+    private_packages: Collection[str] = (),
+    shared_packages: Collection[str] = (),
 ) -> Callable[[Callable[..., object]], Callable[..., None]]:
     """Return a decorator that runs a function `test(world)` many times, with different faults.
 
-    With `hosts`, the test gets a `HostWorld` for services of any kind, and runs once per seed.
-    Otherwise it gets a `World` with Redis servers, and runs once per possible fault.
+    With `hosts` alone, the test gets a `HostWorld` for any service, and runs once per seed.
+    Otherwise it gets a `World`, which also has Redis servers, and runs once per possible `kill`.
 
     Args:
-        nodes: The number of servers. A single one behaves like a single redis-server.
+        nodes: The number of servers, by default 3. A single one behaves like a redis-server.
         seeds: The number of runs. By default there is one for each phase of each call that the
-            programs make, or 20 with `hosts`.
-        kill: The victim of the faults, or several: `"leader"`, `"node"` (the server that the
-            program is connected to) or `"program"` (the caller). `"pause"` suspends the program for
-            a minute instead of killing it. With `()` the runs differ only in their seed.
+            programs make, or 20 with `hosts` and without `kill`.
+        kill: The victim of the faults at calls, or several: `"leader"`, `"node"` (the server that
+            the program is connected to) or `"program"` (the caller). `"power"` cuts the caller's
+            power, and `"pause"` suspends it for a minute. With `()` the runs differ only in their
+            seed. The default is `"leader"`, or `()` with `hosts`.
         keeps: How much data a single server keeps in a crash; see `World`.
-        server: The URL of a real server, for programs that do not use asyncio. The test must then
+        server: The URL of a real server, for programs that cannot be simulated. The test must then
             be an ordinary function, and receives a `RealWorld`.
-        hosts: The number of simulated hosts, or their names. It excludes `nodes`, `kill`, `keeps`
-            and `server`. The test may be an ordinary or an async function.
+        hosts: The number of simulated hosts, or their names. With hosts, programs have simulated
+            disks, and the test may be an ordinary or an async function.
         time_limit_s: With `hosts`, the simulated time after which a run fails.
         check_raft: With `hosts`, whether to check every `leto.raft.Node` that a program creates.
         raft_group: With `hosts`, the function that assigns nodes to Raft groups; see `HostWorld`.
+        stalls: Whether threads stall at random lines. By default they do so briefly with `hosts`,
+            and a deadline that only a stall has made the test miss is no failure. True gives longer
+            stalls, also in the test's own threads, and makes every failure count.
+        crash_points: Whether a storm's kills and power cuts can happen between two system calls.
+        private_packages: Installed packages of which each process imports its own copy. With
+            `hosts`, packages whose state changes are added, unless they contain C code.
+        shared_packages: Installed packages that all processes share, without a warning.
 
     Returns:
         A decorator that turns the function into a pytest test.
@@ -73,25 +80,56 @@ def test(
     Raises:
         ValueError: An argument is invalid, or does not go with another.
     """
-    victims: tuple[Victim, ...] = (kill,) if isinstance(kill, str) else tuple(kill)
-    if hosts is not None:
-        if (nodes, victims, keeps, server) != (3, ("leader",), "everysec", None):
-            raise ValueError("hosts= cannot be combined with nodes=, kill=, keeps= or server=")
-        new_world = partial(
-            HostWorld,
-            host_names(hosts),
-            time_limit_s=time_limit_s,
-            check_raft=check_raft,
-            raft_group=raft_group,
-        )
-        seed_count = SEEDS if seeds is None else seeds
-        return partial(
-            _as_pytest_test,
-            lambda main, request: HostTest(main, new_world, request).run(seed_count),
-        )
-    if (time_limit_s, check_raft, raft_group) != (TIME_LIMIT_S, True, None):
+    has_servers = hosts is None or (nodes, kill, keeps) != (None, None, None)
+    if hosts is None and (time_limit_s, check_raft, raft_group) != (TIME_LIMIT_S, True, None):
         raise ValueError("time_limit_s, check_raft and raft_group need hosts")
-    return _client_test(nodes, seeds, victims, keeps, server)
+    if server is not None and (hosts is not None or stalls or private_packages):
+        raise ValueError("server= cannot be combined with hosts=, stalls= or private_packages=")
+    victims = _choose_victims(kill, has_hosts=hosts is not None, is_real=server is not None)
+    _check_choice(keeps or "everysec", tuple(KEEPS))
+    declared_private = package_names(private_packages)
+    options: dict[str, Any] = {
+        "hosts": () if hosts is None else host_names(hosts),
+        "time_limit_s": time_limit_s,
+        "check_raft": check_raft,
+        "raft_group": raft_group,
+        "stalls": stalls,
+        "crash_points": crash_points,
+        "shared_packages": package_names(shared_packages),
+    }
+    if has_servers:
+        options |= {"nodes": _NODES if nodes is None else nodes, "keeps": keeps or "everysec"}
+
+    def new_world(trial: Trial, recorded: bool) -> AnyWorld:  # noqa: FBT001
+        if server is not None:
+            return RealWorld(server, trial.faults)
+        private = declared_private | (trial.private_packages or frozenset())
+        create = partial(World, faults=trial.faults) if has_servers else HostWorld
+        return create(
+            seed=trial.seed,
+            selection=trial.selection,
+            private_packages=private,
+            recorded=recorded,
+            **options,
+        )
+
+    def run(main: Callable[[Any], Any], request: _Request) -> None:
+        ProgramTest(
+            main,
+            new_world,
+            request,
+            victims=victims,
+            asks_for_stalls=bool(stalls),
+            is_repeatable=server is None,
+        ).search(_SEEDS if seeds is None and hosts is not None and not victims else seeds)
+
+    def decorate(main: Callable[..., object]) -> Callable[..., None]:
+        if hosts is None and inspect.iscoroutinefunction(main) != (server is None):
+            function_kind = "an async function" if server is None else "an ordinary function"
+            raise TypeError(f"{main.__name__} must be {function_kind}")
+        return _as_pytest_test(run, main)
+
+    return decorate
 
 
 vars(test)["__test__"] = False  # keep pytest from collecting the decorator as a test
@@ -121,108 +159,22 @@ def _as_pytest_test(runner: _Runner, main: Callable[..., object]) -> Callable[..
     return run
 
 
-def _client_test(
-    nodes: int, seeds: int | None, victims: Sequence[Victim], keeps: str, server: str | None
-) -> Callable[[Callable[..., object]], Callable[..., None]]:
-    """Validate the arguments of `test`, and return the decorator for a test of Redis clients.
-
-    `victims` are the kinds of process to kill, and `keeps` is how much data a single server keeps
-    in a crash. `server` is the URL of a real server to use instead of simulated ones; its only
-    fault is a broken connection.
-    """
-    for value, allowed in (*((victim, _VICTIMS) for victim in victims), (keeps, tuple(KEEPS))):
-        if value not in allowed:
-            raise ValueError(f"invalid value {value!r}; choose from {', '.join(allowed)}")
-    if server is not None:
-        if {"program", "pause"} & set(victims):
-            raise ValueError("with a real server, programs cannot be killed or paused")
-        victims = ("node",)
-
-    def decorate(main: Callable[..., object]) -> Callable[..., None]:
-        if inspect.iscoroutinefunction(main) != (server is None):
-            function_kind = "an async function" if server is None else "an ordinary function"
-            raise TypeError(f"{main.__name__} must be {function_kind}")
-        return _as_pytest_test(_ClientTest(nodes, seeds, victims, keeps, server).run, main)
-
-    return decorate
+def _choose_victims(
+    kill: Victim | Sequence[Victim] | None, *, has_hosts: bool, is_real: bool
+) -> Sequence[Victim]:
+    """Return the victims of the faults at calls, for the argument `kill`."""
+    if kill is None:
+        kill = () if has_hosts else "leader"
+    victims: Sequence[Victim] = (kill,) if isinstance(kill, str) else tuple(kill)
+    for victim in victims:
+        _check_choice(victim, _VICTIMS)
+    if is_real and not {"leader", "node"}.issuperset(victims):
+        raise ValueError("with a real server, programs cannot be killed or paused")
+    if "power" in victims and not has_hosts:
+        raise ValueError('kill="power" needs hosts, which give programs simulated disks')
+    return ("node",) if is_real else victims
 
 
-@attrs.frozen
-class _ClientTest:
-    """The settings of a test of Redis client programs; see `test`."""
-
-    nodes: int
-    seeds: int | None
-    victims: Sequence[Victim]
-    keeps: str
-    server: str | None
-
-    def run(self, main: Callable[[Any], Any], request: _Request) -> None:
-        """Search for a fault that makes the test fail, and raise its error with a report."""
-        requested_trials = None if request is None else request.config.getoption("--leto-seeds")
-        default_trials = None if self.seeds is None else range(self.seeds)
-
-        def attempt(trial: Trial, *, recorded: bool = False) -> _Attempt:
-            world = self._new_world(trial, recorded=recorded)
-            try:
-                with (
-                    nullcontext() if recorded or requested_trials is not None else suppress_output()
-                ):
-                    world.run(main)
-            except Exception as error:  # noqa: BLE001 - any exception is a test failure
-                return _Attempt(world, error)
-            return _Attempt(world, None)
-
-        with install_fakes() if self.server is None else nullcontext():
-            trial_numbers = default_trials if requested_trials is None else requested_trials
-            result = search_for_failure(attempt, self.victims, trial_numbers)
-            if isinstance(result, Failure):
-                rerun = attempt(result.trial, recorded=True) if self.server is None else None
-                raise _annotate_error(result, rerun, request)
-        if result.skipped and requested_trials is None:
-            warnings.warn(
-                f"{result.runs} runs are too few to inject a fault at every call, so this test may"
-                f" miss a fault: use seeds={result.runs + result.skipped}, or leave out seeds",
-                stacklevel=3,
-            )
-        if request is not None:  # shown by `pytest -rP`
-            request.node.add_report_section("call", "leto", f"{result.runs} runs passed")
-
-    def _new_world(self, trial: Trial, *, recorded: bool) -> World | RealWorld:
-        """Return a trial's environment: a real server if one is set, or else a simulation."""
-        if self.server is not None:
-            return RealWorld(self.server, trial.faults)
-        return World(
-            nodes=self.nodes,
-            seed=trial.seed,
-            keeps=self.keeps,
-            faults=trial.faults,
-            recorded=recorded,
-        )
-
-
-@attrs.frozen
-class _Attempt:
-    """The result of one run of a test: the environment in which it ran, and its error, if any."""
-
-    world: World | RealWorld
-    error: BaseException | None
-
-    @property
-    def program_calls(self) -> Sequence[Call]:
-        return [call for call in self.world.calls.all if call.program != TEST]
-
-
-def _annotate_error(
-    failure: Failure, rerun: _Attempt | None, request: "pytest.FixtureRequest | None"
-) -> BaseException:
-    """Return the test's error with a report attached. `rerun` is the recorded repeat of the run."""
-    failed = cast("_Attempt", failure.attempt)
-    assert failed.error is not None, "a failed run has an error"
-    run_number, reported = failure.original.number, rerun or failed
-    add_failure_note(
-        failed.error, reported.world, f"run {run_number}: {failure.trial}", request, run_number
-    )
-    if type(reported.error) is not type(failed.error):
-        failed.error.add_note(NOT_REPEATABLE)
-    return failed.error
+def _check_choice(value: str, allowed: Sequence[str]) -> None:
+    if value not in allowed:
+        raise ValueError(f"invalid value {value!r}; choose from {', '.join(allowed)}")

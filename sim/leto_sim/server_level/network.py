@@ -173,10 +173,10 @@ class StreamNetwork(Links[str]):
     def unlisten(self, address: str) -> None:
         self._listeners.pop(address, None)
 
-    def dial(self, sockets: Sockets, dial: world.DialId, address: str) -> None:
-        """Start connecting to `address`. The result is delivered to `sockets` as an event."""
+    def dial(self, sockets: Sockets, dial: world.DialId, address: str, port: int = 0) -> None:
+        """Start connecting to `address`, from `port` if that is given. An event has the result."""
         self._dial_count += 1
-        local = f"{sockets.host}:{40_000 + self._dial_count}"
+        local = f"{sockets.host}:{port or 40_000 + self._dial_count}"
         link = (sockets.host, address.rpartition(":")[0])
         self._send_dial_packet(
             _Dial(dial, sockets, local, address, link), link, self._on_dial_arrived

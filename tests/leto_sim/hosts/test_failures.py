@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from leto_sim.hosts import HostWorld, SimulationWarning
-from leto_sim.hosts.report import Totals
 from leto_sim.programs import world
 
 
@@ -88,7 +87,7 @@ def test_an_unhandled_assertion_fails_the_test_and_another_error_is_counted(main
     with pytest.raises(AssertionError, match="broken"):
         run(main, AssertionError)
 
-    assert "errors      1 KeyError" in str(Totals().add(run(main, KeyError)))
+    assert "errors      1 KeyError" in str(run(main, KeyError).totals())
 
 
 def test_an_assertion_that_the_program_handles_is_no_failure():
@@ -122,7 +121,7 @@ def test_a_disk_error_does_not_excuse_an_unrelated_exit(error, delay_s):
 def test_a_shutdown_after_a_disk_error_is_excused_and_counted():
     w = run(after_a_disk_error, SystemExit, 9.5, prepare=lambda host: host.fill_disk())
 
-    assert "restarts    2 after SystemExit" in str(Totals().add(w))
+    assert "restarts    2 after SystemExit" in str(w.totals())
 
 
 def test_a_storm_without_a_fault_gives_a_warning():

@@ -167,19 +167,14 @@ def test_a_test_that_never_ends_reaches_the_time_limit():
         HostWorld(1, time_limit_s=5).run(lambda _: threading.Event().wait())
 
 
-def test_a_thread_that_blocks_on_a_real_lock_is_named(monkeypatch):
-    monkeypatch.setattr(dispatcher, "BLOCKED_LIMIT_S", 2)
+def test_a_thread_that_blocks_in_c_is_named(monkeypatch):
+    monkeypatch.setattr(dispatcher, "BLOCKED_LIMIT_S", 1)
     monkeypatch.setattr(dispatcher, "BUSY_LIMIT_S", 5)  # in case other threads use the processor
-    made_before_the_run = threading.Lock()
-
-    def hold():
-        with made_before_the_run:
-            time.sleep(1)
+    made_before_the_run = queue.SimpleQueue()
 
     def test(_):
-        threading.Thread(target=hold).start()
-        time.sleep(0.5)
-        hold()
+        made_before_the_run.get()
 
-    with pytest.raises(Stuck, match="with made_before_the_run"):
+    with pytest.raises(Stuck, match=r"made_before_the_run\.get"):
         HostWorld(1).run(test)
+    made_before_the_run.put(None)

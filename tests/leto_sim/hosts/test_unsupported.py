@@ -3,10 +3,10 @@
 import contextlib
 import importlib
 import mmap
+import multiprocessing
 import os
 import select
 import socket
-import ssl
 import subprocess
 import tempfile
 import time
@@ -26,8 +26,8 @@ def run(main, *arguments):
     return HostWorld(1).run(test)
 
 
-def wrap_in_tls():
-    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(socket.socket(), server_hostname="n1")
+def spawn():
+    multiprocessing.get_context("spawn").Process(target=print).start()
 
 
 @pytest.mark.parametrize(
@@ -35,10 +35,14 @@ def wrap_in_tls():
     [
         (lambda: subprocess.run(["true"], check=True), "another process; run each"),
         (lambda: socket.create_connection(("db.invalid", 1)), "a connection to db.invalid:1"),
-        (lambda: socket.socket(socket.AF_UNIX), "a Unix or raw socket; use TCP"),
-        (wrap_in_tls, "TLS on a blocking socket; use asyncio"),
-        (lambda: select.select([0], [], []), "waiting for a pipe"),
-        (lambda: (getattr(select, "epoll", None) or select.kqueue)(), "which Trio calls"),  # noqa: PLW0108
+        (spawn, "another process; run each"),
+        (lambda: socket.socket(type=socket.SOCK_RAW), "a socket of family 2 and type 3"),
+        (
+            lambda: select.select([os.open(os.devnull, os.O_RDONLY)], [], []),
+            "waiting for a terminal",
+        ),
+        (lambda: socket.socket().send(b"a", socket.MSG_OOB), "MSG_OOB"),
+        (lambda: os.symlink("a", "../stray"), "a change to .*stray"),  # noqa: PTH211
         (lambda: os.open("log", os.O_CREAT | os.O_SYNC), "O_SYNC or O_DSYNC; call os.fsync"),
         (lambda: os.sync(), "os.sync; call os.fsync"),  # noqa: PLW0108 - looked up in the run
         (lambda: mmap.mmap(-1, 1).flush(), "mmap.flush; call os.fsync"),
@@ -54,12 +58,12 @@ def test_an_unsupported_operation_fails_the_test_even_if_the_program_catches_it(
         run(main)
 
 
-@pytest.mark.parametrize("package", ["uvloop", "psycopg", "grpc"])
+@pytest.mark.parametrize("package", ["uvloop", "psycopg", "grpc", "pycurl"])
 def test_a_package_with_io_in_c_cannot_be_imported(package):
     with pytest.raises(OutsideTheWorld, match=f"{package} is not simulated") as caught:
         run(importlib.import_module, package)
 
-    assert isinstance(caught.value, ImportError), "so that an optional one is left out"
+    assert isinstance(caught.value, ModuleNotFoundError), "so that an optional one is left out"
 
 
 def test_a_host_has_one_process():
@@ -84,7 +88,8 @@ def test_temporary_files_are_allowed():
         {"hosts": ["a", "a"]},
         {"hosts": ["test"]},
         {"hosts": ["../a"]},
-        {"hosts": 3, "kill": "program"},
+        {"hosts": 3, "server": "redis://localhost"},
+        {"kill": "power"},
         {"check_raft": False},
     ],
 )

@@ -101,7 +101,7 @@ def test_other_fixtures_classes_and_marks_go_on_working(run):
     )
 
     result.assert_outcomes(passed=2)
-    result.stdout.fnmatch_lines(["3 runs passed"])
+    result.stdout.fnmatch_lines(["3 runs passed, in *"])
 
 
 def test_a_test_whose_programs_ask_for_nothing_does_not_pass(run):

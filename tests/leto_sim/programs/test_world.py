@@ -12,10 +12,10 @@ import pytest
 import redis.asyncio
 from redis.exceptions import ConnectionError as NotConnected
 
-from leto_sim.hosts import OutsideTheWorld
+from leto_sim.hosts import OutsideTheWorld, TookTooLong
 from leto_sim.programs import simulated_world
 from leto_sim.programs.calls import CallFault, CallPhase
-from leto_sim.programs.simulated_world import TookTooLong, World
+from leto_sim.programs.simulated_world import World
 
 
 async def worker(url):

@@ -1,9 +1,10 @@
 """Deterministic replacements for the system calls of simulated programs.
 
 Each fake first checks whether a simulated program is calling, and calls the real function
-otherwise. `clock`, `threads`, `sockets`, `files`, `sqlite` and `system` hold the fakes, and
-`unsupported` rejects what cannot be simulated. `unhandled` reports the exceptions that Python would
-only print. `patching` puts them all in place.
+otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files`, `sqlite`,
+`imports` and `system`. `paths` watches changes to directories, `unhandled` reports the exceptions
+that Python would only print, and `unsupported` rejects what cannot be simulated. `fake` has the
+wrappers, and `patching` puts them in place.
 """
 
 import gc
@@ -13,12 +14,38 @@ import tempfile
 import uuid
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
+from typing import Any
 
-from leto_sim.hosts.fakes import clock, files, sockets, system, threads, unhandled, unsupported
+from leto_sim.hosts.fakes import (
+    clock,
+    descriptors,
+    files,
+    imports,
+    paths,
+    sockets,
+    sqlite,
+    system,
+    threads,
+    unhandled,
+    unsupported,
+)
 from leto_sim.hosts.fakes.fake import Fake
 from leto_sim.hosts.fakes.patching import patch_everywhere, patch_method
+from leto_sim.hosts.process import current_process
 
-_MODULES = (clock, files, sockets, system, threads, unhandled, unsupported)
+_MODULES = (
+    clock,
+    descriptors,
+    files,
+    imports,
+    paths,
+    sockets,
+    sqlite,
+    system,
+    threads,
+    unhandled,
+    unsupported,
+)
 
 
 class _Installed:
@@ -31,12 +58,23 @@ def _all_fakes() -> Sequence[Fake]:
     return [*constant, *clock.stored_method_fakes(), *unsupported.extension_fakes()]
 
 
+def _audit(event: str, arguments: Sequence[Any]) -> None:
+    """Handle the audit events of simulated programs. They reveal calls that have no fake."""
+    if (event in unsupported.REJECTED_EVENTS or event in paths.EVENTS) and (
+        process := current_process()
+    ):
+        if event in unsupported.REJECTED_EVENTS:
+            process.reject(unsupported.REJECTED_EVENTS[event])
+        if process.disk is not None:
+            paths.on_event(process, process.disk, event, arguments)
+
+
 @contextmanager
 def install_fakes() -> Generator[None]:
     """Replace the real functions with fakes in all loaded code, for the duration of the block."""
     if not _Installed.is_auditing:  # an audit hook cannot be removed
         _Installed.is_auditing = True
-        sys.addaudithook(unsupported.audit)
+        sys.addaudithook(_audit)
     if _Installed.is_active:  # a nested call
         yield
         return

@@ -4,19 +4,28 @@ import datetime as dt
 import time
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from leto_sim.hosts.current import current_process, current_thread
+from leto_sim.hosts.current import CURRENT
 from leto_sim.hosts.fakes.fake import Fake, MethodPatch, call_real, fakes_of
 from leto_sim.hosts.fakes.patching import bound_methods
-
-if TYPE_CHECKING:
-    from leto_sim.hosts.process import Process
+from leto_sim.hosts.process import Process, current_process
+from leto_sim.hosts.threads import current_thread
 
 _MONOTONIC_CLOCKS: Final = ("monotonic", "perf_counter", "process_time", "thread_time")
 
 
-def _sleep(_process: "Process", seconds: float) -> None:
+def _monotonic_us(process: Process) -> int:
+    CURRENT.thread.on_clock_read()
+    return process.clock.now_us
+
+
+def _unix_us(process: Process) -> int:
+    CURRENT.thread.on_clock_read()
+    return process.clock.unix_us
+
+
+def _sleep(_process: Process, seconds: float) -> None:
     """Implement `time.sleep` in simulated time."""
     if seconds < 0:
         raise ValueError("sleep length must be non-negative")
@@ -24,25 +33,25 @@ def _sleep(_process: "Process", seconds: float) -> None:
         thread.sleep(seconds)
 
 
-def _clock_us(process: "Process", clock: int) -> int:
+def _clock_us(process: Process, clock: int) -> int:
     """Return the process's simulated wall clock for `CLOCK_REALTIME`, else its monotonic clock."""
-    return process.unix_us if clock == time.CLOCK_REALTIME else process.now_us
+    return _unix_us(process) if clock == time.CLOCK_REALTIME else _monotonic_us(process)
 
 
-def _localtime(process: "Process", seconds: float | None = None) -> Any:
-    return call_real(time.localtime, process.unix_us / 1e6 if seconds is None else seconds)
+def _localtime(process: Process, seconds: float | None = None) -> Any:
+    return call_real(time.localtime, _unix_us(process) / 1e6 if seconds is None else seconds)
 
 
-def _gmtime(process: "Process", seconds: float | None = None) -> Any:
-    return call_real(time.gmtime, process.unix_us / 1e6 if seconds is None else seconds)
+def _gmtime(process: Process, seconds: float | None = None) -> Any:
+    return call_real(time.gmtime, _unix_us(process) / 1e6 if seconds is None else seconds)
 
 
-def _asctime(process: "Process", time_tuple: time.struct_time | None = None) -> Any:
+def _asctime(process: Process, time_tuple: time.struct_time | None = None) -> Any:
     return call_real(time.asctime, time_tuple or _localtime(process))
 
 
 def _strftime(
-    process: "Process", time_format: str, time_tuple: time.struct_time | None = None
+    process: Process, time_format: str, time_tuple: time.struct_time | None = None
 ) -> Any:
     """Implement `time.strftime`, which formats the simulated time if no time is given."""
     return call_real(time.strftime, time_format, time_tuple or _localtime(process))
@@ -57,8 +66,8 @@ def _patch_datetime(name: str) -> MethodPatch:
         if process is None:
             return real_method.__get__(None, cls)(*arguments, **options)
         if name == "utcnow":
-            return cls.fromtimestamp(process.unix_us / 1e6, dt.UTC).replace(tzinfo=None)
-        return cls.fromtimestamp(process.unix_us / 1e6, *arguments, **options)
+            return cls.fromtimestamp(_unix_us(process) / 1e6, dt.UTC).replace(tzinfo=None)
+        return cls.fromtimestamp(_unix_us(process) / 1e6, *arguments, **options)
 
     return dt.datetime, name, classmethod(now)
 
@@ -75,10 +84,13 @@ FAKES: Final = list(
     fakes_of(
         time,
         {
-            "time": lambda process: process.unix_us / 1e6,
-            "time_ns": lambda process: process.unix_us * 1000,
-            **dict.fromkeys(_MONOTONIC_CLOCKS, lambda process: process.now_us / 1e6),
-            **{f"{name}_ns": lambda process: process.now_us * 1000 for name in _MONOTONIC_CLOCKS},
+            "time": lambda process: _unix_us(process) / 1e6,
+            "time_ns": lambda process: _unix_us(process) * 1000,
+            **dict.fromkeys(_MONOTONIC_CLOCKS, lambda process: _monotonic_us(process) / 1e6),
+            **{
+                f"{name}_ns": lambda process: _monotonic_us(process) * 1000
+                for name in _MONOTONIC_CLOCKS
+            },
             "clock_gettime": lambda process, clock: _clock_us(process, clock) / 1e6,
             "clock_gettime_ns": lambda process, clock: _clock_us(process, clock) * 1000,
             "localtime": _localtime,

@@ -3,12 +3,10 @@
 from collections.abc import Callable, Iterator, Mapping
 from functools import update_wrapper
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
+from typing import Any, NoReturn, TypeAlias
 
-from leto_sim.hosts.current import current_process, outside
-
-if TYPE_CHECKING:
-    from leto_sim.hosts.process import Process
+from leto_sim.hosts.current import outside
+from leto_sim.hosts.process import Process, current_process
 
 Function: TypeAlias = Callable[..., Any]
 MethodPatch: TypeAlias = tuple[type, str, object]
@@ -47,15 +45,25 @@ class Fake:
         return self.real.__qualname__  # pickled by name, like the real function
 
 
+class Wrapper(Fake):
+    """A fake whose simulated version also gets the real function, as its second argument."""
+
+    def __call__(self, *arguments: Any, **options: Any) -> Any:
+        process = current_process()
+        if process is None or (self._needs_disk and process.disk is None):
+            return self.real(*arguments, **options)
+        return self._simulated(process, self.real, *arguments, **options)
+
+
 class FakeClass(Fake):
     """A fake for a class written in C, whose instances are of the class `simulated` in a program.
 
     It can stand in for the class in annotations, in `isinstance`, and as a base class.
     """
 
-    def __init__(self, real: Any, simulated: type) -> None:
-        """Wrap the class `real`, so that calling it in a program creates a `simulated`."""
-        super().__init__(real, lambda _process: simulated())
+    def __init__(self, real: Any, simulated: type, create: Function | None = None) -> None:
+        """Wrap the class `real`. In a program, a call goes to `create`, or else to `simulated`."""
+        super().__init__(real, create or (lambda _process: simulated()))
         self._classes = real, simulated
 
     def __instancecheck__(self, instance: object) -> bool:
@@ -86,6 +94,15 @@ def fakes_of(
             yield Fake(getattr(module, function_name), simulated, needs_disk=needs_disk)
 
 
+def wrappers_of(
+    module: object, functions: Mapping[str, Function], *, needs_disk: bool = False
+) -> Iterator[Fake]:
+    """Yield a `Wrapper` for each of the named functions that `module` has on this platform."""
+    for function_name, simulated in functions.items():
+        if hasattr(module, function_name):
+            yield Wrapper(getattr(module, function_name), simulated, needs_disk=needs_disk)
+
+
 def fake_method(cls: type, method_name: str, simulated: Function) -> MethodPatch:
     """Return a patch for a method: in a simulated program it calls `simulated` instead.
 
@@ -112,14 +129,14 @@ def call_real(function: Function, *arguments: Any, **options: Any) -> Any:
         return function(*arguments, **options)
 
 
-def do_nothing(_process: "Process", *_arguments: object, **_options: object) -> None:
+def do_nothing(_process: Process, *_arguments: object, **_options: object) -> None:
     """Implement a call that would affect the test's real process."""
 
 
 def rejecting(operation: str) -> Callable[..., NoReturn]:
     """Return an implementation that fails the run, because `operation` is not simulated."""
 
-    def reject(process: "Process", *_arguments: object, **_options: object) -> NoReturn:
+    def reject(process: Process, *_arguments: object, **_options: object) -> NoReturn:
         process.reject(operation)
 
     return reject

@@ -1,23 +1,19 @@
-"""Fakes for syncs, for writes to a faulty disk, and for the order of directory listings.
+"""Fakes for files on a simulated disk: syncs, file times, free space, and sorted listings.
 
-They apply only to processes on hosts with a simulated disk.
+Reads and writes are in `descriptors`, because they also apply to sockets and pipes.
 """
 
+import builtins
 import io
 import os
-import sys
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Self, cast
+from typing import Any, Final, Self, cast
 
-from leto_sim.hosts.disk import Disk, DiskState
-from leto_sim.hosts.fakes.fake import Function, call_real, fake_method, fakes_of, rejecting
-
-if TYPE_CHECKING:
-    from leto_sim.hosts.process import Process
-
-if sys.platform != "win32":
-    import fcntl
+from leto_sim.hosts.fakes.fake import Function, fake_method, fakes_of, rejecting, wrappers_of
+from leto_sim.hosts.fakes.paths import absolute_path
+from leto_sim.hosts.network.polling import descriptor_of
+from leto_sim.hosts.process import Process
+from leto_sim.hosts.storage.disk import Disk, DiskState
 
 _SYNC_WRITE_FLAGS: Final = getattr(os, "RWF_DSYNC", 0) | getattr(os, "RWF_SYNC", 0)
 _BLOCK_BYTES: Final = 4_096
@@ -26,87 +22,87 @@ _INODES: Final = 1 << 20
 _NAME_BYTES_MAX: Final = 255
 
 
-def _disk(process: "Process") -> Disk:
+def _disk(process: Process) -> Disk:
     return cast("Disk", process.disk)
 
 
-def _sync(process: "Process", file: Any) -> None:
-    """Implement `os.fsync` for a descriptor or a file object, on the simulated disk."""
-    _disk(process).sync(file if isinstance(file, int) else file.fileno())
+def _sync(process: Process, file: Any) -> None:
+    _disk(process).sync(descriptor_of(file))
 
 
-def _fcntl(process: "Process", file: Any, command: int, *arguments: Any) -> Any:
-    """Implement `fcntl.fcntl`: simulate macOS's `F_FULLFSYNC`, and pass other commands through."""
-    if command == getattr(fcntl, "F_FULLFSYNC", None):
-        _sync(process, file)
-        return 0
-    return call_real(fcntl.fcntl, file, command, *arguments)
-
-
-def _check_write(process: "Process", descriptor: int, data: Any) -> None:
-    """Raise the error of a faulty disk for a write at the descriptor's position."""
-    disk = process.disk
-    if disk is None or disk.state is DiskState.HEALTHY:
-        return
-    end = None
-    with suppress(OSError):  # a pipe or a terminal has no position
-        if not fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_APPEND:
-            end = os.lseek(descriptor, 0, os.SEEK_CUR) + memoryview(data).nbytes
-    disk.check_write(descriptor, end)
-
-
-def _write_file(process: "Process", real: Function, file: io.FileIO, data: Any) -> Any:
-    """Implement `FileIO.write`: raise any injected disk error, or else call the `real` method."""
-    _check_write(process, file.fileno(), data)
-    return real(file, data)
-
-
-def _write(process: "Process", descriptor: int, data: Any) -> Any:
-    _check_write(process, descriptor, data)
-    return call_real(os.write, descriptor, data)
-
-
-def _pwrite(process: "Process", descriptor: int, data: Any, offset: int) -> int:
-    """Implement `os.pwrite`: raise any injected disk error, or else do the real write."""
-    _disk(process).check_write(descriptor, offset + memoryview(data).nbytes)
-    written: int = call_real(os.pwrite, descriptor, data, offset)
-    return written
+def _pwrite(process: Process, real: Function, descriptor: int, data: Any, offset: int) -> Any:
+    view = memoryview(data).cast("B")
+    return real(
+        descriptor, view[: _disk(process).before_write(descriptor, offset, len(view))], offset
+    )
 
 
 def _pwritev(
-    process: "Process", descriptor: int, buffers: Sequence[bytes], offset: int, flags: int = 0
+    process: Process, descriptor: int, buffers: Sequence[bytes], offset: int, flags: int = 0
 ) -> int:
     """Implement `os.pwritev`, and sync the written range if `flags` request that."""
-    written = _pwrite(process, descriptor, b"".join(buffers), offset)
+    written = os.pwrite(descriptor, b"".join(buffers), offset)
     if flags & _SYNC_WRITE_FLAGS:
         _disk(process).sync(descriptor, range(offset, offset + written))
     return written
 
 
-def _allocate(process: "Process", descriptor: int, offset: int, size: int) -> None:
-    _disk(process).check_write(descriptor, offset + size)
-    call_real(os.posix_fallocate, descriptor, offset, size)
+def _allocate(process: Process, real: Function, descriptor: int, offset: int, size: int) -> None:
+    """Implement `os.posix_fallocate`. If the disk takes only a part, the second attempt fails."""
+    while _disk(process).before_write(descriptor, offset, size) < size:
+        pass
+    real(descriptor, offset, size)
 
 
-def _open(process: "Process", *arguments: Any, **options: Any) -> int:
-    """Implement `os.open`; remember a file on the host's disk, to close it after the run.
+def _truncate_file(process: Process, real: Function, file: io.FileIO, size: Any = None) -> Any:
+    if process.disk is not None and file.writable() and file.seekable():
+        process.disk.before_truncate(file.fileno(), file.tell() if size is None else size)
+    return real(file, size)
 
-    `_REAL[0]` is the real `os.open`. It is called directly, because `call_real` would hide the call
-    from the audit hook that checks the path.
-    """
-    descriptor: int = _REAL[0](*arguments, **options)
+
+def _open(
+    process: Process, real: Function, path: Any, flags: int, *mode: int, **options: Any
+) -> int:
+    """Implement `os.open`; remember a file on the host's disk, to close it after the run."""
+    if options.get("dir_fd") is not None:  # the audit event would not tell the directory
+        path = absolute_path(path, options["dir_fd"])
+    descriptor: int = real(path, flags, *mode, **options)
     status = os.fstat(descriptor)
     if status.st_dev == _disk(process).device:
         process.open_files[descriptor] = status.st_ino
     return descriptor
 
 
-def _close(process: "Process", descriptor: int) -> None:
-    process.open_files.pop(descriptor, None)
-    call_real(os.close, descriptor)
+def _real_path(process: Process, path: Any) -> Any:
+    """Redirect a path in `/proc` from the simulated process ID to the real one, for psutil."""
+    if type(path) is str and path.startswith("/proc/"):
+        return f"{path}/".replace(f"/proc/{process.pid}/", "/proc/self/")[:-1]
+    return path
 
 
-def _statvfs(process: "Process", _file: object) -> "os.statvfs_result":
+def _with_real_path(process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
+    if arguments:
+        arguments = _real_path(process, arguments[0]), *arguments[1:]
+    return real(*arguments, **options)
+
+
+def stat(process: Process, real: Function, *arguments: Any, **options: Any) -> os.stat_result:
+    """Implement `os.stat` and its variants, with the times of the host's clock."""
+    _disk(process).apply_times()
+    return _disk(process).hide_real_times(_with_real_path(process, real, *arguments, **options))
+
+
+def _set_times(
+    process: Process, real: Function, path: Any, times: Any = None, **options: Any
+) -> None:
+    """Implement `os.utime`, whose default is the time of the host's clock."""
+    _disk(process).apply_times()
+    if times is None:
+        options.setdefault("ns", (process.clock.unix_us * 1000,) * 2)
+    real(path, times, **options)
+
+
+def _statvfs(process: Process, _file: object) -> "os.statvfs_result":
     """Implement `os.statvfs` with fixed sizes: the disk is half free, or full if so injected."""
     free_blocks = 0 if _disk(process).state is DiskState.FULL else _BLOCKS // 2
     sizes = _BLOCK_BYTES, _BLOCK_BYTES, _BLOCKS, free_blocks, free_blocks
@@ -116,8 +112,9 @@ def _statvfs(process: "Process", _file: object) -> "os.statvfs_result":
 class _SortedScan:
     """The result of `os.scandir` in the order of the names, whatever the real file system is."""
 
-    def __init__(self, _process: "Process", *arguments: Any, **options: Any) -> None:
-        with call_real(os.scandir, *arguments, **options) as entries:
+    def __init__(self, process: Process, real: Function, *arguments: Any, **options: Any) -> None:
+        _disk(process).apply_times()
+        with _with_real_path(process, real, *arguments, **options) as entries:
             self._entries: Iterator[Any] = iter(sorted(entries, key=lambda entry: entry.name))
 
     def __iter__(self) -> Self:
@@ -134,28 +131,34 @@ class _SortedScan:
     def close(self) -> None: ...
 
 
-_REAL: Final = (os.open,)  # in a tuple, which patching leaves alone
 FAKES: Final = [
     *fakes_of(
         os,
         {
-            "close": _close,
             "fdatasync": _sync,
             "fstatvfs": _statvfs,
             "fsync": _sync,
-            "listdir": lambda _process, path=None: sorted(call_real(os.listdir, path)),
-            "open": _open,
-            "posix_fallocate": _allocate,
-            "pwrite": _pwrite,
             "pwritev": _pwritev,
-            "scandir": _SortedScan,
             "statvfs": _statvfs,
             "sync": rejecting("os.sync; call os.fsync for each file and directory"),
-            "write": _write,
-            "writev": lambda process, file, buffers: _write(process, file, b"".join(buffers)),
         },
         needs_disk=True,
     ),
-    *fakes_of(sys.modules.get("fcntl"), {"fcntl": _fcntl}, needs_disk=True),
+    *wrappers_of(
+        os,
+        {
+            "listdir": lambda process, real, path=None: sorted(real(_real_path(process, path))),
+            "lstat": stat,
+            "open": _open,
+            "posix_fallocate": _allocate,
+            "pwrite": _pwrite,
+            "readlink": _with_real_path,
+            "scandir": _SortedScan,
+            "stat": stat,
+            "utime": _set_times,
+        },
+        needs_disk=True,
+    ),
+    *wrappers_of(builtins, {"open": _with_real_path}, needs_disk=True),
 ]
-METHODS: Final = [fake_method(io.FileIO, "write", _write_file)]
+METHODS: Final = [fake_method(io.FileIO, "truncate", _truncate_file)]

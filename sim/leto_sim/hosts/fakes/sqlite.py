@@ -8,18 +8,21 @@ so `pragma synchronous` has its real consequences.
 import ctypes
 import errno
 import os
+import sys
 import time
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from ctypes import CFUNCTYPE, POINTER, c_char_p, c_int, c_int64, c_void_p
-from functools import cache
+from functools import cache, lru_cache
 from importlib import import_module
 from typing import Any, Final
 
 import attrs
 
-from leto_sim.hosts.current import current_process
-from leto_sim.hosts.disk import Disk
+from leto_sim.hosts.fakes.fake import Function, MethodPatch, wrappers_of
+from leto_sim.hosts.locks import RLock
+from leto_sim.hosts.process import Process, current_process
+from leto_sim.hosts.storage.disk import Disk
 
 _OK: Final = 0
 _IOERR: Final = 10
@@ -127,7 +130,7 @@ class _SimulatedVfs:
         if code == _OK and name and methods_pointer.value and process is not None and process.disk:
             real_methods = _IoMethods.from_address(methods_pointer.value)
             path = os.fsdecode(ctypes.string_at(name))
-            process.disk.openers[path] = "by SQLite (see pragma synchronous)"
+            process.disk.on_opened(path, "by SQLite (see pragma synchronous)")
             self._files[file] = _File(
                 path,
                 bool(flags & _OPEN_JOURNALS and flags & _OPEN_CREATE),
@@ -145,8 +148,12 @@ class _SimulatedVfs:
     def _write(self, file_address: int, buffer_address: int, size: int, offset: int) -> int:
         """Implement `xWrite`: return the code of an injected disk error, or do the real write."""
         file = self._files[file_address]
-        code = _run_disk_operation(lambda disk: disk.check_write(file.path, offset + size))
-        return code or int(file.real_write(file_address, buffer_address, size, offset))
+        taken = [size]  # a full disk may take only a part
+        code = _run_disk_operation(
+            lambda disk: taken.append(disk.before_write(file.path, offset, size))
+        )
+        code = code or int(file.real_write(file_address, buffer_address, taken[-1], offset))
+        return code or (_OK if taken[-1] == size else _FULL)
 
     def _sync(self, file_address: int, _flags: int) -> int:
         """Implement `xSync` on the simulated disk. For a new journal, also sync its directory."""
@@ -165,8 +172,13 @@ class _SimulatedVfs:
         process = current_process()
         if process is not None and process.disk is not None and process.has_ended:
             return _IOERR  # a dead process must not delete a file of its successor
+        path = os.fsdecode(name)
+        if process is not None and _run_disk_operation(
+            lambda disk: disk.before_names_change(process, "remove", [path])
+        ):
+            return _IOERR
         code: int = self._real.xDelete(ctypes.addressof(self._real), name, 0)
-        return _sync_parent(os.fsdecode(name)) if code == _OK and syncs_directory & 1 else code
+        return _sync_parent(path) if code == _OK and syncs_directory & 1 else code
 
 
 def _sync_parent(path: str) -> int:
@@ -219,3 +231,69 @@ def simulate_sqlite() -> Generator[None]:
         return
     with vfs.as_default():
         yield
+
+
+# --- Connections that threads share ---
+# A thread holds SQLite's own mutex while it waits for a sync, so another would block for real.
+
+_CONNECTION_METHODS: Final = ("__exit__", "backup", "close", "commit", "rollback")
+_EXECUTE_METHODS: Final = ("execute", "executemany", "executescript")
+_CURSOR_METHODS: Final = (
+    *_EXECUTE_METHODS,
+    "__next__",
+    "close",
+    "fetchall",
+    "fetchmany",
+    "fetchone",
+)
+_SAME_THREAD_POSITION: Final = 4  # among the arguments of `sqlite3.connect`
+
+
+def _connect(_process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
+    """Implement `sqlite3.connect`. A connection for several threads gets a simulated lock."""
+    names = ("check_same_thread", "factory", "cached_statements", "uri")
+    options |= dict(zip(names, arguments[_SAME_THREAD_POSITION:], strict=False))
+    factory = options.get("factory", sys.modules["_sqlite3"].Connection)
+    if not options.get("check_same_thread", True) and isinstance(factory, type):
+        options["factory"] = _with_lock(factory)
+    return real(*arguments[:_SAME_THREAD_POSITION], **options)
+
+
+@lru_cache(maxsize=16)
+def _with_lock(base: Any) -> type:
+    """Return a subclass of a connection or cursor class whose methods hold a simulated lock."""
+    cursor_class = sys.modules["_sqlite3"].Cursor
+    is_cursor = issubclass(base, cursor_class)
+
+    def locking(method: Function) -> Function:
+        def call(self: Any, /, *arguments: Any, **options: Any) -> Any:
+            attributes = vars(self.connection if is_cursor else self)
+            with attributes.get("_leto_lock") or attributes.setdefault("_leto_lock", RLock()):
+                return method(self, *arguments, **options)
+
+        return call
+
+    def cursor(self: Any, factory: Any = None) -> Any:
+        if factory is None and "cursor" in overridden:
+            return base.cursor(self)  # it passes its own factory to C
+        factory = factory or cursor_class
+        return base.cursor(self, _with_lock(factory) if isinstance(factory, type) else factory)
+
+    def through_cursor(name: str) -> Function:
+        return lambda self, *arguments: getattr(self.cursor(), name)(*arguments)
+
+    overridden = {name for cls in base.__mro__[:-2] for name in vars(cls)}
+    names = _CURSOR_METHODS if is_cursor else (*_CONNECTION_METHODS, *_EXECUTE_METHODS)
+    methods = {name: locking(getattr(base, name)) for name in names}
+    if not is_cursor:
+        methods |= {
+            name: through_cursor(name) for name in _EXECUTE_METHODS if name not in overridden
+        }
+        methods["cursor"] = cursor
+    return type(base.__name__, (base,), methods)
+
+
+with suppress(ImportError):
+    import_module("_sqlite3")
+FAKES: Final = [*wrappers_of(sys.modules.get("_sqlite3"), {"connect": _connect}, needs_disk=True)]
+METHODS: Final[list[MethodPatch]] = []

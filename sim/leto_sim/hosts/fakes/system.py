@@ -1,9 +1,11 @@
 """Fakes for randomness, signals, and the calls that would affect the test's real process."""
 
 import atexit
+import ctypes.util
 import faulthandler
 import gc
 import os
+import platform
 import random
 import signal
 import sys
@@ -11,19 +13,28 @@ import uuid
 from collections.abc import Generator
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from leto_sim.hosts.fakes.fake import Fake, Function, call_real, do_nothing, fake_method, fakes_of
-from leto_sim.hosts.isolation.marshalling import is_user_module
-
-if TYPE_CHECKING:
-    from leto_sim.hosts.process import Handler, Process
+from leto_sim.hosts.current import CURRENT
+from leto_sim.hosts.fakes.fake import (
+    Fake,
+    Function,
+    call_real,
+    do_nothing,
+    fake_method,
+    fakes_of,
+    wrappers_of,
+)
+from leto_sim.hosts.frames import package_of, system_caller
+from leto_sim.hosts.isolation.marshalling import is_private_module
+from leto_sim.hosts.process import Process
+from leto_sim.hosts.signals import Handler
 
 _UUID_NODE: Final = 0x02_00_00_00_00_01  # a locally administered MAC address, for `uuid.uuid1`
 
 
 def _seed_random(
-    process: "Process", real: Function, rng: random.Random, a: object = None, version: int = 2
+    process: Process, real: Function, rng: random.Random, a: object = None, version: int = 2
 ) -> None:
     """Implement `Random.seed(a, version)`, whose original is `real`.
 
@@ -32,47 +43,73 @@ def _seed_random(
     real(rng, process.rng.getrandbits(64) if a is None else a, version)
 
 
-def _kill(process: "Process", pid: int, signal_number: int) -> None:
+def _get_pid(process: Process, real: Function) -> Any:
+    """Implement `os.getpid`. psutil gets the real ID, because it passes that to the real kernel."""
+    return real() if package_of(system_caller()) == "psutil" else process.pid
+
+
+def _kill(process: Process, pid: int, signal_number: int) -> None:
     """Implement `os.kill`. A process may only signal itself; signal 0 just tests for existence."""
-    if pid != os.getpid():
+    if pid not in {process.pid, call_real(os.getpid)}:
         if signal_number == 0 and process.disk is not None:
             raise ProcessLookupError(f"no process {pid}")  # as when checking a stale PID file
         process.reject("a signal for another process")
     if signal_number:
-        process.raise_signal(signal_number)
+        process.signals.raise_signal(signal_number)
 
 
-def _get_handler(process: "Process", signal_number: int) -> "Handler":
-    return process.signal_handlers.get(signal_number, signal.SIG_DFL)
+def _get_handler(process: Process, signal_number: int) -> Handler:
+    return process.signals.handlers.get(signal_number, signal.SIG_DFL)
 
 
-def _set_handler(process: "Process", signal_number: int, handler: "Handler") -> "Handler":
-    previous, process.signal_handlers[signal_number] = _get_handler(process, signal_number), handler
+def _set_handler(process: Process, signal_number: int, handler: Handler) -> Handler:
+    previous, process.signals.handlers[signal_number] = (
+        _get_handler(process, signal_number),
+        handler,
+    )
     return previous
 
 
-def _set_wakeup_descriptor(process: "Process", descriptor: int, **_options: Any) -> int:
-    previous, process.wakeup_descriptor = process.wakeup_descriptor, descriptor
+def _set_wakeup_descriptor(process: Process, descriptor: int, **_options: Any) -> int:
+    previous, process.signals.wakeup_descriptor = process.signals.wakeup_descriptor, descriptor
     return previous
+
+
+def _set_timer(process: Process, which: int, *seconds: float) -> tuple[float, float]:
+    """Implement `signal.setitimer`. A timer of processor time never expires: computing is free."""
+    return process.signals.set_timer(*seconds) if which == signal.ITIMER_REAL else (0.0, 0.0)
+
+
+def _get_timer(process: Process, which: int) -> tuple[float, float]:
+    return process.signals.get_timer() if which == signal.ITIMER_REAL else (0.0, 0.0)
+
+
+def _wait_for_signal(process: Process) -> None:
+    handled_count = process.signals.handled_count
+    CURRENT.thread.wait(lambda: process.signals.handled_count != handled_count)
+
+
+def _ask_real_system(_process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
+    """Implement a query about the machine, for which the standard library starts a subprocess."""
+    return call_real(real, *arguments, **options)
 
 
 def _register_at_exit(
-    process: "Process", function: Function, /, *arguments: Any, **options: Any
+    process: Process, function: Function, /, *arguments: Any, **options: Any
 ) -> Function:
     """Implement `atexit.register`: run the handler when the simulated process exits.
 
-    A handler from an installed package, which all simulated processes share, goes to the real
-    `atexit`.
+    A handler from a package that all simulated processes share goes to the real `atexit`.
     """
     caller = sys._getframe(2).f_globals.get("__name__", "")  # noqa: SLF001 - above `Fake.__call__`
-    if is_user_module(caller) or caller.startswith("leto_adapters."):
+    if is_private_module(caller) or caller.startswith("leto_adapters."):
         process.exit_handlers.append(partial(function, *arguments, **options))
     else:
         call_real(atexit.register, function, *arguments, **options)
     return function
 
 
-def _unregister_at_exit(process: "Process", function: Function) -> None:
+def _unregister_at_exit(process: Process, function: Function) -> None:
     process.exit_handlers[:] = [
         handler for handler in process.exit_handlers if handler.func != function
     ]
@@ -108,14 +145,22 @@ FAKES: Final = [
     *fakes_of(
         signal,
         {
+            "alarm": lambda process, seconds: round(process.signals.set_timer(seconds)[0]),
+            "getitimer": _get_timer,
             "getsignal": _get_handler,
-            "raise_signal": lambda process, number: process.raise_signal(number),
+            "pause": _wait_for_signal,
+            "setitimer": _set_timer,
+            "raise_signal": lambda process, number: process.signals.raise_signal(number),
             "set_wakeup_fd": _set_wakeup_descriptor,
             "siginterrupt": do_nothing,
             "signal": _set_handler,
         },
     ),
-    *fakes_of(os, {"getpid": lambda process: process.pid}, needs_disk=True),
+    *wrappers_of(ctypes.util, {"find_library": _ask_real_system}),
+    *wrappers_of(
+        platform, dict.fromkeys(("architecture", "platform", "processor"), _ask_real_system)
+    ),
+    *wrappers_of(os, {"getpid": _get_pid}, needs_disk=True),
     *fakes_of(
         atexit, {"register": _register_at_exit, "unregister": _unregister_at_exit}, needs_disk=True
     ),

@@ -5,20 +5,20 @@ import asyncio
 import queue
 import threading
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from leto_sim.hosts.current import current_thread
 from leto_sim.hosts.fakes.fake import Fake, FakeClass, Function, fake_method
-from leto_sim.hosts.threads import Lock, SimulatedThread
-
-if TYPE_CHECKING:
-    from leto_sim.hosts.process import Process
+from leto_sim.hosts.frames import program_frame, system_caller
+from leto_sim.hosts.locks import Lock, RLock
+from leto_sim.hosts.process import Process
+from leto_sim.hosts.threads import SimulatedThread, current_thread
 
 _HASH: Final = "_leto_hash"  # the attribute that holds the hash of a program's thread
+_REAL_LOCK_TYPES: Final = (_thread.LockType, _thread.RLock)
 
 
 def _init_thread(
-    process: "Process",
+    process: Process,
     real_init: Function,
     thread: threading.Thread,
     *arguments: Any,
@@ -35,15 +35,18 @@ def _hash_thread(thread: threading.Thread) -> int:
     return thread_hash
 
 
-def _start_thread(process: "Process", _real: Function, thread: threading.Thread) -> None:
+def _start_thread(process: Process, _real: Function, thread: threading.Thread) -> None:
     """Implement `Thread.start`. Creating the `SimulatedThread` registers and schedules it."""
     if thread.ident is not None:
         raise RuntimeError("threads can only be started once")
     SimulatedThread(process, thread)
+    if not process.has_ended:
+        starter = program_frame(system_caller())
+        process.kernel.stalls.on_second_thread(process, starter, is_test=process.modules is None)
 
 
 def _join_thread(
-    process: "Process", real_join: Function, thread: threading.Thread, timeout: float | None = None
+    process: Process, real_join: Function, thread: threading.Thread, timeout: float | None = None
 ) -> None:
     """Implement `Thread.join` in simulated time; for an unsimulated thread, call `real_join`."""
     target = next(
@@ -57,7 +60,7 @@ def _join_thread(
         caller.wait(lambda: target.is_done, [target.joiners], timeout)
 
 
-def _live_threads(process: "Process") -> list[threading.Thread]:
+def _live_threads(process: Process) -> list[threading.Thread]:
     return [thread.real_thread for thread in process.threads if not thread.is_done]
 
 
@@ -72,7 +75,7 @@ class _Task(asyncio.Task[Any]):
         return self._number
 
 
-def _init_loop(process: "Process", real_init: Function, loop: asyncio.BaseEventLoop) -> None:
+def _init_loop(process: Process, real_init: Function, loop: asyncio.BaseEventLoop) -> None:
     """Initialize an asyncio event loop, register it with the process, and number its tasks."""
     real_init(loop)
     task_numbers = count(1)
@@ -88,17 +91,46 @@ def _init_loop(process: "Process", real_init: Function, loop: asyncio.BaseEventL
     process.loops.append(loop)
 
 
+def _acquire_real_lock(process: Process, _real: Function, *arguments: Any, **options: Any) -> Any:
+    """Implement `acquire` and `__enter__` for a lock that was created before the run."""
+    return process.kernel.real_locks.acquire(*arguments, **options)
+
+
+def _wait_on_condition(
+    _process: Process, real: Function, condition: Any, *arguments: Any, **options: Any
+) -> Any:
+    """Implement `Condition.wait`, which would take a real `RLock` back with a method of C."""
+    lock = vars(condition)["_lock"]
+    if type(lock) is _REAL_LOCK_TYPES[1]:
+        vars(condition)["_acquire_restore"] = lambda state: [
+            lock.acquire() for _ in range(state[0])
+        ]
+    return real(condition, *arguments, **options)
+
+
+_CONDITION_ACQUIRE: Final = property(  # an old condition has stored its real lock's bound method
+    lambda condition: vars(condition)["_lock"].acquire,
+    lambda condition, method: vars(condition).update(acquire=method),
+)
+
 FAKES: Final = [
     Fake(_thread.allocate_lock, lambda _process: Lock()),
     # `threading.Lock` is that function until Python 3.12, and a class since.
     *([FakeClass(threading.Lock, Lock)] if isinstance(vars(threading)["Lock"], type) else []),
-    Fake(threading.RLock, lambda _process: vars(threading)["_PyRLock"]()),
+    Fake(threading.RLock, lambda _process: RLock()),
     FakeClass(queue.SimpleQueue, vars(queue)["_PySimpleQueue"]),
     Fake(threading.main_thread, lambda process: process.threads[0].real_thread),
     Fake(threading.enumerate, _live_threads),
     Fake(threading.active_count, lambda process: len(_live_threads(process))),
 ]
 METHODS: Final = [
+    *(
+        fake_method(cls, name, _acquire_real_lock)
+        for cls in _REAL_LOCK_TYPES
+        for name in ("acquire", "__enter__")
+    ),
+    (threading.Condition, "acquire", _CONDITION_ACQUIRE),
+    fake_method(threading.Condition, "wait", _wait_on_condition),
     fake_method(threading.Thread, "__init__", _init_thread),
     (threading.Thread, "__hash__", _hash_thread),
     fake_method(threading.Thread, "start", _start_thread),

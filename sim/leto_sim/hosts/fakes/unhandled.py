@@ -7,30 +7,27 @@ import sys
 from collections.abc import Generator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from leto_sim.hosts.current import current_process
 from leto_sim.hosts.fakes.fake import Fake, Function, fake_method
-
-if TYPE_CHECKING:
-    from leto_sim.hosts.process import Process
+from leto_sim.hosts.process import Process, current_process
 
 
-def _on_loop_error(process: "Process", real: Function, loop: object, context: Any) -> None:
+def _on_loop_error(process: Process, real: Function, loop: object, context: Any) -> None:
     """Report the exception of an asyncio callback, connection handler or abandoned task."""
     if (error := context.get("exception")) is not None:
         process.on_unhandled_error(error)
     real(loop, context)
 
 
-def _on_handler_error(process: "Process", real: Function, *arguments: Any) -> None:
+def _on_handler_error(process: Process, real: Function, *arguments: Any) -> None:
     """Report the exception of a `socketserver` request handler."""
     if (error := sys.exception()) is not None:
         process.on_unhandled_error(error)
     real(*arguments)
 
 
-def _on_error_logged(process: "Process", real: Function, *arguments: Any, **options: Any) -> None:
+def _on_error_logged(process: Process, real: Function, *arguments: Any, **options: Any) -> None:
     """Report an exception that is logged, as web frameworks do before they reply with a 500."""
     info = options.get("exc_info")
     error = (
@@ -41,15 +38,15 @@ def _on_error_logged(process: "Process", real: Function, *arguments: Any, **opti
     real(*arguments, **options | {"stacklevel": options.get("stacklevel", 1) + 2})
 
 
-def _set_exception(process: "Process", real: Function, future: Future[Any], exception: Any) -> None:
+def _set_exception(process: Process, real: Function, future: Future[Any], exception: Any) -> None:
     """Remember the exception of an executor's job, until the program asks for the outcome."""
-    if exception is not None:
+    if exception is not None and not process.has_ended:
         process.unread_errors[id(future)] = exception
     real(future, exception)
 
 
 def _read_outcome(
-    process: "Process", real: Function, future: Future[Any], *arguments: Any, **options: Any
+    process: Process, real: Function, future: Future[Any], *arguments: Any, **options: Any
 ) -> Any:
     try:
         return real(future, *arguments, **options)

@@ -1,7 +1,7 @@
 """Copying of values between a test and its programs, which each re-import the user's modules.
 
 A user's function, class or enum is a different object in each program. Values are therefore
-pickled, and unpickled against the modules that are currently loaded. Objects of installed packages,
+pickled, and unpickled against the modules that are currently loaded. Objects of shared packages,
 of the simulator and of `unittest.mock` are shared instead of copied.
 """
 
@@ -35,38 +35,43 @@ _SHARED_MODULES: Final = ("leto_sim.", "unittest.mock")
 SCALAR_TYPES: Final = (bool, int, float, str, bytes, type(None))
 C_EXTENSION_SUFFIXES: Final = tuple(EXTENSION_SUFFIXES)
 _user_module_cache: Final[dict[str, bool]] = {}
-_adopted_packages: Final[set[str]] = set()
+adopted_packages: Final[set[str]] = set()
+"""The installed packages that are private in every run, because sharing them caused an error."""
+private_packages: Final[set[str]] = set()
+"""The installed packages that are private in the current run."""
 
 
 def is_user_module(module_name: str) -> bool:
-    """Return whether a loaded module is the user's code, and not an installed package.
-
-    A package in `_adopted_packages` is installed, but is treated as the user's code.
-    """
+    """Return whether a loaded module is the user's code, and not an installed package."""
     is_user = _user_module_cache.get(module_name)
     if is_user is None:
         module = sys.modules.get(module_name)
         if module is None:
             return False
-        file = getattr(module, "__file__", None)
-        paths = [file] if file else [*getattr(module, "__path__", ())]
-        package = module_name.partition(".")[0]
+        attributes = getattr(module, "__dict__", {})  # a lazy module must not load itself
+        file = attributes.get("__file__")
+        paths = [file] if file else [*attributes.get("__path__", ())]
         is_user = _user_module_cache[module_name] = (
-            package not in _LETO_PACKAGES
+            module_name.partition(".")[0] not in _LETO_PACKAGES
             and module_name != "__main__"
             and bool(paths)
-            and (package in _adopted_packages or not any(map(_is_installed, paths)))
-            # C extensions may not be re-importable.
-            and not paths[0].endswith(C_EXTENSION_SUFFIXES)
+            and not any(map(_is_installed, paths))
+            and not is_extension(module)
         )
     return is_user
 
 
-def adopt(package: str) -> None:
-    """Treat an installed package as the user's code from now on."""
-    _adopted_packages.add(package)
-    for name in [name for name in _user_module_cache if name.partition(".")[0] == package]:
-        del _user_module_cache[name]
+def is_private_module(module_name: str) -> bool:
+    """Return whether each program imports its own copy of a module."""
+    package = module_name.partition(".")[0]
+    if package in private_packages or package in adopted_packages:
+        return not is_extension(sys.modules.get(module_name))
+    return is_user_module(module_name)
+
+
+def is_extension(module: object) -> bool:
+    """Return whether a module is written in C, so that it may not be importable a second time."""
+    return str(getattr(module, "__dict__", {}).get("__file__")).endswith(C_EXTENSION_SUFFIXES)
 
 
 def is_stdlib_module(module: ModuleType) -> bool:
@@ -135,7 +140,7 @@ def copy_for_current_modules(value: ValueT) -> ValueT:
 def rebind_error_class(error: BaseException) -> BaseException:
     """Change the error's class to its currently loaded version, so that `except` matches it."""
     error_type = type(error)
-    if is_user_module(error_type.__module__):
+    if is_private_module(error_type.__module__):
         with suppress(AttributeError, ImportError, TypeError):
             error.__class__ = _import_name(error_type.__module__, error_type.__qualname__)
     return error
@@ -163,7 +168,7 @@ class _Pickler(pickle.Pickler):
         match value:
             case FunctionType() if value.__module__ == __name__:
                 return NotImplemented
-            case FunctionType() | type() if not is_user_module(value.__module__):
+            case FunctionType() | type() if not is_private_module(value.__module__):
                 return _identity, (_Shared(value),)
             case FunctionType() if "<" in value.__qualname__:  # a nested function or a lambda
                 cells = value.__closure__ or ()
@@ -184,7 +189,7 @@ class _Pickler(pickle.Pickler):
                 name = value.__name__
                 return (
                     (import_module, (name,))
-                    if is_user_module(name)
+                    if is_private_module(name)
                     else (_identity, (_Shared(value),))
                 )
             case CellType():

@@ -1,20 +1,22 @@
 """Private module variables, environment and logging settings for each incarnation of a program.
 
-Each incarnation imports the user's modules again under the simulated clock, and discards them when
-it ends. Entering an `IsolatedModules` swaps them into `sys.modules`; leaving it restores the
-test's. Two things cross between the test and its programs:
+Each incarnation imports the user's modules and the *private packages* again, under the simulated
+clock, and discards them when it ends. Entering an `IsolatedModules` swaps them into `sys.modules`;
+leaving it restores the test's. Two things cross between the test and its programs:
 
-1. A program's changes to module, class and closure variables are also applied to the test's
-   variables. The program's next incarnation does not see them.
+1. A program's changes to module, class and closure variables in the user's code are also applied to
+   the test's variables. The program's next incarnation does not see them.
 2. Functions, classes, mocks and CONSTANTS that the test has patched (`monkeypatch`) are patched in
    its programs too.
 """
 
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from copy import copy
+from functools import cache
 from importlib.abc import Loader, MetaPathFinder
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from traceback import walk_tb
 from types import BuiltinMethodType, FunctionType, ModuleType
 from typing import Any, Final, Self
@@ -22,11 +24,14 @@ from typing import Any, Final, Self
 import attrs
 
 from leto_sim.hosts.isolation.marshalling import (
+    C_EXTENSION_SUFFIXES,
     SCALAR_TYPES,
     Packed,
-    adopt,
+    adopted_packages,
     copy_for_current_modules,
+    is_private_module,
     is_user_module,
+    private_packages,
     unpack_each,
     unpacked_cells,
 )
@@ -57,7 +62,7 @@ class IsolatedModules:
 
     def __enter__(self) -> Self:
         """Set the test's modules and settings aside, and put the program's into effect."""
-        self._test_modules = _remove_user_modules()
+        self._test_modules = _remove_private_modules()
         _install_modules(self._modules)
         sys.meta_path.insert(0, self._finder)
         self._test_settings = Settings()
@@ -78,7 +83,7 @@ class IsolatedModules:
         self._settings = Settings()
         self._test_settings.restore(self._settings)
         sys.meta_path.remove(self._finder)
-        self._modules = _remove_user_modules()
+        self._modules = _remove_private_modules()
         _install_modules(self._test_modules)
         for variable, change in changes:
             value = variable.apply_to_test(change)
@@ -108,14 +113,14 @@ class IsolatedModules:
             vars(module).clear()
 
     def adopt(self, package: str) -> bool:
-        """Treat an installed package like the user's code: each program imports its own copy.
+        """Make an installed package private from now on.
 
         Return False if none of its modules can be imported again, because they are written in C.
         Resetting `_LoadedModules.count` invalidates the cached list of the user's modules.
         """
-        adopt(package)
+        adopted_packages.add(package)
         names = [name for name in sys.modules if name.partition(".")[0] == package]
-        unloaded = {name: sys.modules.pop(name) for name in names if is_user_module(name)}
+        unloaded = {name: sys.modules.pop(name) for name in names if is_private_module(name)}
         self._test_modules = {**unloaded, **self._test_modules}
         _LoadedModules.count = 0
         return bool(unloaded)
@@ -124,16 +129,20 @@ class IsolatedModules:
         """Return the test's own copy of the module `name`, if it has imported it."""
         return self._test_modules.get(name)
 
-    def on_imported(self, module: ModuleType) -> None:
+    def on_imported(self, name: str, module: ModuleType) -> None:
         """Copy the test's monkeypatches into a module that the program has just imported.
 
         From now on, changes to the module's variables are also applied to the test's copy.
         """
-        for test_owner, program_owner in _paired_namespaces(
-            self._test_modules[module.__name__], module
-        ):
-            for name, value in _patched_variables(test_owner):
-                setattr(program_owner, name, value)
+        test_module = self._test_modules.get(name)
+        if test_module is None:
+            return
+        if not is_user_module(name):
+            _copy_patches_of_package(test_module, module)
+            return
+        for test_owner, program_owner in _paired_namespaces(test_module, module):
+            for variable, value in _patched_variables(test_owner):
+                setattr(program_owner, variable, value)
             self._start_mirroring(test_owner, program_owner, list(vars(program_owner)))
 
     def _start_mirroring(
@@ -157,6 +166,18 @@ class IsolatedModules:
             self._variables.append(MirroredVariable(test_owner, program_owner, name))
 
 
+@contextmanager
+def make_private(packages: Collection[str]) -> Generator[None]:
+    """Within the block, let each program import its own copy of these installed packages."""
+    private_packages.update(packages)
+    _LoadedModules.count = 0
+    try:
+        yield
+    finally:
+        private_packages.clear()
+        _LoadedModules.count = 0
+
+
 class _LoadedModules:
     """A cache of the loaded user modules, valid until another module is imported."""
 
@@ -166,29 +187,27 @@ class _LoadedModules:
 
 
 def _install_modules(modules: Mapping[str, ModuleType]) -> None:
-    """Add the user's modules to `sys.modules`, and cache them for `_remove_user_modules`."""
+    """Add the user's modules to `sys.modules`, and cache them for `_remove_private_modules`."""
     sys.modules.update(modules)
     _LoadedModules.modules, _LoadedModules.count = modules, len(sys.modules)
     _LoadedModules.last = next(reversed(sys.modules.values()))
 
 
-def _remove_user_modules() -> Mapping[str, ModuleType]:
+def _remove_private_modules() -> Mapping[str, ModuleType]:
     """Remove the user's modules from `sys.modules`, and return them.
 
     The list cached in `_LoadedModules` is used if `sys.modules` still has the same length and last
     item.
     """
-    user_modules = _LoadedModules.modules
+    modules = _LoadedModules.modules
     if (len(sys.modules), next(reversed(sys.modules.values()))) != (
         _LoadedModules.count,
         _LoadedModules.last,
     ):
-        user_modules = {
-            name: module for name, module in sys.modules.items() if is_user_module(name)
-        }
-    for name in user_modules:
+        modules = {name: module for name, module in sys.modules.items() if is_private_module(name)}
+    for name in modules:
         del sys.modules[name]
-    return user_modules
+    return modules
 
 
 class _Finder(MetaPathFinder):
@@ -200,12 +219,16 @@ class _Finder(MetaPathFinder):
     def find_spec(
         self,
         fullname: str,
-        path: Sequence[str] | None,  # noqa: ARG002 - the signature is importlib's
-        target: ModuleType | None = None,  # noqa: ARG002
+        path: Sequence[str] | None,
+        target: ModuleType | None = None,  # noqa: ARG002 - the signature is importlib's
     ) -> ModuleSpec | None:
         """Return the spec of the test's copy of the module with a wrapped loader, or None."""
         test_spec = getattr(self._isolated.test_module(fullname), "__spec__", None)
-        if test_spec is None or test_spec.loader is None:
+        if test_spec is None and fullname.partition(".")[0] in private_packages:
+            test_spec = PathFinder.find_spec(fullname, path)
+        if test_spec is None or test_spec.loader is None or test_spec.name != fullname:
+            return None
+        if str(test_spec.origin).endswith(C_EXTENSION_SUFFIXES):
             return None
         spec: ModuleSpec = copy(test_spec)
         spec.loader = _Loader(test_spec.loader, self._isolated)
@@ -226,19 +249,32 @@ class _Loader(Loader):
     def exec_module(self, module: ModuleType) -> None:
         """Execute the module with the original loader, then report the import."""
         assert module.__spec__ is not None, "importlib sets __spec__ before it executes a module"
-        module.__spec__.loader = module.__loader__ = self._loader
+        name, module.__spec__.loader, module.__loader__ = (
+            module.__name__,
+            self._loader,
+            self._loader,
+        )
         # The module may wait while it loads, and another program then imports its own copy.
         vars(sys.modules["_frozen_importlib"])["_module_locks"].pop(module.__name__, None)
         try:
-            self._loader.exec_module(module)
+            if type(self._loader) is SourceFileLoader and not is_user_module(name):
+                exec(_code_of(name, self._loader.path), vars(module))  # noqa: S102 - as importlib does
+            else:
+                self._loader.exec_module(module)
         except Exception as error:
             # A process-wide registry, such as prometheus_client's, may reject the module's objects
             # as duplicates. Isolate that package too, and try again.
             package = _package_that_raised(error, module)
-            if package is None or not self._isolated.adopt(package):
+            if package is None or not is_user_module(name) or not self._isolated.adopt(package):
                 raise
             self._loader.exec_module(module)
-        self._isolated.on_imported(module)
+        self._isolated.on_imported(name, module)
+
+
+@cache
+def _code_of(module_name: str, path: str) -> Any:  # noqa: ANN401 - a code object
+    """Return the code of an installed module, which every incarnation executes again."""
+    return SourceFileLoader(module_name, path).get_code(module_name)
 
 
 def _package_that_raised(error: Exception, module: ModuleType) -> str | None:
@@ -249,7 +285,7 @@ def _package_that_raised(error: Exception, module: ModuleType) -> str | None:
     if module.__name__ not in frame_modules:
         return None
     called_modules = frame_modules[frame_modules.index(module.__name__) :]
-    packages = [name.partition(".")[0] for name in called_modules if not is_user_module(name)]
+    packages = [name.partition(".")[0] for name in called_modules if not is_private_module(name)]
     is_importlib = not packages or packages[0] in sys.stdlib_module_names
     return None if is_importlib else packages[0]
 
@@ -292,6 +328,25 @@ def _patched_variables(test_owner: Owner) -> Iterator[tuple[str, object]]:
             name.isupper() and type(value) in SCALAR_TYPES
         ):
             yield name, copy_for_current_modules(value)
+
+
+def _copy_patches_of_package(test_module: ModuleType, module: ModuleType) -> None:
+    """Copy the mocks and the user's functions that the test has put into an installed module."""
+    owners: list[tuple[Owner, Owner]] = [(test_module, module)]
+    owners += [
+        (test_class, vars(module)[name])
+        for name, test_class in vars(test_module).items()
+        if issubclass(type(test_class), type)
+        and vars(test_class).get("__module__") == module.__name__
+        and name in vars(module)
+    ]
+    for test_owner, program_owner in owners:
+        for name, value in list(vars(test_owner).items()):
+            is_user_function = type(value) is FunctionType and is_user_module(
+                value.__module__ or ""
+            )
+            if is_user_function or type(value).__module__ == _MOCK_MODULE:
+                setattr(program_owner, name, value)
 
 
 def _paired_namespaces(

@@ -1,22 +1,22 @@
 """The effect of a power loss on a directory tree, given its current and its durable state.
 
 The rules are those that POSIX guarantees, and no more. Each sector, file length and name that was
-not synced is kept or lost independently, except that a rename within a directory is atomic.
+not synced is kept or lost independently, except that a rename within a directory is atomic. A file
+or directory can also return to any state that it has had since its last sync.
 """
 
 from collections.abc import Collection, Mapping
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
+from leto_sim.hosts.storage.inodes import Inode
 from leto_sim.server_level.disk import SECTOR_BYTES
 from leto_sim.world.randomness import stream
 
-if TYPE_CHECKING:
-    from leto_sim.hosts.disk import Inode
-
 _NAMES_SHOWN_MAX: Final = 4
+_EARLIER_STATE_PROBABILITY: Final = 0.4
 
 
 @attrs.frozen(kw_only=True)
@@ -42,35 +42,39 @@ class PowerLoss:
     """
 
     def __init__(self, seed: int, spared: Collection[str]) -> None:
-        """Draw the probability with which each unsynced change is lost.
-
-        Losing nothing and losing everything are favoured. The `spared` paths lose nothing;
-        test-case shrinking uses them to find the losses that matter.
-        """
+        """Draw the probability with which each unsynced change is lost, favouring 0 and 1."""
         self.losses: list[Loss] = []
         self._seed, self._spared = seed, spared
         rng = stream(seed)
         self._loss_probability = rng.choice((0.0, 0.5, rng.random(), 1.0, 1.0))
 
-    def surviving_content(self, path: str, file: "Inode", current: bytes) -> bytes:
+    def surviving_content(self, path: str, file: Inode, current: bytes) -> bytes:
         """Return the content of a file after the power loss, and record any loss in `losses`."""
         durable = bytes(file.durable_content)
-        if current == durable or path in self._spared:
+        if (current == durable and not file.content_undo) or path in self._spared:
             return current
-        content = self._tear_write(durable, current, stream(self._seed, path))
+        rng = stream(self._seed, path)
+        undo_count = self._draw_undo_count(len(file.content_undo), rng)
+        content = file.content_before(current, undo_count)
+        if not undo_count or file.dropped_sectors or rng.choice((False, True)):
+            content = self._tear_write(durable, content, rng)
         if content != current:
             opened = f", opened {file.opener}" if file.opener else ""
             self._record(path, _describe_damage(current, content), file, f"the file{opened}")
         return content
 
     def surviving_entries(
-        self, path: str, directory: "Inode", current: Mapping[str, "Inode"]
-    ) -> Mapping[str, "Inode"]:
+        self, path: str, directory: Inode, current: Mapping[str, Inode]
+    ) -> Mapping[str, Inode]:
         """Return a directory's entries after the power loss, and record any loss in `losses`."""
         durable = directory.durable_names
-        if current == durable or path in self._spared:
+        if (current == durable and not directory.names_undo) or path in self._spared:
             return current
-        surviving = self._revert_names(durable, current, stream(self._seed, path))
+        rng = stream(self._seed, path)
+        if undo_count := self._draw_undo_count(len(directory.names_undo), rng):
+            surviving = directory.names_before(current, undo_count)
+        else:
+            surviving = self._revert_names(durable, current, rng)
         changes = [
             _describe_name(name, surviving, current)
             for name in sorted({*surviving, *current})
@@ -82,11 +86,19 @@ class PowerLoss:
             self._record(path, description, directory, "the directory")
         return surviving
 
-    def _record(self, path: str, description: str, inode: "Inode", subject: str) -> None:
+    def _draw_undo_count(self, change_count: int, rng: Random) -> int:
+        """Return how many of the latest changes to undo for an intermediate state; often 0."""
+        if change_count and self._loss_probability and rng.random() < _EARLIER_STATE_PROBABILITY:
+            return rng.randint(1, max(1, change_count - 1))
+        return 0
+
+    def _record(self, path: str, description: str, inode: Inode, subject: str) -> None:
         """Add a `Loss` for the failure report, which names the missing sync of `subject`."""
         remedy = (
             f"the sync of {subject} had not returned yet"
             if inode.syncs_in_progress
+            else f"a sync of {subject} had failed, and a later one does not write that data again"
+            if inode.dropped_sectors
             else f"missing: a sync of {subject}"
         )
         self.losses.append(Loss(path=path, description=description, remedy=remedy))
@@ -109,8 +121,8 @@ class PowerLoss:
         return bytes(image[:size])
 
     def _revert_names(
-        self, durable: Mapping[str, "Inode"], current: Mapping[str, "Inode"], rng: Random
-    ) -> dict[str, "Inode"]:
+        self, durable: Mapping[str, Inode], current: Mapping[str, Inode], rng: Random
+    ) -> dict[str, Inode]:
         """Return a directory's entries with some of the unsynced changes undone at random.
 
         The choice is made once for each file, so that a rename is atomic.
@@ -142,7 +154,7 @@ def _describe_damage(before: bytes, after: bytes) -> str:
     return f"lost writes, the first at offset {first_difference:,} of {len(before):,} bytes"
 
 
-def _describe_name(name: str, after: Mapping[str, "Inode"], before: Mapping[str, "Inode"]) -> str:
+def _describe_name(name: str, after: Mapping[str, Inode], before: Mapping[str, Inode]) -> str:
     """Describe how a power loss changed the directory entry `name`."""
     if name not in after:
         return f"{name} has disappeared"

@@ -1,0 +1,117 @@
+"""The audit events of calls that change a path. They come just before the real call.
+
+Each is a crash point. A change outside the host's directory and the temporary one fails the run.
+"""
+
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from leto_sim.hosts.current import outside
+from leto_sim.hosts.fakes.fake import Function, MethodPatch, wrappers_of
+from leto_sim.hosts.fakes.sqlite import is_sqlite_simulated
+from leto_sim.hosts.frames import describe_location, program_frame, system_caller
+from leto_sim.hosts.network.base import FIRST_DESCRIPTOR
+from leto_sim.hosts.process import Process
+from leto_sim.hosts.storage.disk import Disk
+
+EVENTS: Final = {
+    "open": ((0, None),),
+    "os.chmod": ((0, 2),),
+    "os.chown": ((0, 3),),
+    "os.link": ((1, 3),),
+    "os.mkdir": ((0, 2),),
+    "os.remove": ((0, 1),),
+    "os.rename": ((0, 2), (1, 3)),
+    "os.rmdir": ((0, 1),),
+    "os.symlink": ((1, 2),),
+    "os.truncate": ((0, None),),
+    "os.utime": ((0, 3),),
+    "sqlite3.connect": ((0, None),),
+}
+"""For each event, the positions in its arguments of each changed path and of its `dir_fd`."""
+
+_NAME_EVENTS: Final = {"os.link", "os.mkdir", "os.remove", "os.rename", "os.rmdir", "os.symlink"}
+_WRITING_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+_SYNCING_FLAGS: Final = getattr(os, "O_DSYNC", 0) | getattr(os, "O_SYNC", 0)
+
+
+def on_event(process: Process, disk: Disk, event: str, arguments: Sequence[Any]) -> None:
+    """Check the file operation of a program on a simulated disk, and tell the disk of it."""
+    if event == "open" and isinstance(arguments[0], int):
+        if arguments[0] >= FIRST_DESCRIPTOR:
+            process.reject("opening a socket's descriptor as a file; use socket.makefile")
+        process.open_files.pop(arguments[0], None)  # the file object will close it
+    if event == "open" and not arguments[2] & _WRITING_FLAGS:
+        return
+    if event == "open" and arguments[2] & _SYNCING_FLAGS:
+        process.reject("O_SYNC or O_DSYNC; call os.fsync after writing")
+    if event == "sqlite3.connect" and not is_sqlite_simulated():
+        process.reject(
+            "SQLite, because this Python build does not expose SQLite's C functions; use a Python"
+            " that links to the SQLite library"
+        )
+    paths = [
+        absolute_path(arguments[path], None if directory is None else arguments[directory])
+        for path, directory in EVENTS[event]
+        if not isinstance(arguments[path], int)
+    ]
+    on_disk = [path for path in paths if _check_path(process, disk, path, event)]
+    if process.has_ended:
+        return
+    if event == "os.truncate":
+        disk.before_truncate(arguments[0], arguments[1])
+    elif event == "open" and on_disk:
+        _before_open(process, disk, on_disk[0], arguments[2])
+    elif event in _NAME_EVENTS and on_disk:
+        disk.before_names_change(process, event.removeprefix("os."), on_disk)
+        if event in {"os.link", "os.rename"} and paths[-1] in on_disk:
+            disk.before_move(absolute_path(arguments[0], arguments[2]), paths[-1])
+
+
+def absolute_path(path: Any, directory: int | None = None) -> str:
+    """Return the absolute form of a path, which may be relative to an open directory."""
+    name = os.fsdecode(path).removeprefix("file:")
+    if directory is not None and directory >= 0:
+        with outside(), suppress(OSError):  # only Linux can tell
+            name = str(Path(f"/proc/self/fd/{directory}").readlink() / name)
+    return os.path.abspath(name)  # noqa: PTH100 - symbolic links must not be followed
+
+
+def _before_open(process: Process, disk: Disk, path: str, flags: int) -> None:
+    with outside():
+        exists = os.path.exists(path)  # noqa: PTH110
+    disk.on_opened(path, f"at {describe_location(program_frame(system_caller()))}")
+    if not exists and flags & os.O_CREAT:
+        disk.before_names_change(process, "open", [path])
+    elif exists and flags & os.O_TRUNC:
+        disk.before_truncate(path, 0, "open")
+
+
+def _check_path(process: Process, disk: Disk, name: str, event: str) -> bool:
+    """Return whether a path is on the host's disk; fail the run if it may not be changed."""
+    if f"{name}{os.sep}".startswith(f"{disk.path}{os.sep}"):
+        return "__pycache__" not in name  # Python writes there only in the first run
+    path = Path(name)
+    cache = sys.pycache_prefix and Path(sys.pycache_prefix).absolute()
+    is_bytecode = "__pycache__" in path.parts or (cache and path.is_relative_to(cache))
+    is_harmless = path.parent == Path("/dev") or (event == "os.mkdir" and path.is_dir())
+    if not (is_bytecode or is_harmless or path.is_relative_to(process.kernel.scratch)):
+        process.reject(f"a change to {path}; keep files in the host's own directory")
+    return False
+
+
+def _make_special_file(
+    process: Process, real: Function, path: Any, *arguments: Any, **options: Any
+) -> None:
+    """Implement `os.mknod` and `os.mkfifo`, which have no audit event."""
+    if process.disk is not None:
+        on_event(process, process.disk, "os.symlink", (None, path, options.get("dir_fd")))
+    real(path, *arguments, **options)
+
+
+FAKES: Final = [*wrappers_of(os, dict.fromkeys(("mkfifo", "mknod"), _make_special_file))]
+METHODS: Final[list[MethodPatch]] = []

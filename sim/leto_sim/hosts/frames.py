@@ -1,0 +1,47 @@
+"""Stack frames in reports: which code is calling, and how to show a line of it."""
+
+import linecache
+import os
+import sys
+from types import FrameType
+from typing import Final
+
+_INTERNAL_PACKAGES: Final = sys.stdlib_module_names | {"leto_sim"}
+
+
+def package_of(frame: FrameType) -> str:
+    """Return the top-level package, or the module, whose code runs in `frame`."""
+    name: str = frame.f_globals.get("__name__") or ""
+    return name.partition(".")[0]
+
+
+def is_internal(frame: FrameType) -> bool:
+    """Return whether `frame` belongs to the simulator or to the standard library."""
+    return package_of(frame) in _INTERNAL_PACKAGES
+
+
+def system_caller() -> FrameType:
+    """Return the frame that has made the current system call, above the simulator's frames."""
+    frame = sys._getframe(1)  # noqa: SLF001 - documented
+    while package_of(frame) == "leto_sim" and frame.f_back is not None:
+        frame = frame.f_back
+    return frame
+
+
+def program_frame(innermost: FrameType) -> FrameType:
+    """Return the innermost frame of a program or package in a stack, or else `innermost`."""
+    frame: FrameType | None = innermost
+    while frame is not None and is_internal(frame):
+        frame = frame.f_back
+    return frame or innermost
+
+
+def describe_location(frame: FrameType) -> str:
+    """Return the file and line of a frame, such as `store.py:12`."""
+    return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"  # noqa: PTH119 - faster
+
+
+def describe_line(frame: FrameType) -> str:
+    """Return the location, the function and the source text of a frame's current line."""
+    text = linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip()
+    return f"{describe_location(frame)} in {frame.f_code.co_name}{': ' * bool(text)}{text}"

@@ -1,0 +1,42 @@
+"""The explanation of a hang: where each thread and each asyncio task waits."""
+
+import asyncio
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from traceback import walk_stack
+from types import FrameType
+from typing import Final
+
+from leto_sim.hosts.frames import describe_line, is_internal, package_of
+from leto_sim.hosts.threads import SimulatedThread
+
+_FRAMES_MAX: Final = 3
+
+
+def describe_threads(threads: Iterable[SimulatedThread]) -> Iterator[str]:
+    """Yield, for each thread that has not ended, the lines at which it waits."""
+    innermost_frames = sys._current_frames()  # noqa: SLF001 - documented
+    for thread in threads:
+        innermost = innermost_frames.get(thread.real_thread.ident or 0)
+        if innermost is not None and not thread.is_done:
+            stack = [frame for frame, _ in walk_stack(innermost)]
+            yield from _describe_stack(f"{thread.process.name}, {thread.label}", stack)
+
+
+def describe_tasks(host: str, loop: asyncio.AbstractEventLoop) -> Iterator[str]:
+    """Yield, for each pending task of an event loop, the lines at which it waits."""
+    for task in sorted(asyncio.all_tasks(loop), key=hash):
+        stack: list[FrameType] = []
+        awaited: object = task.get_coro()
+        while (frame := getattr(awaited, "cr_frame", None)) is not None:
+            stack.insert(0, frame)
+            awaited = getattr(awaited, "cr_await", None)
+        yield from _describe_stack(f"{host}, task {task.get_name()}", stack)
+
+
+def _describe_stack(title: str, stack: Sequence[FrameType]) -> Iterator[str]:
+    """Yield a title and the program's innermost frames, or else one of the standard library."""
+    frames = [frame for frame in stack if not is_internal(frame)][:_FRAMES_MAX]
+    frames = frames or [frame for frame in stack if package_of(frame) != "leto_sim"][:1]
+    yield f"  {title}, waits at"
+    yield from (f"    {describe_line(frame)}" for frame in frames)

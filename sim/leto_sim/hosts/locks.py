@@ -1,0 +1,180 @@
+"""Locks that wait in simulated time, and the detection of deadlocks.
+
+Python's conditions, events, queues and executors are all built on `Lock`, and need nothing of their
+own. A lock of an installed package may be shared by several processes. If its holder is killed, it
+is released for the others, who would have had a lock of their own in reality.
+"""
+
+import _thread
+import threading
+from _thread import allocate_lock
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from leto_sim.hosts.current import outside
+from leto_sim.hosts.dispatcher import acquire_real_lock
+from leto_sim.hosts.errors import Deadlock
+from leto_sim.hosts.hangs import describe_threads
+from leto_sim.hosts.threads import SimulatedThread, WaitQueue, current_thread, wake_all
+
+_OUTSIDE_HOLDER_WAIT_S: Final = 0.05
+_REAL_RLOCK: Final = _thread.RLock
+_REAL_ACQUIRE: Final[tuple[Callable[..., bool], ...]] = (acquire_real_lock, _REAL_RLOCK.acquire)
+
+if TYPE_CHECKING:
+    _PythonRLock = object
+else:
+    _PythonRLock = vars(threading)["_PyRLock"]
+
+
+class Lock:
+    """A `threading.Lock` that waits in simulated time.
+
+    It also works after the run, because a package that a program has imported may keep it.
+
+    Attributes:
+        is_reentrant: Whether it is the inner lock of an `RLock`.
+    """
+
+    def __init__(self) -> None:
+        with outside():
+            self._real = allocate_lock()
+        self.is_reentrant = False
+        self._waiters: WaitQueue = []
+        self._holder: SimulatedThread | None = None
+        # Any thread may release a plain lock, but in a `with` block only the holder will.
+        self._is_in_with_block = False
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:  # noqa: FBT001, FBT002
+        """Acquire the lock like `threading.Lock`. A simulated thread waits in simulated time."""
+        thread = current_thread()
+        if self._try_acquire(thread):
+            return True
+        if thread is None or not blocking:
+            return acquire_real_lock(self._real, blocking, timeout)
+        if timeout < 0:
+            thread.awaited_lock = self
+            self._check_for_deadlock(thread)
+        is_shared = self._holder is not None and self._holder.process is not thread.process
+        try:
+            return thread.wait(
+                lambda: self._try_acquire(thread),
+                [self._waiters],
+                None if timeout < 0 else timeout,
+                probe=(lambda: self._is_abandoned(thread)) if is_shared else None,
+            )
+        finally:
+            thread.awaited_lock = None
+
+    def release(self) -> None:
+        self._real.release()
+        self._holder, self._is_in_with_block = None, False
+        wake_all(self._waiters)
+
+    def locked(self) -> bool:
+        return self._real.locked()
+
+    def __enter__(self) -> bool:
+        self._is_in_with_block = self.acquire()
+        return True
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def _at_fork_reinit(self) -> None:
+        """Unlock it in a forked child, as `threading` expects of every lock."""
+        self._real = allocate_lock()
+
+    def _try_acquire(self, thread: SimulatedThread | None) -> bool:
+        if acquire_real_lock(self._real, False) or self._is_abandoned(thread):  # noqa: FBT003
+            self._holder, self._is_in_with_block = thread, False
+            return True
+        return False
+
+    def _is_abandoned(self, caller: SimulatedThread | None) -> bool:
+        """Return whether the holder was to release the lock, but belongs to a dead process."""
+        holder = self._owner
+        is_dead = holder is not None and holder.process.has_ended
+        return is_dead and (caller is None or not caller.process.has_ended)
+
+    @property
+    def _owner(self) -> SimulatedThread | None:
+        """The holder, if no other thread can release the lock."""
+        return self._holder if self.is_reentrant or self._is_in_with_block else None
+
+    def _check_for_deadlock(self, thread: SimulatedThread) -> None:
+        """Fail the run if the chain of owners and their awaited locks leads back to `thread`."""
+        cycle, owner = [thread], self._owner
+        while owner is not None and owner not in cycle:
+            cycle.append(owner)
+            lock = owner.awaited_lock
+            owner = lock._owner if isinstance(lock, Lock) else None  # noqa: SLF001
+        if owner is thread and not any(member.process.has_ended for member in cycle):
+            with outside():
+                lines = describe_threads(sorted(cycle, key=lambda member: member.number))
+                text = "\n".join(
+                    ["each of these threads waits for a lock that one of them holds", *lines]
+                )
+            thread.process.dispatcher.fail(Deadlock(text))
+
+
+class RLock(_PythonRLock):
+    """A `threading.RLock` that waits in simulated time."""
+
+    __module__ = "_thread"  # Trio checks this, because Python's version is unsafe with real signals
+
+    def __init__(self) -> None:
+        super().__init__()
+        vars(self)["_block"].is_reentrant = True
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("cannot pickle '_thread.RLock' object")
+
+
+class RealLocks:
+    """The simulated waiting for real locks, which were created before the run."""
+
+    def __init__(self) -> None:
+        self._holders: dict[Any, SimulatedThread] = {}  # who has acquired each lock last
+
+    def acquire(
+        self,
+        lock: Any,  # noqa: ANN401 - a `Lock` or `RLock` of C
+        blocking: bool = True,  # noqa: FBT001, FBT002
+        timeout: float = -1,
+    ) -> bool:
+        """Acquire `lock` for the calling thread."""
+        thread, real_acquire = current_thread(), _REAL_ACQUIRE[isinstance(lock, _REAL_RLOCK)]
+        assert thread is not None, "only simulated threads wait in simulated time"
+
+        def is_abandoned() -> bool:
+            holder = self._holders.get(lock)
+            return holder is not None and holder.process.has_ended and not thread.process.has_ended
+
+        def try_acquire() -> bool:
+            if is_abandoned() and _is_locked(lock):
+                lock._at_fork_reinit()  # noqa: SLF001 - the only way to release another's `RLock`
+            return real_acquire(lock, False)  # noqa: FBT003
+
+        is_acquired = real_acquire(lock, False)  # noqa: FBT003
+        if not is_acquired and blocking and lock not in self._holders:  # perhaps a real thread's
+            is_acquired = real_acquire(lock, True, _OUTSIDE_HOLDER_WAIT_S)  # noqa: FBT003
+        is_acquired = is_acquired or thread.wait(
+            try_acquire,
+            timeout_s=0 if not blocking else None if timeout < 0 else timeout,
+            probe=lambda: not _is_locked(lock) or is_abandoned(),
+        )
+        if is_acquired:
+            self._holders[lock] = thread
+        return is_acquired
+
+    def release_after_run(self) -> None:
+        """Release the locks of threads that were unwound just before the end of a `with` block."""
+        for lock, holder in self._holders.items():
+            if holder.is_stalled and _is_locked(lock):
+                lock._at_fork_reinit()  # noqa: SLF001
+        self._holders.clear()
+
+
+def _is_locked(lock: object) -> bool:
+    return repr(lock).startswith("<locked")  # `RLock.locked` is new in Python 3.14

@@ -1,0 +1,363 @@
+"""A simulated machine's disk: a real directory, with simulated syncs, faults and file times.
+
+Writes go to the real files, so they also work from C. A power loss may undo any difference from the
+synced content. After a process has ended, every file is copied to a new inode. The dead process's
+file locks, buffers and memory maps then refer to files that no other process can see.
+"""
+
+# ruff: noqa: PTH116 - these run for each system call, where `pathlib` would be slow
+
+import errno
+import os
+import stat
+import time
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from enum import Enum
+from pathlib import Path
+from typing import Any, Final
+
+from leto_sim.hosts.clock import HostClock
+from leto_sim.hosts.current import outside
+from leto_sim.hosts.errors import Killed, os_error
+from leto_sim.hosts.storage.inodes import Inode, InodeTable, Tree
+from leto_sim.hosts.storage.power_loss import Loss, PowerLoss
+from leto_sim.hosts.threads import BaseProcess, WaitQueue, current_thread, wake_all
+from leto_sim.world.randomness import stream
+from leto_sim.world.time import MS, Scheduler
+
+_SYNC_MIN_US: Final = 200
+_SYNC_TAIL_US: Final = MS
+_DROP_PROBABILITY: Final = 0.5  # that a failed sync does not try its sectors again
+
+
+class DiskState(Enum):
+    """The health of a disk."""
+
+    HEALTHY = "healthy"
+    FULL = "full"  # writes that make a file longer fail with ENOSPC
+    FAILING = "failing"  # writes and syncs fail with EIO
+    STALLED = "stalled"  # no sync completes
+
+
+class Disk:
+    """The simulated disk of one machine, which tracks what a power loss would leave of its files.
+
+    Attributes:
+        path: The real directory.
+        device: The real device that it is on.
+        state: Whether writes and syncs succeed. Change it with `set_state`.
+        sync_delay_us: The time that each sync takes in addition, on a slow disk.
+        has_short_write: Whether a full disk takes a part of one more write.
+        on_next_sync: Called once, while the next sync is in progress.
+        openers: The `Inode.opener` of each path.
+    """
+
+    def __init__(self, path: Path, scheduler: Scheduler, clock: HostClock, seed: int) -> None:
+        """Create the empty directory `path`. `seed` determines how long each sync takes."""
+        path.mkdir()
+        status = path.stat()
+        self.path, self.device = path, status.st_dev
+        self.state = DiskState.HEALTHY
+        self.sync_delay_us = 0
+        self.has_short_write = False
+        self.on_next_sync: Callable[[], None] | None = None
+        self.openers: dict[str, str] = {}
+        self._scheduler, self._clock = scheduler, clock
+        self._rng = stream(seed, "disk", path.name)
+        self._inodes = InodeTable(path)
+        self._created_ns = status.st_mtime_ns  # by the real clock
+        self._state_at_last_exit: dict[Inode, object] = {}
+        self._syncs_done_at_us = 0  # when the last sync will be complete
+        self._stalled_threads: WaitQueue = []
+        self._power_loss_count = 0
+        # The disk learns of each change before it happens, and completes its records later.
+        self._new_paths: dict[str, int] = {}  # with the time of their creation
+        self._unlinked: list[Inode] = []
+        self._modified_ns: dict[Inode, int] = {}
+        self._synced_elsewhere: dict[int, bytes] = {}  # temporary files, by their inode's number
+
+    # --- Operations of programs ---
+
+    def before_write(self, file: int | str, offset: int | None, size: int) -> int:
+        """Prepare a write to a descriptor or path, and return how many bytes the disk takes.
+
+        `offset` is None for an append. Files on other disks are not affected.
+
+        Raises:
+            OSError: The disk is failing, or is full and the write would extend the file.
+        """
+        process, inode, file_size = self._begin_change(file, "write")
+        if process is None or inode is None or not size:
+            return size
+        start = file_size if offset is None else offset
+        if self.state is DiskState.FAILING:
+            raise _injected_error(process, errno.EIO)
+        if self.state is DiskState.FULL and start + size > file_size:
+            if not self.has_short_write or size == 1:
+                raise _injected_error(process, errno.ENOSPC)
+            self.has_short_write, process.last_disk_error_us = False, self._scheduler.now
+            size = self._rng.randrange(1, size)
+        self._record_change(inode, file_size, start, start + size)
+        return size
+
+    def before_truncate(self, file: int | str, size: int, call: str = "truncate") -> None:
+        """Prepare a change of a file's size."""
+        _, inode, file_size = self._begin_change(file, call)
+        if inode is not None:
+            self._record_change(inode, file_size, size, max(size, file_size))
+
+    def before_names_change(self, process: BaseProcess, call: str, paths: Sequence[str]) -> None:
+        """Prepare a call that creates, deletes or replaces the entries at these absolute paths."""
+        process.before_effect(call)
+        with outside():
+            self._complete_records()
+            undo: dict[Inode, dict[str, Inode | None]] = {}
+            for path in paths:
+                with suppress(OSError):  # the call itself will fail
+                    parent, name = os.path.split(path)
+                    directory = self._inodes.at(os.path.realpath(parent))
+                    inode = self._inodes.at(path) if os.path.lexists(path) else None
+                    undo.setdefault(directory, {})[name] = inode
+                    if inode is None and call in {"open", "mkdir"}:
+                        self._new_paths[path] = self._clock.unix_us * 1000
+                    elif inode is not None:
+                        self._unlinked.append(inode)
+            for directory, previous in undo.items():
+                directory.names_undo.append(previous)
+                self._modified_ns[directory] = self._clock.unix_us * 1000
+
+    def before_move(self, source: str, target: str) -> None:
+        """Prepare a rename or link to this disk. A temporary file keeps what it has synced."""
+        if source in self.openers:
+            self.openers[target] = self.openers[source]
+        with outside(), suppress(OSError):
+            number = os.lstat(source).st_ino
+            if self._inodes.get(number) is None and os.path.isfile(source):  # noqa: PTH113
+                inode, synced = self._inodes.at(source), self._synced_elsewhere.pop(number, b"")
+                if inode.read().startswith(synced):  # or else the inode's number has been reused
+                    inode.durable_content = bytearray(synced)
+                self._modified_ns[inode] = self._clock.unix_us * 1000
+
+    def on_opened(self, path: str, opener: str) -> None:
+        """Note that a file is opened for writing, and by whom. It may not exist yet."""
+        self.openers[path] = opener
+        with outside(), suppress(OSError):
+            if self._inodes.get(os.stat(path).st_ino) is None:
+                self._modified_ns[self._inodes.at(path)] = self._clock.unix_us * 1000
+
+    def sync(self, file: int | str, extent: range | None = None) -> None:
+        """Make a file, the byte range `extent` of it, or a directory durable, in simulated time.
+
+        The calling thread blocks until the sync is complete. The content is then recorded as
+        durable, unless the power is lost first.
+        """
+        thread = current_thread()
+        if thread is None or thread.process.has_ended:
+            raise Killed
+        with outside():
+            inode = self._find_inode(os.stat(file), searches=True)
+            if inode is None:
+                self._sync_elsewhere(file)
+                return
+        thread.process.before_effect("fsync")
+        thread.wait(
+            lambda: self.state is not DiskState.STALLED,
+            [self._stalled_threads],
+            is_interruptible=False,
+        )
+        with outside():
+            if self.state is DiskState.FAILING:
+                if not inode.is_directory and self._rng.random() < _DROP_PROBABILITY:
+                    inode.drop_unsynced_sectors()
+                raise _injected_error(thread.process, errno.EIO)
+            commit = self._inodes.prepare_sync(inode, extent)
+        duration_us = _SYNC_MIN_US + int(self._rng.expovariate(1 / _SYNC_TAIL_US))
+        done_at_us = self._scheduler.now + duration_us + self.sync_delay_us
+        self._syncs_done_at_us = max(self._syncs_done_at_us, done_at_us)
+        inode.syncs_in_progress += 1
+        self._scheduler.at(
+            self._syncs_done_at_us, self._finish_sync, inode, commit, self._power_loss_count
+        )
+        if self.on_next_sync is not None:
+            self._scheduler.after(0, self.on_next_sync)
+            self.on_next_sync = None
+        thread.block_until(self._syncs_done_at_us)
+
+    def _finish_sync(
+        self, inode: Inode, commit: Callable[[], None], power_losses_at_start: int
+    ) -> None:
+        """Complete a sync by calling `commit`, unless the power was lost in the meantime."""
+        inode.syncs_in_progress -= 1
+        if power_losses_at_start == self._power_loss_count:
+            commit()
+
+    def _sync_elsewhere(self, file: int | str) -> None:
+        """Remember the content of a synced temporary file, which may be moved here later."""
+        status = os.stat(file)
+        if stat.S_ISREG(status.st_mode) and status.st_nlink:
+            with suppress(OSError):
+                path = Path(f"/dev/fd/{file}" if isinstance(file, int) else file)
+                self._synced_elsewhere[status.st_ino] = path.read_bytes()
+        elif stat.S_ISFIFO(status.st_mode):
+            raise os_error(errno.EINVAL)
+
+    def _begin_change(
+        self, file: int | str, call: str
+    ) -> tuple[BaseProcess | None, Inode | None, int]:
+        """Offer a crash point; return the caller, and the file's inode and size if it is here."""
+        thread = current_thread()
+        if thread is None or thread.process.has_ended:
+            return None, None, 0
+        with outside():
+            try:
+                status = os.stat(file)
+            except OSError:  # the call itself will fail
+                return None, None, 0
+            is_file = stat.S_ISREG(status.st_mode)
+            searches = self.state is not DiskState.HEALTHY
+            inode = self._find_inode(status, searches=searches) if is_file else None
+        if inode is not None:
+            thread.process.before_effect(call)
+        return thread.process, inode, status.st_size
+
+    def _record_change(self, inode: Inode, file_size: int, start: int, end: int) -> None:
+        with outside():
+            inode.before_change(file_size, start, end)
+        self._modified_ns[inode] = self._clock.unix_us * 1000
+
+    def _find_inode(self, status: os.stat_result, *, searches: bool) -> Inode | None:
+        """Return a file's inode, or None if it is not on this disk.
+
+        Without `searches`, which reads all directories, a file that C code has created is missed.
+        """
+        if status.st_dev != self.device:
+            return None
+        if self._inodes.get(status.st_ino) is None:
+            self._complete_records()
+        if searches and self._inodes.get(status.st_ino) is None:
+            self._inodes.walk()
+        return self._inodes.get(status.st_ino)
+
+    def _complete_records(self) -> None:
+        """Find the inodes of the files that were created, and close those that were deleted."""
+        for path, created_ns in self._new_paths.items():
+            with suppress(OSError):
+                self._modified_ns.setdefault(self._inodes.at(path), created_ns)
+        self._new_paths.clear()
+        self._inodes.release_deleted(self._unlinked)
+        self._unlinked.clear()
+
+    # --- File times ---
+
+    def apply_times(self) -> None:
+        """Set the times of the changed files to those of the host's clock, before anyone looks."""
+        if self._modified_ns:
+            with outside():
+                self._complete_records()
+                for inode, time_ns in self._modified_ns.items():
+                    if inode.descriptor is not None:
+                        os.utime(inode.descriptor, ns=(time_ns, time_ns))
+                self._modified_ns.clear()
+
+    def hide_real_times(self, status: os.stat_result) -> os.stat_result:
+        """Return a file's status without the times that the real kernel has set during the run."""
+        if status.st_dev != self.device or self._inodes.get(status.st_ino) is None:
+            return status
+        pickled: Any = status.__reduce__()[1]
+        fields, named, modified_ns = list(pickled[0]), pickled[1], status.st_mtime_ns
+        if self._is_real_time(modified_ns):  # C code has changed the file
+            modified_ns = self._clock.unix_us * 1000
+        for position, name in enumerate(("st_atime", "st_mtime", "st_ctime"), stat.ST_ATIME):
+            if self._is_real_time(named[f"{name}_ns"]):
+                fields[position] = modified_ns // 10**9
+                named |= {name: modified_ns / 1e9, f"{name}_ns": modified_ns}
+        return os.stat_result(fields, named)
+
+    def _is_real_time(self, time_ns: int) -> bool:
+        with outside():
+            return self._created_ns <= time_ns <= time.time_ns()
+
+    # --- Operations of the host ---
+
+    def set_state(self, state: DiskState) -> None:
+        """Change the disk's health, and continue the syncs that a stall has held up."""
+        self.state, self.has_short_write = state, False
+        wake_all(self._stalled_threads)
+
+    def sync_test_changes(self) -> None:
+        """Mark as durable every file and directory that has changed since the last process ended.
+
+        No program was running in that time, so the test itself has made these changes.
+        """
+        for inode in self._inodes.walk():
+            if self._state_of(inode) != self._state_at_last_exit.get(inode):
+                self._inodes.prepare_sync(inode)()
+                descriptor = inode.descriptor
+                if descriptor is not None and self._is_real_time(os.stat(descriptor).st_mtime_ns):
+                    self._modified_ns[inode] = self._clock.unix_us * 1000
+        self.apply_times()
+
+    def copy_to_new_inodes(self) -> None:
+        """Copy every file to a new inode, after the host's process has ended.
+
+        That detaches the dead process's locks, buffers and memory maps from the files. Also
+        remember the content, so that later changes by the test can be detected.
+        """
+        self._inodes.replace_tree(self.read_tree())
+        self._state_at_last_exit = {inode: self._state_of(inode) for inode in self._inodes.walk()}
+
+    def cut_power(self, seed: int, spared: Collection[str]) -> Sequence[Loss]:
+        """Lose some of what was not synced, except at the `spared` paths; return what was lost."""
+        power_loss = PowerLoss(seed, spared)
+        self.restore(self.read_tree(power_loss))
+        return power_loss.losses
+
+    def erase(self) -> None:
+        """Delete all files."""
+        self.restore([(Path(), self._inodes.root, b"")])
+
+    def restore(self, tree: Tree) -> None:
+        """Replace all files with those of `tree`, durably, and cancel the syncs in progress."""
+        self._power_loss_count += 1
+        self.apply_times()
+        self._inodes.replace_tree(tree)
+        self._state_at_last_exit = {}
+        self.sync_test_changes()
+
+    def read_tree(self, power_loss: PowerLoss | None = None) -> Tree:
+        """Return all files, or the part of them that survives `power_loss`."""
+        self.apply_times()
+        tree: list[tuple[Path, Inode, bytes]] = []
+        seen: set[Inode] = set()
+        pending = [(Path(), self._inodes.root)]
+        for path, inode in pending:
+            content = b""
+            if inode.is_directory and inode in seen:
+                continue  # it was moved, and only one of its two parents was synced
+            if inode.is_directory:
+                entries = self._inodes.list_directory(inode)
+                if power_loss is not None:
+                    entries = power_loss.surviving_entries(str(path), inode, entries)
+                pending += [(path / name, entry) for name, entry in entries.items()]
+            elif inode not in seen or not stat.S_ISREG(inode.mode):
+                content = inode.read()
+                inode.opener = self.openers.get(str(self.path / path), inode.opener)
+                if power_loss is not None and stat.S_ISREG(inode.mode):
+                    content = power_loss.surviving_content(str(path), inode, content)
+            seen.add(inode)
+            tree.append((path, inode, content))
+        return tree
+
+    def close(self) -> None:
+        self._inodes.close()
+
+    def _state_of(self, inode: Inode) -> object:
+        """Return the current entries of a directory, or the current content of a file."""
+        return self._inodes.list_directory(inode) if inode.is_directory else inode.read()
+
+
+def _injected_error(process: BaseProcess, error_number: int) -> OSError:
+    """Return the error of a faulty disk, and note that `process` has seen one."""
+    process.last_disk_error_us = process.scheduler.now
+    return os_error(error_number)

@@ -1,0 +1,308 @@
+"""The runner of every test of programs: on hosts, beside simulated servers, or with a real one.
+
+Two kinds of failure would blame a correct program, and are not reported:
+
+1. One that only the length of a stall causes, unless the test has asked for stalls.
+2. One that only a private copy of a package causes, unless the test has asked for that copy. The
+   test may have configured the package for its programs. It is then shared, with a warning.
+"""
+
+import shlex
+import warnings
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
+from contextlib import nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+import attrs
+
+from leto_sim.hosts import HostWorld, OutsideTheWorld, SimulationWarning, Stuck
+from leto_sim.hosts.execution import TEST
+from leto_sim.hosts.fakes import install_fakes
+from leto_sim.hosts.report import Totals
+from leto_sim.hosts.selection import Selection
+from leto_sim.hosts.stalls import StallPlan
+from leto_sim.programs.calls import CallTracker, Victim
+from leto_sim.programs.real_world import RealWorld
+from leto_sim.programs.report import format_call_table, suppress_output
+from leto_sim.programs.trials import Trial, Trials
+from leto_sim.reports.artifacts import FOLDER, file_name, write_artifact
+from leto_sim.reports.text import format_commands, pluralize
+from leto_sim.search.interface import Outcome, SimulatedTest, capture_failure, find_failure
+from leto_sim.search.report import shrink_and_report
+from leto_sim.search.shrinking import ATTEMPTS_MAX, Budget, without_chunks
+
+if TYPE_CHECKING:
+    import pytest
+
+AnyWorld: TypeAlias = HostWorld | RealWorld
+_Outcome: TypeAlias = Outcome[Trial, AnyWorld]
+
+# An attempt can take seconds, so all of them would delay the report by minutes.
+_SHRINK_TIMEOUT_S: Final = 30.0
+_NO_STALLS: Final = StallPlan(frozenset())
+
+
+class ProgramTest(SimulatedTest[Trial, AnyWorld]):
+    """A test function with its arguments bound, except for the world.
+
+    Args:
+        main: The test function.
+        new_world: Returns the world of a trial, which is recorded if the second argument is true.
+        request: pytest's request, or None if the test was called directly.
+        victims: The kinds of process to kill at Redis calls.
+        asks_for_stalls: Whether the test has asked for stalls.
+    """
+
+    def __init__(
+        self,
+        main: Callable[[Any], object],
+        new_world: Callable[[Trial, bool], AnyWorld],
+        request: "pytest.FixtureRequest | None",
+        *,
+        victims: Collection[Victim] = (),
+        asks_for_stalls: bool = False,
+        is_repeatable: bool = True,
+    ) -> None:
+        self.is_repeatable = is_repeatable
+        self._main, self._new_world, self._request = main, new_world, request
+        self._victims, self._asks_for_stalls = victims, asks_for_stalls
+        self._totals = Totals()
+        self._private_packages: frozenset[str] = self._option(
+            "--leto-private-packages", frozenset()
+        )
+        self._may_add_private_packages = not self._private_packages
+        self._storm_fault_count = 0  # in the failed run, before shrinking
+
+    def search(self, run_count: int | None) -> None:
+        """Run the trials, and raise the error of the first that fails, with a report."""
+        requested = self._option("--leto-seeds", None)
+        numbers = requested if requested is not None or run_count is None else range(run_count)
+        stalls = StallPlan(self._option("--leto-stalls", None))
+        selection = Selection(self._option("--leto-faults", None), stalls=stalls)
+        trials = Trials(self._victims, numbers, selection)
+
+        def on_passed(outcome: _Outcome) -> None:
+            calls = _calls_of(outcome.run)
+            trials.on_passed(
+                outcome.case, [c for c in calls.all if c.program != TEST] if calls else ()
+            )
+            if numbers is None or outcome.case.number in numbers:
+                self._count(outcome)
+
+        with install_fakes() if self.is_repeatable else nullcontext():
+            if failed := find_failure(self, trials, on_passed):
+                raise self._report(failed)
+        if selection.faults is not None:  # the user has chosen the faults, perhaps none
+            self._totals.storms = 0
+        for text in self._totals.warnings():
+            warnings.warn(text, SimulationWarning, stacklevel=4)
+        if trials.skipped_count and requested is None:
+            runs = self._totals.runs
+            warnings.warn(
+                f"{runs} runs are too few to inject a fault at every call, so this test may miss a"
+                f" fault: use seeds={runs + trials.skipped_count}, or leave out seeds",
+                SimulationWarning,
+                stacklevel=4,
+            )
+        if self._request is not None:  # shown by `pytest -rP`
+            self._request.node.add_report_section("call", "leto", str(self._totals))
+
+    def _count(self, passed: _Outcome) -> None:
+        totals = passed.run.totals() if isinstance(passed.run, HostWorld) else Totals(runs=1)
+        if isinstance(passed.run, HostWorld):
+            totals.private_packages = passed.run.private_packages
+        if calls := _calls_of(passed.run):
+            totals.faults.update(f"{fault.victim} at a call" for fault in calls.injected_faults)
+        self._totals.add(totals)
+
+    def _report(self, failed: _Outcome) -> BaseException:
+        assert failed.error is not None, "a failed run has an error"
+        if isinstance(failed.error, OutsideTheWorld | Stuck):  # no fault is to blame
+            failed.error.add_note("\n".join(format_commands(**self.commands(failed))))
+            return failed.error
+        if isinstance(failed.run, HostWorld):
+            self._storm_fault_count = len(failed.run.storms.injected)
+        budget = Budget(
+            self._option("--leto-attempts", ATTEMPTS_MAX),
+            self._option("--leto-shrink", _SHRINK_TIMEOUT_S),
+        )
+        path = None if self._request is None else _path_of(self._request)
+        return shrink_and_report(self, failed, budget, path)
+
+    # --- Running a trial ---
+
+    def run(self, case: Trial, *, recorded: bool = False) -> _Outcome:
+        """Run a trial. For a new one, also decide on private packages, and excuse slow stalls."""
+        if case.private_packages is not None:
+            return self._run_once(case, recorded=recorded)
+        outcome = self._run_with_private_packages(case)
+        if outcome.error is not None and self._needs_shared_packages(outcome):
+            self._private_packages, self._may_add_private_packages = frozenset(), False
+            outcome = self._run_with_private_packages(case)
+        if outcome.error is not None and self._has_only_missed_a_deadline(outcome):
+            self._totals.missed_deadlines += 1
+            outcome = self._run_once(_select(outcome.case, stalls=_NO_STALLS))
+        return outcome
+
+    def _run_once(self, trial: Trial, *, recorded: bool = False) -> _Outcome:
+        world = self._new_world(trial, recorded)
+        simulate = world.simulate if isinstance(world, HostWorld) else world.run
+        shows_output = recorded or not self.is_repeatable or self._option("--capture", "") == "no"
+        with nullcontext() if shows_output else suppress_output():
+            return Outcome(trial, world, capture_failure(lambda: simulate(self._main)))
+
+    def _run_with_private_packages(self, trial: Trial) -> _Outcome:
+        """Run a trial, and again whenever it shows that another package should be private."""
+        while True:
+            outcome = self._run_once(attrs.evolve(trial, private_packages=self._private_packages))
+            can_repeat = self._may_add_private_packages and not isinstance(outcome.error, Stuck)
+            if not isinstance(outcome.run, HostWorld) or not can_repeat:
+                return outcome
+            watch = outcome.run.kernel.packages
+            more = watch.private_candidates(outcome.run.private_packages) - self._private_packages
+            if not more:
+                return outcome
+            watch.undo_changes(more)
+            self._private_packages |= more
+
+    def _needs_shared_packages(self, failed: _Outcome) -> bool:
+        """Return whether the test fails before any restart, and passes if packages are shared."""
+        if not self._private_packages or not self._may_add_private_packages:
+            return False
+        calm = attrs.evolve(
+            failed.case, faults=(), selection=Selection(frozenset(), stalls=_NO_STALLS)
+        )
+        private = self._run_once(calm)
+        assert isinstance(private.run, HostWorld), "only simulated programs have private packages"
+        names = [process.name for process in private.run.kernel.processes]
+        if private.error is None or len(set(names)) < len(names):
+            return False
+        return self._run_once(attrs.evolve(calm, private_packages=frozenset())).error is None
+
+    def _has_only_missed_a_deadline(self, failed: _Outcome) -> bool:
+        """Return whether the run also fails if its stalls only delay threads; see `StallPlan`."""
+        is_chosen = self._asks_for_stalls or failed.case.selection.stalls.sites is not None
+        if is_chosen or not isinstance(failed.run, HostWorld) or isinstance(failed.error, Stuck):
+            return False
+        history = tuple(failed.run.kernel.stalls.history)
+
+        def fails_with(plan: StallPlan) -> bool:
+            return self._run_once(_select(failed.case, stalls=plan)).signature == failed.signature
+
+        variants = StallPlan(pauses_process=True), StallPlan(frozenset(), delays=history)
+        return bool(history) and not fails_with(_NO_STALLS) and any(map(fails_with, variants))
+
+    # --- Shrinking ---
+
+    def simpler_cases(self, failed: _Outcome) -> Iterator[Trial]:
+        """Yield trials with fewer faults, then fewer lines that stall, then fewer damaged files."""
+        trial, world = failed.case, failed.run
+        if len(trial.faults) > 1:
+            yield from (attrs.evolve(trial, faults=(fault,)) for fault in trial.faults)
+        if not isinstance(world, HostWorld):
+            return
+        injected, sites = sorted(world.storms.injected), sorted(world.kernel.stalls.source_lines)
+        if sites:
+            yield _select(trial, stalls=_NO_STALLS)
+        for kept in (*[(), injected[-1:]][: len(injected)], *without_chunks(injected)):
+            yield _select(trial, faults=frozenset(kept))
+        for kept_sites in without_chunks(sites):
+            yield _select(trial, stalls=StallPlan(frozenset(kept_sites)))
+        damaged = _damaged_paths(world)
+        for spared in (damaged, *([path] for path in damaged)) if damaged else ():
+            yield _select(trial, spared=trial.selection.spared | frozenset(spared))
+
+    def measure(self, outcome: _Outcome) -> Mapping[str, int]:
+        world, fault_count = outcome.run, len(outcome.case.faults)
+        if not isinstance(world, HostWorld):
+            return {"faults": fault_count}
+        return {
+            "faults": fault_count + len(world.storms.injected),
+            "stalling lines": len(world.kernel.stalls.source_lines),
+            "damaged files": len(_damaged_paths(world)),
+        }
+
+    def fingerprint(self, outcome: _Outcome) -> Hashable:
+        return outcome.run.now_us if isinstance(outcome.run, HostWorld) else None
+
+    # --- The report ---
+
+    def explain(self, failed: _Outcome) -> Iterator[str]:
+        yield from (self._headline(failed), "")
+        if isinstance(failed.run, HostWorld):
+            yield from failed.run.explain()
+        else:
+            yield from (*format_call_table(failed.run.calls), "")
+
+    def commands(self, failed: _Outcome) -> Mapping[str, str]:
+        trial, selection = failed.case, failed.case.selection
+        lists = {
+            "faults": selection.faults,
+            "stalls": selection.stalls.sites,
+            "private-packages": trial.private_packages or None,
+        }
+        flags = [
+            f" --leto-{name} {','.join(map(str, sorted(items))) or 'none'}"
+            for name, items in lists.items()
+            if items is not None
+        ]
+        return {"rerun": _rerun_command(self._request, trial.number) + "".join(flags)}
+
+    def draw(self, recorded: _Outcome, command: str) -> str:
+        assert isinstance(recorded.run, HostWorld), "only a simulation is recorded"
+        assert recorded.error is not None, "only a failed run has a page"
+        return recorded.run.draw(recorded.error, self._headline(recorded), command)
+
+    def _headline(self, failed: _Outcome) -> str:
+        trial = failed.case
+        if self._victims:
+            return f"run {trial.number}: {'; then '.join(map(str, trial.faults)) or 'nothing was killed'}"
+        if not self._storm_fault_count or not isinstance(failed.run, HostWorld):
+            return f"seed {trial.seed}"
+        needed, planned = len(failed.run.storms.injected), self._storm_fault_count
+        return (
+            f"seed {trial.seed}: fails with {needed} of the storm's {pluralize(planned, 'fault')}"
+        )
+
+    def _option(self, flag: str, default: Any) -> Any:  # noqa: ANN401 - as pytest has parsed it
+        """Return the value of a pytest command-line option, or `default` if it is not set."""
+        value = None if self._request is None else self._request.config.getoption(flag, None)
+        return default if value is None else value
+
+
+def explain_single_run(
+    error: BaseException, world: HostWorld, request: "pytest.FixtureRequest", *, is_recorded: bool
+) -> None:
+    """Attach a report to the error of a run that only its test can repeat, so it is not shrunk."""
+    headline, command, page = f"seed {world.seed}", _rerun_command(request, world.seed), ""
+    if is_recorded:
+        path = _path_of(request)
+        page = write_artifact(
+            path.with_name(f"{path.name}.html"), world.draw(error, headline, command)
+        )
+    lines = [headline, "", *world.explain(), *format_commands(rerun=command, view=page)]
+    error.add_note("\n".join(lines))
+
+
+def _rerun_command(request: "pytest.FixtureRequest | None", number: int) -> str:
+    test_id = "" if request is None else f" {shlex.quote(request.node.nodeid)}"
+    return f"pytest{test_id} --leto-seeds {number}..{number}"
+
+
+def _path_of(request: "pytest.FixtureRequest") -> Path:
+    return request.config.rootpath / FOLDER / file_name(request.node.nodeid)
+
+
+def _select(trial: Trial, **changes: Any) -> Trial:  # noqa: ANN401 - the fields of `Selection`
+    return attrs.evolve(trial, selection=attrs.evolve(trial.selection, **changes))
+
+
+def _calls_of(world: AnyWorld) -> CallTracker | None:
+    return getattr(world, "calls", None)
+
+
+def _damaged_paths(world: HostWorld) -> list[tuple[str, str]]:
+    """Return the hosts and paths at which a power loss has lost something."""
+    paths = ((entry.source, loss.path) for entry in world.journal.entries for loss in entry.losses)
+    return list(dict.fromkeys(paths))
