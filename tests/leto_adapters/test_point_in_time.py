@@ -202,6 +202,15 @@ def test_check_tells_a_lost_file_from_a_gap(archive, capsys, kept_bytes):
     assert "the entries 2 to 2 are missing" in capsys.readouterr().out
 
 
+def test_check_accepts_a_folder_without_a_backup_if_another_node_has_one(archive):
+    fill(archive, node_id=1, backups=())
+    assert 1 == check.main([str(archive)])
+
+    fill(archive, node_id=2)
+
+    assert 0 == check.main([str(archive)])
+
+
 def test_entries_that_were_archived_again_replace_damaged_ones(archive, restored_counter, capsys):
     folder, _ = fill(archive, backups=[1])
     damage_entry(folder, b"brief")

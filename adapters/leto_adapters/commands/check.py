@@ -67,7 +67,9 @@ def _check_archive(path: Path, folders: Sequence[Folder], *, as_json: bool) -> i
         print(json.dumps({"folders": list(map(_folder_to_json, restorables))}, indent=2))
     else:
         print("\n".join([line for each in restorables for line in _format_folder(each)]))
-    if any(restorable.damage or restorable.has_lost_end for restorable in restorables):
+    # A node that has left may have had no time for a backup. Other nodes make up for that.
+    complete_ids = {each.cluster_id for each in restorables if not each.has_lost_end}
+    if any(each.damage or each.cluster_id not in complete_ids for each in restorables):
         raise Failed(
             f"{path} is damaged or incomplete: only the listed periods can be restored from it"
         )
