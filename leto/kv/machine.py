@@ -198,7 +198,9 @@ class KeyValueMachine(KeyValueState):
             reply = error.reply
         # A null reply is never delayed, because the applier looks for it: it marks an empty pop.
         if self.meter.is_pause_due and reply is not None and reply is not NULL_ARRAY:
-            return self._pause_before_reply(reply)
+            # The steps of a write may end without a pause, so they do not count as one.
+            self.meter.reset_work_since_pause()
+            return Incremental(_after_yield(reply))
         return reply
 
     def _pause_before_reply(self, reply: Reply | Incremental[Reply]) -> Incremental[Reply]:
@@ -623,10 +625,10 @@ class KeyValueMachine(KeyValueState):
         return call_or_error_reply(parse_blocking, self._databases[db_index], request)
 
 
-def _after_yield(reply: Reply) -> Steps[Reply]:
-    """Pause for one step, then return `reply`."""
+def _after_yield(reply: Reply | Incremental[Reply]) -> Steps[Reply]:
+    """Pause for one step, then finish and return `reply`."""
     yield
-    return reply
+    return (yield from reply.steps) if isinstance(reply, Incremental) else reply
 
 
 def _read_after_yield(read: Read, request: Request) -> Steps[Reply]:

@@ -32,7 +32,9 @@ if TYPE_CHECKING:
 
 _COMMAND_BYTES: Final = 256  # the memory of a parsed command and its reply, apart from arguments
 _COPIES: Final = 2  # of each argument: the parsed one, and the one that is encoded for the log
-_PROMPT_INPUT_US: Final = 1_000_000  # input that has waited arrives this soon after a resume
+# Input that has waited in the socket arrives this soon after reading is resumed.
+_PROMPT_INPUT_TURNS: Final = 3
+_PROMPT_INPUT_US: Final = 1_000_000
 
 
 class RequestBudget:
@@ -105,6 +107,7 @@ class Backpressure:
         self._is_stalled = False  # the charges are then left out of the budget
         self._paused_at: Micros = 0  # the start of the last pause, until input has followed it
         self._resumed_at: Micros = 0
+        self._resumed_in_turn = 0
 
     @property
     def stalled_bytes(self) -> int:
@@ -150,12 +153,14 @@ class Backpressure:
 
     def is_backlogged(self) -> bool:
         """Return whether pending requests or unread replies exceed their limits."""
+        return self._exceeds_own_limits() or self._has_used_share()
+
+    def _exceeds_own_limits(self) -> bool:
         replies, limits = self._replies, self._limits
         return (
             replies.command_count >= limits.pipeline_commands_max
             or (self.pending_input_bytes > limits.pipeline_bytes_max and bool(replies.items))
             or replies.unsent_bytes > limits.output_soft_bytes
-            or self._has_used_share()
         )
 
     def _has_used_share(self) -> bool:
@@ -163,15 +168,20 @@ class Backpressure:
         is_limiting = budget.command_count or budget.overload.is_busy
         return bool(is_limiting) and self.allowance() <= 0 and not self._replies.is_stalled
 
-    def update(self) -> None:
-        """Pause or resume reading from the client, according to its backlog."""
+    def update(self, *, has_unserved_input: bool) -> None:
+        """Pause or resume reading from the client, according to its backlog.
+
+        The budget pauses it only with unserved input, so that a disconnect is noticed otherwise.
+        """
+        must_wait = has_unserved_input and self._has_used_share()
         if self.is_paused:
             if self._replies.is_stalled:  # the client itself, or an operator, has caused this wait
                 self.input_since = self._paused_at = 0
-            if self._is_within_half_of_limits() and not self._has_used_share():
-                self.is_paused, self._resumed_at = False, self._turn.now
+            if self._is_within_half_of_limits() and not must_wait:
+                self.is_paused = False
+                self._resumed_at, self._resumed_in_turn = self._turn.now, self._turn.number
                 self._connection_table.resume_reading(self._connection_id)
-        elif self.is_backlogged():
+        elif must_wait or self._exceeds_own_limits():
             self.is_paused = True
             self._connection_table.pause_reading(self._connection_id)
             if not self._replies.is_stalled:
@@ -181,7 +191,10 @@ class Backpressure:
     def on_input(self) -> None:
         """Update `input_since`, which is not 0, for input that has just been read."""
         if not self.is_paused:
-            has_waited = self._turn.now - self._resumed_at <= _PROMPT_INPUT_US
+            has_waited = (
+                self._turn.number - self._resumed_in_turn <= _PROMPT_INPUT_TURNS
+                and self._turn.now - self._resumed_at <= _PROMPT_INPUT_US
+            )
             self.input_since, self._paused_at = self._paused_at if has_waited else 0, 0
 
     def _is_within_half_of_limits(self) -> bool:

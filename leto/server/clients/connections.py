@@ -630,7 +630,9 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         elif self._accounted_bytes and self._owner.must_evict(self):
             self._owner.disconnect(self, "the node has no memory for its unread replies")
         else:
-            self._backpressure.update()
+            self._backpressure.update(
+                has_unserved_input=self._has_more_requests and self._parser.buffered_bytes > 0
+            )
 
 
 ImmediateHandler: TypeAlias = Callable[[ClientConnection, Request], Reply]

@@ -202,6 +202,18 @@ def test_slow_scripts_are_spread_over_entries_and_get_no_unknown(world):
     assert b"%d" % outcomes[OK] == slow.admin.execute("GET n")
 
 
+def test_commands_that_each_take_less_than_a_step_do_not_add_up_to_one_long_turn(world):
+    machine = world.founded()
+    client = world.client(machine)
+    for _ in range(20):
+        client.execute("RPUSH backlog" + " x" * 1_000)
+
+    client.end.other.receive(encode_requests([SCAN_LIST] * 100))
+    world.step_until(lambda: machine.log.applier.is_mid_entry or client.parser.take(1))
+
+    assert machine.node.status.store.meter.work_done < 20 * 20_000
+
+
 def test_many_slow_reads_neither_stop_the_event_loop_nor_waste_work(world):
     slow = Slow(world, 1)
     (machine,) = slow.nodes
