@@ -50,7 +50,7 @@ LinkHandshake: TypeAlias = "Generator[Hello | Proof, PeerMessage, Hello | str]"
 """
 
 _INTER_NODE_SUBCOMMANDS: Final = frozenset(
-    [b"PROVE", b"AS", b"GROUP", b"TELL", b"RELAY", b"PROXY", b"DEADLINE", b"SHARED"]
+    [b"PROVE", b"AS", b"GROUP", b"TELL", b"RELAY", b"PROXY", b"DEADLINE", b"SHARED", b"UNDO"]
 )
 
 

@@ -7,6 +7,8 @@ like any write. These attempts share a log entry. If another client has taken th
 client keeps its place and waits on. An attempt names all of the client's keys in the client's
 order, because this node's data may be too stale to tell which of them is the first with an element.
 
+A client that already waits in XREAD needs no attempt; see `stream_readers`.
+
 Each node queues only its own clients, so there is no global order, and the leader's attempts would
 always win. For fairness, a node that has popped from a key counts the other nodes' attempts that
 found it empty. It then delays that many of its own next attempts, so that those nodes can win.
@@ -15,9 +17,7 @@ Invariants:
     1. Every blocked client gets exactly one reply: an element; null on timeout; or an error if this
        node no longer accepts writes, or the key has moved to another shard. If an attempt's outcome
        remains undecided, the reply is UNKNOWN. A stopping node closes the connection instead.
-    2. If an attempt pops an element for a client that has disconnected, the element is pushed back
-       to the same end of the list for the next client, and the key keeps its expiry. An element
-       that BLMOVE has moved stays at its destination.
+    2. If an attempt pops an element for a client that has disconnected, `put_back` returns it.
     3. No wake-up is lost. A client is passed over only for attempts that are in flight. Each of
        those finds the key empty, or changes it, or is followed by a new offer.
 """
@@ -29,17 +29,18 @@ from typing import Final, TypeAlias
 import attrs
 
 from leto.control_commands import DATABASE
-from leto.kv import BlockingCommand, KeyValueMachine, in_database, undo_with_expiry
-from leto.kv.errors import BUSY_KEY
+from leto.kv import BlockingCommand, KeyValueMachine, in_database
 from leto.kv.memory_guard import needs_trial
 from leto.kv.requests.command_levels import required_level_with_envelope
-from leto.kv.sharding.shard_map import is_moved
 from leto.kv.sharding.slots import slot_of_request
+from leto.kv.types.streams.value import Stream
 from leto.levels import COMMAND_LEVEL
 from leto.raft.types import Micros
 from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request, Simple, encode_requests
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timer, Timers
+from leto.server.keys.put_back import Pop, PutBack
+from leto.server.keys.stream_readers import StreamReaders
 from leto.server.log.batches import FAR_FUTURE_US, WriteBatcher
 from leto.server.log.errors import (
     DISK_FULL,
@@ -52,12 +53,14 @@ from leto.server.log.errors import (
 from leto.server.log.pending import InternalRequester, PendingBlocked, PendingWrite
 from leto.server.log.preconditions import only_level
 from leto.server.sharding.manager import ShardManager
+from leto.steps import Incremental, Steps
 
 UNBLOCKED: Final = ErrorReply("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 UNBLOCKED_NOT_LEADER: Final = ErrorReply(
     "UNBLOCKED force unblock from blocking operation, this node is no longer the leader"
 )
 _TYPE_NONE: Final = Simple("none")
+_XREAD_QUEUE: Final = (Stream.type_name, None)
 _FAIRNESS_DELAY_US: Final = 20_000  # a follower may apply a push 10 ms after the leader
 _FAIRNESS_DELAYS_MAX: Final = 8
 _FAIRNESS_KEYS_MAX: Final = 1_000
@@ -82,6 +85,7 @@ class BlockedClient(PendingBlocked):
     """The pending reply of a client that is blocked on keys, with the state of its attempts."""
 
     __slots__ = (
+        "attempt",
         "blocked_clients",
         "client",
         "command",
@@ -119,6 +123,7 @@ class BlockedClient(PendingBlocked):
             blocked_clients.timers, lambda: self.blocked_clients.retry_attempt(self)
         )
         self.is_attempt_pending = False  # an attempt is in flight
+        self.attempt: PendingWrite | None = None  # the latest one that has gone to the log
         self.expires_at_ms: dict[bytes, int] = {}  # the keys' expiry when the attempt started
         self.reserved_key = b""  # the key whose elements the attempt is expected to take
         # Each stream's last id after the last attempt.
@@ -130,6 +135,10 @@ class BlockedClient(PendingBlocked):
     def may_block(self) -> bool:
         """True if the client is only waiting, with no attempt in flight."""
         return not self.is_attempt_pending
+
+    def as_pop(self, reply: Reply) -> Pop:
+        """Return what is needed to undo the latest attempt, which has had this reply."""
+        return Pop(self.db_index, self.command, reply, self.expires_at_ms)
 
     def start_timeout(self) -> None:
         """Start the timeout, now that all earlier requests of the client have their replies."""
@@ -157,6 +166,8 @@ class BlockedClient(PendingBlocked):
         elif self.fallback_reply is None:
             self.fallback_reply = reply
             self.timeout_timer.set_in(self.blocked_clients.attempt_timeout_us)
+        elif self.blocked_clients.is_attempt_unsent(self):
+            self.blocked_clients.cancel_attempt(self)
         else:
             # Null would claim that nothing was popped, but this node may crash before it can push
             # the element back.
@@ -192,15 +203,24 @@ class BlockedClients:
     _after_read_barrier: ReadBarrier
     attempt_timeout_us: Micros  # how long to wait for an attempt after the client's timeout
     _shard_manager: ShardManager
+    _stream_readers: StreamReaders
+    _put_back: PutBack = attrs.field(init=False)
     # The blocked clients in arrival order, by database index and key, and then by queue.
     _queues: dict[tuple[int, bytes], dict[_QueueId, dict[BlockedClient, None]]] = attrs.field(
         factory=dict, init=False
     )
-    # The attempts of disconnected clients with their replies, until the entry has been applied.
-    _pops_to_undo: list[tuple[BlockedClient, Reply]] = attrs.field(factory=list, init=False)
+    # The changed keys that `_find_stream_reads` has taken from the machine, until they are offered.
+    _ready_keys: dict[tuple[int, bytes], None] = attrs.field(factory=dict, init=False)
+    # The pops for disconnected clients, until their entry has been applied.
+    _pops_to_undo: list[Pop] = attrs.field(factory=list, init=False)
     # For each key that this node's clients have popped from: how many attempts of other nodes have
     # found it empty since. This node delays that many of its own attempts.
     _fairness_debts: dict[tuple[int, bytes], int] = attrs.field(factory=dict, init=False)
+
+    def __attrs_post_init__(self) -> None:
+        proxy = self._shard_manager.proxy
+        self._put_back = PutBack(self.timers, self._machine, self._batches, proxy)
+        self._stream_readers.find_reads = self._find_stream_reads
 
     def block(self, connection: ClientConnection, request: Request) -> None:
         """Block a client on the keys of a blocking command; attempt at once if it may succeed.
@@ -221,6 +241,7 @@ class BlockedClients:
             queues = self._queues.setdefault((blocked.db_index, key), {})
             queues.setdefault(blocked.queue_id, {})[blocked] = None
             self._machine.add_blocking_key(blocked.db_index, key)
+        self._stream_readers.count_readers(command.is_read_only)
         if command.is_stream_read:
             self._start_attempt(blocked, command.keys[0])
             return
@@ -255,11 +276,33 @@ class BlockedClients:
         pop first restores the order of the elements.
         """
         while self._pops_to_undo:
-            blocked, pop_reply = self._pops_to_undo.pop()
-            self._undo_pop(blocked, pop_reply)
-        if self._queues:
-            for db_index, key in self._machine.pop_ready_keys():
+            self._put_back.undo(self._pops_to_undo.pop())
+        if self._queues or self._ready_keys:
+            ready_keys, self._ready_keys = self._ready_keys, {}
+            for db_index, key in ready_keys | dict.fromkeys(self._machine.pop_ready_keys()):
                 self._schedule_offer(db_index, key)
+
+    def _find_stream_reads(self) -> list[Steps[None]]:
+        """Return the reads of the clients in XREAD whose streams have just changed."""
+        readers: dict[BlockedClient, None] = {}
+        for ready_key in self._machine.pop_ready_keys():
+            self._ready_keys[ready_key] = None
+            for blocked in self._queues.get(ready_key, {}).get(_XREAD_QUEUE, ()):
+                if self._may_have_element(blocked, ready_key[1]):
+                    readers[blocked] = None
+        return [self._read_streams(blocked) for blocked in readers]
+
+    def _read_streams(self, blocked: BlockedClient) -> Steps[None]:
+        """Execute a client's XREAD on the present state, if it has made its first attempt.
+
+        Only that attempt, which goes through the log, shows that this state is recent enough.
+        """
+        if blocked.last_ids and blocked.encoded_reply is None and not blocked.is_attempt_pending:
+            blocked.is_attempt_pending, blocked.attempt = True, None
+            request = blocked.command.nonblocking_request(blocked.command.keys)
+            result = self._machine.begin_read(in_database(blocked.db_index, request), 0)
+            reply = (yield from result.steps) if isinstance(result, Incremental) else result
+            self._on_attempt_finished(blocked, reply)
 
     def on_remote_empty_pop(self, request: Request) -> None:
         """Count another node's failed pop on each of its keys, so that this node lets it win later.
@@ -299,6 +342,15 @@ class BlockedClients:
         else:
             self.reply_and_unblock(blocked, NULL_ARRAY)
 
+    def is_attempt_unsent(self, blocked: BlockedClient) -> bool:
+        """Return whether a client's attempt is in the open batch, and so has popped nothing."""
+        return blocked.attempt in self._batches.open_batch.pending_replies
+
+    def cancel_attempt(self, blocked: BlockedClient) -> None:
+        """Give a client its fallback reply, and keep its unsent attempt out of the log."""
+        self.reply_and_unblock(blocked, blocked.fallback_reply)
+        self._batches.drop_abandoned()
+
     def unblock_all(self, error: ErrorReply) -> None:
         """Unblock every blocked client with this error."""
         for blocked in self._all_blocked():
@@ -328,6 +380,8 @@ class BlockedClients:
 
     def remove(self, blocked: BlockedClient) -> None:
         """Remove a client from the queues of all its keys, and cancel its timeout."""
+        if blocked.client.blocked is blocked:
+            self._stream_readers.count_readers(-blocked.command.is_read_only)
         blocked.client.blocked = None
         blocked.timeout_timer.set(None)
         for key in blocked.command.keys:
@@ -397,7 +451,7 @@ class BlockedClients:
         blocked.expires_at_ms = {
             key: expiry_ms for key, expiry_ms in expiries if expiry_ms is not None
         }
-        attempt = PopAttempt(
+        attempt = blocked.attempt = PopAttempt(
             blocked, in_database(blocked.db_index, blocked.command.nonblocking_request(keys))
         )
         attempt.transform = partial(self._on_attempt_reply, blocked, attempt.requests[0])
@@ -442,7 +496,7 @@ class BlockedClients:
                 for key in blocked.command.keys
             }
         if blocked.encoded_reply is not None:  # the client has disconnected
-            self._pops_to_undo.append((blocked, reply))
+            self._pops_to_undo.append(blocked.as_pop(reply))
         elif reply is not None and reply != NULL_ARRAY:
             self._deliver_result(blocked, reply)
         elif blocked.fallback_reply is not None:
@@ -467,6 +521,11 @@ class BlockedClients:
         """
         if not blocked.command.is_stream_read:
             self._record_pop(blocked.db_index, _popped_key(blocked.command, reply))
+        inbound = self._shard_manager.proxy.inbound
+        if inbound.is_from_proxy(blocked.client):  # whose own client may have left
+            inbound.remember_pop(
+                blocked.client, partial(self._put_back.undo, blocked.as_pop(reply))
+            )
         self.reply_and_unblock(blocked, blocked.command.to_client_reply(reply))
 
     def retry_attempt(self, blocked: BlockedClient) -> None:
@@ -487,42 +546,6 @@ class BlockedClients:
             self._offer_key(blocked.db_index, key)
         if blocked.encoded_reply is None:
             blocked.client.schedule_flush()  # the client may have half-closed meanwhile
-
-    def _undo_pop(self, blocked: BlockedClient, pop_reply: Reply) -> None:
-        """Push back the element in `pop_reply`, which was popped for a client that is gone.
-
-        The pop may have deleted the key, so its expiry is restored too.
-        """
-        undo = blocked.command.undo_request(pop_reply)
-        if undo is None:
-            return
-        expires_at_ms = blocked.expires_at_ms.get(undo[1])
-        if expires_at_ms is None:
-            self._propose_undo(blocked.db_index, undo, undo)
-        else:
-            undo_and_expire = undo_with_expiry(undo, expires_at_ms, self._machine.command_level)
-            self._propose_undo(blocked.db_index, undo_and_expire, undo)
-
-    def _propose_undo(self, db_index: int, request: Request, plain_push: Request) -> None:
-        """Propose a request that pushes an element back, and retry until a leader has applied it.
-
-        `request` may also recreate the key with its expiry. If the key exists by then, `plain_push`
-        is proposed instead.
-        """
-        log_request = in_database(db_index, request)
-
-        def on_reply(reply: Reply, *, was_proxied: bool = False) -> None:
-            if reply == BUSY_KEY:  # the key exists again, with its own expiry
-                self._propose_undo(db_index, plain_push, plain_push)
-            elif is_moved(reply) and not was_proxied:  # the shard has split since the attempt
-                self._shard_manager.proxy.submit_internal_write(
-                    log_request, partial(on_reply, was_proxied=True)
-                )
-            elif isinstance(reply, ErrorReply) and (is_retriable(reply) or is_moved(reply)):
-                retry = partial(self._propose_undo, db_index, request, plain_push)
-                self.timers.call_in(_FAIRNESS_DELAY_US, retry)
-
-        self._batches.submit([log_request], on_reply, can_time_out=False)
 
     def _record_pop(self, db_index: int, key: bytes) -> None:
         """Record a local pop, and start counting other nodes' empty attempts on the key.

@@ -35,6 +35,7 @@ from leto.server.keys.overrides import Overrides
 from leto.server.keys.routing import Router
 from leto.server.keys.slowlog import SlowLog
 from leto.server.keys.slowlog_command import diagnostics_reply
+from leto.server.keys.stream_readers import StreamReaders
 from leto.server.keys.submission import Submitter
 from leto.server.keys.tracking import ClientTracking
 from leto.server.keys.transactions import Transactions
@@ -82,6 +83,7 @@ class KeyValueFrontend(AdminFrontend):
         self._lazy_free: LazyFree | None = None
         self._keyspace_events = ""  # the classes of keyspace events that this node publishes
         self._shard_manager = shard_manager = ShardManager(host, log, machine)
+        self._stream_readers = StreamReaders(log.applier, machine)
         self._blocked_clients = BlockedClients(
             timers,
             machine,
@@ -89,6 +91,7 @@ class KeyValueFrontend(AdminFrontend):
             log.reads.after_read_barrier,
             limits.reply_within_us,
             shard_manager,
+            self._stream_readers,
         )
         runtime_config = RuntimeConfig.from_limits(limits)
         connected: dict[ConnectionId, ClientConnection] = {}
@@ -210,7 +213,7 @@ class KeyValueFrontend(AdminFrontend):
         events = self.status.runtime_config.keyspace_events
         if events != self._keyspace_events:
             self._keyspace_events = events
-            self._log.applier.set_target(self._machine.configure_keyspace_events(events))
+            self._stream_readers.set_target(self._machine.configure_keyspace_events(events))
         self._tracking.enforce_key_limit()
         self._interceptors.refresh_hooks()
         self._eviction.on_reconfigured()

@@ -4,15 +4,17 @@ The other node may pop an element at any moment. To end the wait, this node ther
 close the connection. It sends CLIENT UNBLOCK on a second connection, and waits for the reply to the
 command, which is either an element or the confirmation that nothing was popped.
 
-Invariant: an element that was popped is passed on, unless the reply is `UNKNOWN`.
+If an element arrives for a client that has left, this node has the other one put it back.
+
+Invariant: an element that was popped is passed on or put back, unless the connection fails.
 """
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from leto.kv import BlockingCommand
 from leto.raft.types import Micros
-from leto.resp import Double, Protocol, Reply, Request
+from leto.resp import Protocol
 from leto.server.sharding.calls import InFlight, ProxyRequest, RepliesCallback, ShardCall
 from leto.server.sharding.connection import ConnectionFailure, ShardConnection
 from leto.server.sharding.routes import ConnectionPool
@@ -20,12 +22,18 @@ from leto.server.sharding.routes import ConnectionPool
 _LEADER_CHECK_INTERVAL_US: Final = 2_000_000
 _UNBLOCK_RETRY_US: Final = 10_000
 _UNBLOCKED_PREFIX: Final = b"-UNBLOCKED "
+_NULL_REPLIES: Final = (b"*-1", b"$-1", b"_")
+_RAFT_UNDO: Final = (b"RAFT", b"UNDO")
 _UNBLOCK_SUCCEEDED: Final = b":1\r\n"
 _LEADER_CHANGED_ERROR: Final = b"-CLUSTERDOWN the leader of the shard has changed, not applied\r\n"
 
 
 class BlockingCall(ShardCall):
-    """The execution of one blocking command, whose own timeout is `timeout_us` (0 for none)."""
+    """The execution of one blocking command, whose own timeout is `timeout_us` (0 for none).
+
+    `has_client` returns whether the client still waits. If it does not, and the other node is too
+    old to put a pop back, `push_back` receives the encoded reply.
+    """
 
     def __init__(
         self,
@@ -36,9 +44,13 @@ class BlockingCall(ShardCall):
         db_index: int,
         protocol: Protocol,
         timeout_us: Micros,
+        has_client: Callable[[], bool],
+        push_back: Callable[[bytes], None],
     ) -> None:
         super().__init__(pool, [request], on_replies, db_index=db_index, protocol=protocol)
         self._timeout_us = timeout_us
+        self._has_client = has_client
+        self._push_back = push_back
         self._fallback_reply: bytes | None = None  # set by `interrupt`
         self._unblock_deadline: Micros | None = None  # set once CLIENT UNBLOCK has been sent
         self._has_waited = False  # the command in flight has been waiting for seconds
@@ -117,6 +129,8 @@ class BlockingCall(ShardCall):
         If this node has ended the wait with CLIENT UNBLOCK, the resulting error is replaced by a
         retriable one, so that the base class calls `_retry_or_fail`.
         """
+        if isinstance(response, list) and not (self._has_client() or response[0][:1] == b"-"):
+            self._request_undo(in_flight.connection, response[0])
         if self._has_waited:  # the time for retries starts only now
             self._deadline = self._turn.now + self._routes.retry_timeout_us
         was_unblocking = self._unblock_deadline is not None
@@ -128,32 +142,23 @@ class BlockingCall(ShardCall):
                 response = [_LEADER_CHANGED_ERROR]
         super()._on_response(in_flight, response)
 
+    def _request_undo(self, connection: ShardConnection, reply: bytes) -> None:
+        """Have the other node put back whatever it has just popped for `reply`."""
+        if reply.startswith(_NULL_REPLIES):
+            return  # that would undo an earlier pop, which the client has received
+
+        def on_response(response: list[bytes] | ConnectionFailure) -> None:
+            if isinstance(response, list) and response[0].startswith(b"-"):
+                self._push_back(reply)
+
+        connection.send_requests([_RAFT_UNDO], on_response)
+        connection.retire()
+        fail_on_timeout = partial(connection.fail, "no answer in time")
+        self._routes.host.timers.call_in(self._routes.retry_timeout_us, fail_on_timeout)
+
     def _retry_or_fail(self, error: bytes) -> None:
         """Retry as usual, or finish with the fallback reply after `interrupt`."""
         if self._fallback_reply is None:
             super()._retry_or_fail(error)
         else:
             self._complete([self._fallback_reply])
-
-
-def push_back_request(command: BlockingCommand, reply: Reply) -> Request | None:
-    """Build the request that puts back the elements in the reply to a blocking command.
-
-    Return None if there are none, or if they are still stored, as after BLMOVE or XREADGROUP.
-    """
-    if command.is_stream_read or not isinstance(reply, tuple):
-        return None
-    key, popped = reply[0], reply[1:] if command.pops_one else reply[1]
-    assert isinstance(popped, tuple), "the popped elements in the reply must be an array"
-    if command.name == b"ZMPOP":
-        popped = tuple(map(_with_parsed_score, [popped] if command.pops_one else popped))
-    return command.undo_request((key, popped))
-
-
-def _with_parsed_score(member_and_score: Reply) -> Reply:
-    """Convert the score of a popped member to a `Double`, if RESP2 has sent it as a string."""
-    match member_and_score:
-        case (member, bytes(score)):
-            return member, Double(float(score))
-        case _:
-            return member_and_score

@@ -11,10 +11,11 @@ that the sender believes this shard to own. This node then helps the sender to r
   a split. It would otherwise take a part of the keys for all of them.
 
 With `RAFT DEADLINE`, the sender limits how late its writes may enter the log; see
-`leto.server.sharding.remote_deadline`.
+`leto.server.sharding.remote_deadline`. With `RAFT UNDO`, it has this node put back the connection's
+last blocking pop, whose client has left.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import attrs
@@ -41,6 +42,7 @@ class _RemoteProxy:
     slots_end: int
     deadline: Micros | None = None  # when its next writes must be in the log
     is_halted: bool = False
+    undo_last_pop: Callable[[], None] | None = None
 
 
 def is_script_result(machine: KeyValueMachine, request: Request) -> bool:
@@ -101,6 +103,18 @@ class InboundProxyConnections:
     def is_from_proxy(self, connection: ClientConnection) -> bool:
         """Return whether a connection has been registered as that of another node's proxy."""
         return connection in self._senders
+
+    def remember_pop(self, connection: ClientConnection, undo: Callable[[], None]) -> None:
+        """Keep the function that undoes the latest pop of a proxy's connection."""
+        self._senders[connection].undo_last_pop = undo
+
+    def undo_last_pop(self, connection: ClientConnection) -> Reply:
+        """Serve RAFT UNDO: put back the connection's latest pop, at most once."""
+        sender = self._senders.get(connection)
+        if sender is not None and (undo := sender.undo_last_pop) is not None:
+            sender.undo_last_pop = None
+            undo()
+        return OK
 
     def forget(self, connection: ClientConnection) -> None:
         """Forget a connection that has been closed or reset."""

@@ -7,7 +7,7 @@ send:
 
 - `RAFT GROUP id`, to verify the shard when they open a connection;
 - `RAFT TELL id [rows]`, to gossip their shard map and get this node's report;
-- `RAFT PROXY`, `RAFT DEADLINE` and `RAFT SHARED`, which `inbound` and `shared_state` explain;
+- `RAFT PROXY`, `DEADLINE`, `UNDO` and `SHARED`, which `inbound` and `shared_state` explain;
 - `RAFT RELAY PUBLISH channel message`, to relay a Pub/Sub message;
 - `RAFT EXPECT name slots address`, if they expect a node of those slots here, but find another one.
 
@@ -261,6 +261,8 @@ class ShardManager:
                 connection.reply(self.proxy.inbound.register(connection, args[0]))
             elif subcommand == b"DEADLINE" and len(args) <= 1:
                 connection.reply(self.proxy.inbound.set_deadline(connection, args))
+            elif subcommand == b"UNDO" and not args:
+                connection.reply(self.proxy.inbound.undo_last_pop(connection))
             elif subcommand == b"SHARED":
                 self._shared_state.serve(connection, request)
             elif subcommand == b"AS" and self._must_wait_for_user(connection, args):

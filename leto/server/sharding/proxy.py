@@ -28,7 +28,6 @@ from leto.kv import (
     Kind,
     command_for,
     decode_requests,
-    in_database,
     may_block,
     unwrap_envelope,
 )
@@ -39,6 +38,7 @@ from leto.levels import SESSION_OWNERS_LEVEL
 from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request, decode_reply, encode_reply
 from leto.server.clients.client_modes import REDIRECTABLE_MODES, ClientMode
 from leto.server.clients.connections import ClientConnection
+from leto.server.compat.proxied_pops import push_back
 from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
@@ -48,7 +48,7 @@ from leto.server.log.pending import (
     PendingReply,
     unchanged,
 )
-from leto.server.sharding.blocking_call import BlockingCall, push_back_request
+from leto.server.sharding.blocking_call import BlockingCall
 from leto.server.sharding.calls import ProxyRequest, ShardCall
 from leto.server.sharding.connection import parse_reply
 from leto.server.sharding.gossip import ShardGossip
@@ -374,7 +374,7 @@ class ShardProxy:
         """Send requests on a client's connections, and retry them while `pending` is unresolved."""
         for request in requests:
             request.commands = [
-                self._expand_evalsha(client, command) for command in request.commands
+                self.expand_evalsha(client, command) for command in request.commands
             ]
         ShardCall(
             self.pool_for(client),
@@ -407,7 +407,7 @@ class ShardProxy:
         needs_user = is_named and self._is_user_owned_session_command(inner_request)
         return ProxyRequest(slot, [inner_request], is_read, needs_user=needs_user)
 
-    def _expand_evalsha(self, client: ClientConnection, command: Request) -> Request:
+    def expand_evalsha(self, client: ClientConnection, command: Request) -> Request:
         """Replace an EVALSHA with the equivalent EVAL, since the other shard may lack the script.
 
         A retry after NOSCRIPT would be too late for the requests behind it. The command is returned
@@ -466,12 +466,6 @@ class ShardProxy:
     ) -> Callable[[Reply], None]:
         """Send a blocking command, and return the function that ends its wait with a reply."""
 
-        def on_replies(replies: list[bytes]) -> None:
-            if pending.is_unresolved():
-                pending.finish(replies)
-            elif undo_request := push_back_request(command, decode_reply(replies[0])):
-                self._push_back(in_database(db_index, undo_request))
-
         def interrupt(reply: Reply) -> None:
             self._start_deadline(pending)
             call.interrupt(encode_reply(reply, pending.protocol))
@@ -479,22 +473,17 @@ class ShardProxy:
         call = BlockingCall(
             self.pool_for(pending.client),
             request,
-            on_replies,
+            pending.finish,
             db_index=db_index,
             protocol=pending.protocol,
             timeout_us=timeout_ms * 1000,
+            has_client=pending.is_unresolved,
+            push_back=partial(
+                push_back, self._host.timers, self.submit_internal_write, db_index, command
+            ),
         )
         call.send()
         return interrupt
-
-    def _push_back(self, request: Request) -> None:
-        """Put back what was popped for a client that is gone; retry while that is rejected."""
-
-        def on_reply(reply: Reply) -> None:
-            if isinstance(reply, ErrorReply) and errors.is_retriable(reply):
-                self._host.timers.call_in(_PUSH_BACK_RETRY_US, partial(self._push_back, request))
-
-        self.submit_internal_write(request, on_reply)
 
     def unblock_all(self, error: ErrorReply) -> None:
         """Unblock, with this error, every client that is blocked on another shard."""

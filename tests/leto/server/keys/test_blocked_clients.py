@@ -223,6 +223,31 @@ def test_a_stream_is_read_while_the_leaders_disk_takes_no_entry(asked, world):
     assert [((b"s", ((b"1-1", (b"f", b"v")),)),), None] == client.received()
 
 
+@pytest.mark.parametrize("asked", [0, 1], ids=["leader", "follower"])
+def test_a_reader_gets_an_entry_that_the_next_command_removes(world, asked):
+    machines = world.cluster(writes=WriteMode.FORWARD)
+    reader, producer = world.client(machines[asked]), world.client(machines[0])
+    reader.send("XREAD BLOCK 1000 STREAMS s 0")
+    world.run(100)
+
+    producer.send("XADD s 1-1 f v", "DEL s")
+    world.run(100)
+
+    assert [((b"s", ((b"1-1", (b"f", b"v")),)),)] == reader.received()
+
+
+def test_a_reader_sees_a_transaction_only_as_a_whole(clients):
+    reader, producer, *_ = clients
+    reader.send("XREAD BLOCK 0 STREAMS s 0")
+
+    producer.send("MULTI", "XADD s 1-1 f v", "DEL s", "EXEC")
+    assert [] == reader.received()
+    producer.send("MULTI", "XADD s 2-1 f v", "XADD s 3-1 f v", "EXEC")
+
+    ((_, entries),) = reader.received()[0]
+    assert [b"2-1", b"3-1"] == [entry_id for entry_id, _ in entries]
+
+
 def test_all_who_read_a_stream_get_its_new_entries(clients):
     *waiting, other = clients
     other.send("XADD s 1-1 f old", "SET text a")
@@ -233,9 +258,9 @@ def test_all_who_read_a_stream_get_its_new_entries(clients):
 
     other.send("XADD s 1-2 f new", "XADD s 1-3 f newer")
 
-    new = ((b"s", ((b"1-2", (b"f", b"new")), (b"1-3", (b"f", b"newer")))),)
+    new = ((b"s", ((b"1-2", (b"f", b"new")),)),)
     assert [[new], [new]] == [client.received() for client in waiting[:2]]
-    assert new == waiting[0].execute("XREAD STREAMS s 1-1")
+    assert new == waiting[0].execute("XREAD COUNT 1 STREAMS s 1-1")
     assert isinstance(waiting[0].execute("XREAD BLOCK 0 STREAMS text 0"), ErrorReply)
     assert waiting[0].execute("XREAD BLOCK 5 STREAMS s $") is None
 
@@ -278,7 +303,7 @@ def test_who_waits_in_vain_is_told_so_at_the_end_of_its_time(world, clients):
     assert [] == clients[1].received()
 
 
-def test_a_client_whose_time_is_up_is_answered_though_nothing_is_heard_of_its_attempt(world):
+def test_a_client_whose_time_is_up_gets_null_if_its_attempt_was_never_sent(world):
     machines = world.cluster(writes=WriteMode.FORWARD)
     leader = world.leader(machines)
     here, other = [machine for machine in machines if machine is not leader]
@@ -291,8 +316,8 @@ def test_a_client_whose_time_is_up_is_answered_though_nothing_is_heard_of_its_at
     second.send("BLMOVE k l LEFT LEFT 1")
     world.run(6_000)
 
-    assert [errors.UNKNOWN] == first.received()
-    assert [errors.UNKNOWN] == second.received()
+    assert [None] == first.received()
+    assert [None] == second.received()
     other.start()
     world.run(3_000)
     assert (b"k", b"1") == later.execute("BLPOP k l 1")
