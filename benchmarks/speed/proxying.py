@@ -1,9 +1,9 @@
 """Measure the processor time of pipelines that a node proxies to another shard.
 
 A cluster is split into two shards. A client at the leader of the first one sends pipelines of 1,000
-commands, with keys of that shard, of the other shard, or of both at random. The report shows the
-processor time of all nodes together. A proxied pipeline may cost at most five times as much as a
-local one.
+commands, with keys of that shard, of the other shard, or of both at random, without and with
+`independent-shards`. The report shows the processor time of all nodes together. A proxied or
+independent pipeline may cost at most five times as much as a local one.
 """
 
 import sys
@@ -26,9 +26,9 @@ WITHIN_S = 600
 PIPELINE_LENGTH = 1_000
 COST_RATIO_MAX = 5
 FORWARD = ("-writes", "forward")
-LOCAL, PROXIED, MIXED = "local", "proxied", "mixed"
+LOCAL, PROXIED, MIXED, INDEPENDENT = "local", "proxied", "mixed", "independent"
 # With these hash tags, a key is in slot 3300, in slot 15495, or in any slot.
-KEY_PREFIXES = {LOCAL: "{b}", PROXIED: "{a}", MIXED: ""}
+KEY_PREFIXES = {LOCAL: "{b}", PROXIED: "{a}", MIXED: "", INDEPENDENT: ""}
 MIXED_ROUNDS = 2  # these pipelines need a round trip for every few commands
 
 
@@ -40,11 +40,12 @@ class Proxying:
 
     @property
     def violations(self) -> Sequence[str]:
-        """The commands whose proxied pipelines cost too much."""
+        """The commands whose proxied or independent pipelines cost too much."""
         return [
-            f"a proxied pipeline of {command} costs more than {COST_RATIO_MAX} local ones"
+            f"the {place} pipeline of {command} costs more than {COST_RATIO_MAX} local ones"
             for command, costs in self.costs_ms.items()
-            if costs[PROXIED] > COST_RATIO_MAX * costs[LOCAL]
+            for place in (PROXIED, INDEPENDENT)
+            if costs[place] > COST_RATIO_MAX * costs[LOCAL]
         ]
 
     def lines(self) -> Sequence[str]:
@@ -73,6 +74,8 @@ def measure(parent: Path | None, *, rounds: int, leto: Path | None) -> Proxying:
         wait_until("the sweep", lambda: all(map(_has_swept, nodes)), timeout_s=READY_WITHIN_S)
         costs_ms: dict[str, dict[str, float]] = {"SET": {}, "GET": {}}
         for place, prefix in KEY_PREFIXES.items():
+            if place == INDEPENDENT:
+                leader.execute("CONFIG", "SET", "independent-shards", "yes")
             keys = [f"{prefix}{number}" for number in range(PIPELINE_LENGTH)]
             round_count = MIXED_ROUNDS if place == MIXED else rounds
             for pipeline in [("SET", key, "value") for key in keys], [("GET", key) for key in keys]:

@@ -5,7 +5,7 @@ Clients and tools adapt their behaviour to these parameters, so Leto offers thos
 meaning here. There are four kinds:
 
 - Adjustable parameters are stored in `RuntimeConfig`, and accept any valid value.
-- The parameters of eviction and `cross-shard-commands` are read from the replicated state.
+- The parameters of eviction and of shards are read from the replicated state.
 - Tuning parameters control how Redis stores and replicates values. Leto accepts and reports them,
   so that programs that set them keep working, but they have no effect.
 - All others are fixed by the node's flags or by design, and accept only their current value.
@@ -31,7 +31,11 @@ from leto.server.world import KeepAlive
 CROSS_SHARD_COMMANDS: Final = b"cross-shard-commands"
 """The setting that allows MGET, DEL and others across slots; see `leto.server.sharding.scatter`."""
 
-_STORED_PARAMETERS: Final = (CROSS_SHARD_COMMANDS, *EVICTION_DEFAULTS)  # only in the state machine
+INDEPENDENT_SHARDS: Final = b"independent-shards"
+"""The setting that also allows MSET across slots, and orders a pipeline only within each shard."""
+
+_SHARD_SWITCHES: Final = (CROSS_SHARD_COMMANDS, INDEPENDENT_SHARDS)
+_STORED_PARAMETERS: Final = (*_SHARD_SWITCHES, *EVICTION_DEFAULTS)  # only in the state machine
 _KEYSPACE_EVENTS: Final = b"notify-keyspace-events"
 _MAXMEMORY: Final = b"maxmemory"
 _OVERLOAD_POLICY: Final = b"overload-policy"
@@ -243,11 +247,11 @@ def parse_config_changes(status: ServerStatus, args: Request) -> ConfigChanges |
 
 
 def _parse_stored_parameter(name: bytes, value: bytes) -> bytes | str:
-    """Validate a value for `cross-shard-commands` or for an eviction parameter.
+    """Validate a value for a parameter of shards or of eviction.
 
     Return the bytes to store in the state machine, or the reason for rejecting it as a `str`.
     """
-    if name != CROSS_SHARD_COMMANDS:
+    if name not in _SHARD_SWITCHES:
         return parse_eviction_parameter(name, value)
     return value.lower() if value.lower() in _YES_OR_NO else "argument must be 'yes' or 'no'"
 
@@ -348,7 +352,7 @@ def _current_parameters(status: ServerStatus) -> dict[bytes, bytes]:
         b"appendonly": b"yes",
         b"bind": settings.listen_address.host.encode() or b"*",
         b"cluster-enabled": b"no" if settings.standalone else b"yes",
-        CROSS_SHARD_COMMANDS: stored_settings.get(CROSS_SHARD_COMMANDS, b"no"),
+        **{name: stored_settings.get(name, b"no") for name in _SHARD_SWITCHES},
         b"daemonize": b"no",
         b"databases": b"%d" % DATABASE_COUNT,
         b"io-threads": b"1",

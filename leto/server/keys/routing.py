@@ -219,6 +219,8 @@ class Router(CommandDispatcher):
         elif detour is Detour.SEVERAL_SHARDS:
             self._shard_router.submit_to_several_shards(connection, request)
             connection.defer(pipeline[1:])
+        elif scattered_count := self._shard_router.try_scatter_pipeline(connection, pipeline):
+            connection.defer(pipeline[scattered_count:])
         else:
             next_proxied_requests = self._admit_while_proxied(connection, islice(pipeline, 1, None))
             batched_count = self._proxy.submit(

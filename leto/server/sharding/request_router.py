@@ -4,6 +4,7 @@
     with keys of this shard                         this shard
     with keys of another shard                      that shard, through the `proxy`; or MOVED
     MGET or DEL across slots, if that is enabled    the shards of the keys (`scatter`)
+    a pipeline or MSET, with independent shards     the shards of the keys (`scatter`)
     KEYS, FLUSHALL and others, with `-standalone`   all shards (`scatter`)
     a change of users, functions or scripts         all shards (`shared_changes`)
 
@@ -24,11 +25,11 @@ from leto.kv import (
     unwrap_envelope,
 )
 from leto.kv.acl import DEFAULT_USER
-from leto.kv.errors import too_many_arguments
+from leto.kv.errors import too_many_arguments, wrong_arity
 from leto.kv.sharding.shard_map import CROSS_SLOT, is_moved
 from leto.kv.sharding.slots import slot_of_request
 from leto.resp import ErrorReply, Request
-from leto.server.admin.parameters import CROSS_SHARD_COMMANDS
+from leto.server.admin.parameters import CROSS_SHARD_COMMANDS, INDEPENDENT_SHARDS
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.log import errors
@@ -238,14 +239,23 @@ class ShardRouter:
         self, client: ClientConnection, command_name: str, request: Request
     ) -> Destination | ErrorReply:
         """Route one of the `MULTI_KEY_COMMANDS` whose keys are in several slots."""
-        is_enabled = self._machine.settings.get(CROSS_SHARD_COMMANDS) == b"yes"
+        is_mset = command_name == "mset"
+        if is_mset and len(request) % 2 == 0:
+            return wrong_arity(command_name)
+        is_enabled = self._is_set(INDEPENDENT_SHARDS) or (
+            self._is_set(CROSS_SHARD_COMMANDS) and not is_mset
+        )
         if not is_enabled or client.transaction is not None or not self._proxy.serves(client):
             return CROSS_SLOT
         if obstacle := self._proxy.reason_not_to_proxy(client):
             return self._cannot_proxy_error(CROSS_SLOT, obstacle)
-        if len(request) - 1 > _SCATTERED_KEYS_MAX:
-            return too_many_arguments(command_name, _SCATTERED_KEYS_MAX)
+        args_max = _SCATTERED_KEYS_MAX * (2 if is_mset else 1)
+        if len(request) - 1 > args_max:
+            return too_many_arguments(command_name, args_max)
         return Destination.SEVERAL_SHARDS
+
+    def _is_set(self, parameter: bytes) -> bool:
+        return self._machine.settings.get(parameter) == b"yes"
 
     def _route_keyless(
         self, client: ClientConnection, command_name: str, request: Request
@@ -327,6 +337,14 @@ class ShardRouter:
             self._scatter.submit_by_slot(client, command)
         else:
             self._scatter.submit_to_all_shards(client, command)
+
+    def try_scatter_pipeline(self, client: ClientConnection, pipeline: list[Request]) -> int:
+        """Submit the start of a pipeline to all shards at once, if that is enabled.
+
+        The destination of its first request is `ONE_SHARD`. Return how many were submitted.
+        """
+        is_enabled = self._is_set(INDEPENDENT_SHARDS)
+        return self._scatter.submit_pipeline(client, pipeline) if is_enabled else 0
 
     def on_own_slots_change(self) -> None:
         """Keep clients from taking this shard for the whole cluster, after it has been split.

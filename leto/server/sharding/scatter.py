@@ -1,30 +1,38 @@
 """Commands that several shards answer together (scatter-gather), for clients with one address.
 
 With `-standalone`, the commands in `WHOLE_CLUSTER_COMMANDS` go to every shard. With the setting
-`cross-shard-commands`, those in `MULTI_KEY_COMMANDS` are divided by slot. The shards execute their
-parts independently, so none of these commands is atomic.
+`cross-shard-commands`, those in `MULTI_KEY_COMMANDS` are divided by slot. With the setting
+`independent-shards`, so is MSET, and a pipeline is divided into one batch for each shard. The
+shards execute their parts independently, so none of this is atomic.
 
-Invariant: a reply covers all slots, or is an error.
+Invariants:
+    1. A reply covers all slots, or is an error.
+    2. The requests of a pipeline take effect in their order within each shard.
 """
 
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from typing import Final
 
+from leto.kv import Command, Kind, command_for
 from leto.kv.sharding.shard_map import SLOT_NOT_SERVED
-from leto.kv.sharding.slots import slot_of
+from leto.kv.sharding.slots import slot_of, slot_of_request
 from leto.kv.storage.keyspace import BUCKET_COUNT, bucket_index_of
 from leto.raft.types import Rng
 from leto.resp import Reply, Request, decode_reply, encode_reply
 from leto.server.clients.connections import ClientConnection
 from leto.server.sharding.calls import ProxyRequest, ShardCall, call_in_parallel
 from leto.server.sharding.proxy import PendingProxied, ShardProxy
+from leto.steps import ELEMENTS_AT_ONCE
 
-MULTI_KEY_COMMANDS: Final = frozenset({"del", "exists", "mget", "touch", "unlink"})
+MULTI_KEY_COMMANDS: Final = frozenset({"del", "exists", "mget", "mset", "touch", "unlink"})
 
-_WRITE_COMMANDS: Final = frozenset({b"DEL", b"FLUSHALL", b"FLUSHDB", b"UNLINK"})
+_WRITE_COMMANDS: Final = frozenset({b"DEL", b"FLUSHALL", b"FLUSHDB", b"MSET", b"UNLINK"})
+# These name a user or a term, which only the checks of a single request take into account.
+_NEVER_PIPELINED: Final = frozenset({"forwarded", "session"})
 
 
 class Scatter:
@@ -44,6 +52,59 @@ class Scatter:
         """Send a command once for each slot of its keys, and reply with the merged replies."""
         start = partial(self._send_by_slot, client.db_index)
         self._proxy.suspend_for(client, [command], start, is_read=_is_read(command))
+
+    def submit_pipeline(self, client: ClientConnection, pipeline: list[Request]) -> int:
+        """Send a client's next reads and writes to all their shards at once; return how many.
+
+        They end before the first request that has no single slot, or that may block. Each shard
+        checks its requests itself, and so this shard gets its part over a connection, too.
+        """
+        requests: list[ProxyRequest] = []
+        reads_left = self._proxy.pool_for(client).reads_max
+        for request in pipeline:
+            command = command_for(request)
+            if not (isinstance(command, Command) and _may_be_pipelined(command, request)):
+                break
+            slot, is_read = slot_of_request(request), command.kind_of(request) is not Kind.WRITE
+            reads_left -= is_read
+            if slot < 0 or reads_left < 0:
+                break
+            is_script = command.group == "scripting"
+            sent = self._proxy.expand_evalsha(client, request) if is_script else request
+            requests.append(ProxyRequest(slot, [sent], is_read))
+        if requests:
+            self._proxy.suspend_for(
+                client,
+                pipeline[: len(requests)],
+                partial(self._send_pipeline, client.db_index, requests),
+                is_read=all(request.is_read for request in requests),
+            )
+        return len(requests)
+
+    def _send_pipeline(
+        self, db_index: int, requests: list[ProxyRequest], pending: PendingProxied
+    ) -> None:
+        """Send one batch to each shard, and resolve `pending` with the replies in their order."""
+        first_slots = self._first_slots()
+        if not first_slots:
+            pending.reject(SLOT_NOT_SERVED)
+            return
+        positions_by_shard: list[list[int]] = [[] for _ in first_slots]
+        for position, request in enumerate(requests):
+            positions_by_shard[bisect_right(first_slots, request.slot) - 1].append(position)
+
+        def on_replies(replies: list[bytes]) -> None:
+            ordered = [b""] * len(replies)
+            for position, reply in zip(chain(*positions_by_shard), replies, strict=True):
+                ordered[position] = reply
+            pending.finish(ordered)
+
+        calls = [
+            [requests[position] for position in positions]
+            for positions in positions_by_shard
+            if positions
+        ]
+        self._call_shards(db_index, pending, calls, on_replies)
 
     def _first_slots(self) -> list[int]:
         """Return the first hash slot of each shard; empty if there is no shard map."""
@@ -78,16 +139,18 @@ class Scatter:
 
         The commands for one shard are sent together, as one call.
         """
-        (command_name, *keys), shard_map = pending.requests[0], self._gossip.shard_map
+        (command_name, *args), shard_map = pending.requests[0], self._gossip.shard_map
         if shard_map is None:
             pending.reject(SLOT_NOT_SERVED)
             return
-        keys_by_slot: dict[int, list[bytes]] = {}
-        for key in keys:
-            keys_by_slot.setdefault(slot_of(key), []).append(key)
+        args_per_key = 2 if command_name.upper() == b"MSET" else 1
+        args_by_slot: dict[int, list[bytes]] = {}
+        for start in range(0, len(args), args_per_key):
+            slot_args = args_by_slot.setdefault(slot_of(args[start]), [])
+            slot_args += args[start : start + args_per_key]
         requests_by_shard: dict[int, list[ProxyRequest]] = {}
-        for slot, slot_keys in keys_by_slot.items():
-            request = ProxyRequest(slot, [(command_name, *slot_keys)], pending.is_read)
+        for slot, slot_args in args_by_slot.items():
+            request = ProxyRequest(slot, [(command_name, *slot_args)], pending.is_read)
             requests_by_shard.setdefault(shard_map.owner_of(slot).first_slot, []).append(request)
         sent_keys = [
             key
@@ -96,7 +159,7 @@ class Scatter:
             for key in slot_request.commands[0][1:]
         ]
         is_mget = command_name.upper() == b"MGET"
-        merge = partial(_merge_mget_values, keys, sent_keys) if is_mget else _sum_counts
+        merge = partial(_merge_mget_values, args, sent_keys) if is_mget else _merge_counts_or_oks
         self._call_shards(
             db_index,
             pending,
@@ -126,6 +189,16 @@ class Scatter:
             is_wanted=pending.is_unresolved,
         )
         call_in_parallel(create_call, calls, on_replies)
+
+
+def _may_be_pipelined(command: Command, request: Request) -> bool:
+    """Return whether a request is a read or write that neither blocks nor is very long."""
+    return (
+        command.runs_in_machine
+        and not command.is_blocking
+        and len(request) <= ELEMENTS_AT_ONCE
+        and command.name not in _NEVER_PIPELINED
+    )
 
 
 def _is_read(command: Request) -> bool:
@@ -166,6 +239,11 @@ def _elements_of(reply: Reply) -> tuple[Reply, ...]:
 def _sum_counts(replies: Sequence[Reply]) -> Reply:
     """Add up the shards' integer replies."""
     return sum([reply for reply in replies if isinstance(reply, int)])
+
+
+def _merge_counts_or_oks(replies: Sequence[Reply]) -> Reply:
+    """Add up the replies to a command such as DEL, or return the OK of an MSET."""
+    return _sum_counts(replies) if isinstance(replies[0], int) else replies[0]
 
 
 def _merge_mget_values(

@@ -12,6 +12,7 @@ from leto.levels import SHARED_STATE_LEVEL
 from leto.resp import OK, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
 from leto.server.log.errors import SLOTS_CHANGED
+from leto.server.sharding.inbound import InboundProxyConnections
 from leto.server.sharding.shared_changes import NEEDS_SECRET, NEEDS_UPGRADE
 from leto.server.world import DiskSpaceMeasured
 
@@ -176,7 +177,13 @@ def test_a_node_that_stops_delivers_the_job_that_was_popped(store, lower, upper)
         ("BZMPOP 0 1 d MAX", "ZADD d inf job", "ZRANGE d 0 -1 WITHSCORES", (b"job", b"inf")),
     ],
 )
-def test_a_job_is_put_back_if_its_client_has_left(store, lower, upper, pop, push, read, expected):
+@pytest.mark.parametrize("knows_undo", [True, pytest.param(False, marks=pytest.mark.plain)])
+def test_a_job_is_put_back_if_its_client_has_left(
+    store, lower, upper, monkeypatch, knows_undo, pop, push, read, expected
+):
+    if not knows_undo:
+        unknown = ErrorReply("ERR unknown subcommand 'UNDO'. Try RAFT HELP.")
+        monkeypatch.setattr(InboundProxyConnections, "undo_last_pop", lambda *_: unknown)
     client, deliver = start_pop_of_a_job(store, lower, upper, pop, push)
 
     client.disconnect()
@@ -185,16 +192,28 @@ def test_a_job_is_put_back_if_its_client_has_left(store, lower, upper, pop, push
     assert expected == store.send(upper, read)
 
 
-def test_a_job_is_put_back_once_its_shard_has_space_again(store, lower, upper, world):
-    client, deliver = start_pop_of_a_job(store, lower, upper)
-    upper.tell(DiskSpaceMeasured(0))
+def test_a_job_is_put_back_with_its_expiry_although_memory_is_full(store, lower, upper, world):
+    push = "MULTI\r\nRPUSH d job\r\nEXPIRE d 100\r\nEXEC"
+    client, deliver = start_pop_of_a_job(store, lower, upper, push=push)
+    assert OK == store.send(upper, "RAFT OVERRIDE CONFIG SET maxmemory 1")
+
     client.disconnect()
     deliver()
 
-    upper.tell(DiskSpaceMeasured(1 << 40))
-    world.run(2_000)
-
     assert (b"job",) == store.send(upper, "LRANGE d 0 -1")
+    assert 100 == store.send(upper, "TTL d")
+
+
+def test_a_job_that_was_delivered_stays_popped_when_its_client_leaves(store, lower, upper, world):
+    client = world.client(lower)
+    assert 1 == store.send(upper, "RPUSH d job")
+    assert (b"d", b"job") == client.execute("BLPOP d 0")
+    client.send("BLPOP d 0")
+
+    client.disconnect()
+    world.run(100)
+
+    assert 0 == store.send(upper, "LLEN d")
 
 
 def test_an_unblocked_client_takes_no_later_job(store, lower, upper, world):
@@ -341,6 +360,52 @@ def test_commands_on_keys_of_several_slots_work_behind_a_setting(store, lower, u
     assert 3 == store.send(upper, "DEL a b c d")
     assert CROSS_SLOT == store.send(upper, "MSET a 1 b 2")
     assert CROSS_SLOT == store.send(upper, "MULTI", "DEL a b")
+
+
+def test_independent_shards_divide_an_mset(store, lower, upper):
+    assert OK == store.send(lower, "CONFIG SET independent-shards yes")
+
+    assert OK == store.send(upper, "MSET a 1 b 2 d 3 a 4")
+
+    assert (b"4", b"2", b"3") == store.send(lower, "MGET a b d")
+    assert "wrong number of arguments" in store.send(upper, "MSET a 1 b 2 d").message
+    assert CROSS_SLOT == store.send(upper, "MSETNX a 1 b 2")
+    assert CROSS_SLOT == store.send(upper, "MULTI", "MSET a 1 b 2")
+
+
+def test_independent_shards_get_one_batch_of_a_pipeline_each(store, lower, upper, world):
+    assert OK == store.send(lower, "CONFIG SET independent-shards yes")
+    entries_before = lower.raft.last_applied + upper.raft.last_applied
+    commands = [f"APPEND {key} {number % 10}" for number in range(200) for key in "ab"]
+
+    replies = store.pipeline(world.client(lower), *commands, "GET a", "GET b")
+
+    assert [number // 2 + 1 for number in range(400)] + [b"0123456789" * 20] * 2 == replies
+    assert lower.raft.last_applied + upper.raft.last_applied - entries_before <= 4
+
+
+def test_independent_shards_check_each_request_of_a_pipeline(store, lower, upper, world):
+    assert OK == store.send(lower, "CONFIG SET independent-shards yes")
+    assert OK == store.send(lower, "ACL SETUSER eve on >pw ~a ~b +@all")
+    digest = store.send(lower, (b"SCRIPT", b"LOAD", b"return redis.call('GET', KEYS[1])"))
+    commands = ["AUTH eve pw", "SELECT 1", "SET a 1", "SET c 2", "GET", "SET b 3", "INCR a"]
+    commands += [(b"EVALSHA", digest, b"1", b"b"), "MULTI", "INCR a", "EXEC", "BLPOP b 1", "GET a"]
+
+    replies = store.pipeline(world.client(lower), *commands)
+
+    codes = [each.message.split()[0] if isinstance(each, ErrorReply) else each for each in replies]
+    assert [OK, OK, OK, "NOPERM", "ERR", OK, 2, b"3", OK, Simple("QUEUED"), (3,)] == codes[:-2]
+    assert ["WRONGTYPE", b"3"] == codes[-2:]
+
+
+def test_a_dead_independent_shard_fails_only_its_own_requests(store, lower, upper, world):
+    assert OK == store.send(lower, "CONFIG SET independent-shards yes")
+    upper.kill()
+
+    first, second, third = store.pipeline(world.client(lower), "INCR a", "INCR b", "GET b")
+
+    assert first.message.startswith("CLUSTERDOWN")
+    assert (1, b"1") == (second, third)
 
 
 # --- users, functions, scripts and settings ---
