@@ -18,7 +18,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The slots {{ $labels.slots }} of {{ $labels.job }} are not served, because their shard has no leader."
-          remedy: "`leto status` names the nodes that are down: start them. If all their disks are lost, restore the shard from a backup with `leto restore --slots`, and reconnect it with `RAFT MEET`."
+          remedy: "`leto status` names the nodes that are down: start them. If their disks are lost, run `leto recover` with an archive or a backup."
       - alert: LetoShardSurvivesNoLoss
         expr: max by (job, slots) (leto_spare_voters * on (job, instance) group_left (slots) leto_shard_own) < 1
         for: 5m
@@ -59,7 +59,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The loss of one more node of {{ $labels.job }} stops all writes."
-          remedy: "Start the nodes that `leto status` reports as down. If a node is permanently lost, remove it with `LEAVE name`, and start a replacement with an empty data directory."
+          remedy: "Start the nodes that `leto status` reports as down. If a node is permanently lost, run `leto remove NAME`, and start a replacement with an empty data directory."
       - alert: LetoNodeCannotServe
         expr: leto_ready == 0
         for: 1m
@@ -97,7 +97,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has lost data, and waits for a healthy majority to replace it."
-          remedy: "Start the nodes that are down, and stop no other node. The node's `/readyz` shows what it waits for. If most nodes are damaged, use `leto repair`."
+          remedy: "Start the nodes that are down, and stop no other node. The node's `/readyz` shows what it waits for. If most nodes are damaged, run `leto recover`."
       - alert: LetoNodeWasRepaired
         # The node reports this condition for a day, also after a restart.
         expr: leto_health_condition{condition="repaired"}

@@ -19,7 +19,7 @@ from leto.resp import OK, ErrorReply
 from leto_adapters.processes import NodeProcess, wait_until
 from tests.support.real_nodes import free_ports
 
-pytestmark = pytest.mark.thorough
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 
 TIMEOUT_S = 90
 

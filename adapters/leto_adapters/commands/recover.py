@@ -27,7 +27,7 @@ from leto_adapters.recovery import report, swap
 from leto_adapters.recovery.directories import has_log, read_owner_name
 from leto_adapters.recovery.nodes import Network
 from leto_adapters.recovery.observations import Request, Shard
-from leto_adapters.recovery.plan import Copy, Plan, Stop
+from leto_adapters.recovery.plan import Copy, Plan, Start, Step, Stop
 from leto_adapters.recovery.remedies import copy_path, join_names
 from leto_adapters.recovery.runner import Observer, Outcome, Runner
 from leto_adapters.recovery.sources import read_sources
@@ -166,12 +166,7 @@ def _recover(
     )
     outcome = runner.run(is_dry_run=options.dry_run)
     manual_steps = runner.manual_steps if outcome is Outcome.OPERATOR_STEPS else []
-    stopped_names = {*runner.request.stopped_names}
-    stopped_names.update([step.place.name for step in manual_steps if isinstance(step, Stop)])
-    next_command = ["leto", "recover", *arguments]
-    next_command += [copy_path(step.place) for step in manual_steps if isinstance(step, Copy)]
-    if added_names := stopped_names.difference(options.stopped):
-        next_command += ["--stopped", ",".join(sorted(added_names))]
+    next_command = _build_next_command(arguments, runner, manual_steps)
     if options.json:
         result = {
             "result": outcome.value,
@@ -189,6 +184,27 @@ def _recover(
     else:
         _print_lines(_conclude(outcome, runner))
     return _EXIT_CODES[outcome]
+
+
+def _build_next_command(
+    arguments: Sequence[str], runner: Runner, manual_steps: Sequence[Step]
+) -> list[str]:
+    """Return the command with which the operator continues after the manual steps.
+
+    It lacks `--yes`, since the next plan may lose more. And it declares no node stopped that is
+    about to be started as a new member.
+    """
+    words, command = iter(arguments), ["leto", "recover"]
+    for word in words:
+        if word == "--stopped":
+            next(words)
+        elif word != "--yes" and not word.startswith("--stopped="):
+            command.append(word)
+    command += [copy_path(step.place) for step in manual_steps if isinstance(step, Copy)]
+    names = {step.place.name for step in manual_steps if isinstance(step, Stop)}
+    names |= runner.request.stopped_names
+    names -= {step.place.name for step in manual_steps if isinstance(step, Start)}
+    return [*command, "--stopped", ",".join(sorted(names))] if names else command
 
 
 def _build_observer(

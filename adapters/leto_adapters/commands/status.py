@@ -544,7 +544,7 @@ def _member_row(member: Member, shard: Report) -> Sequence[object]:
     free_bytes = _int_field(member, "disk_free_bytes")
     return (
         member.name,
-        _ROLE_LABELS.get(member.role, member.role) or ("down" if member.address else None),
+        _ROLE_LABELS.get(member.role, member.role) or _describe_absence(member),
         member.address,
         member.link,
         _lag(member, shard.last_index),
@@ -553,6 +553,13 @@ def _member_row(member: Member, shard: Report) -> Sequence[object]:
         _format_memory_use(member),
         member.info.get("leto_version"),
     )
+
+
+def _describe_absence(member: Member) -> str | None:
+    """Return the word that stands in for the role of a member that has none."""
+    if member.info.get("repair_state") == "replacing":
+        return "damaged"
+    return "down" if member.address else None
 
 
 def _format_table(header: Sequence[str], cells: Sequence[Sequence[object]]) -> list[str]:

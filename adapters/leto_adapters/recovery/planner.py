@@ -220,7 +220,11 @@ def _plan_connections(
     for shard, leader in serving:
         if leader.slots is None or anchor.slots is None:
             continue
-        is_connected = leader == anchor or anchor.cluster_id in known_ids(leader)
+        is_connected = (
+            leader == anchor
+            or anchor.cluster_id in known_ids(leader)
+            or leader.cluster_id in known_ids(anchor)
+        )
         if is_connected and not leader.is_held:
             continue
         place = place_of(Node(name=leader.name, address=leader.address), observations)

@@ -37,6 +37,7 @@ DEFAULT_DIRECTORY: Final = "/var/lib/leto"
 
 _NO_ENTRY: Final = EntryId(0, 0)
 _ANY_ENTRY: Final = EntryId(1 << 63, 1 << 63)
+_REJOIN: Final = Wait("the other nodes have joined again; the steps for that follow later")
 
 
 def place_of(node: Node, observations: Observations) -> Place:
@@ -165,7 +166,9 @@ class Remedies:
         """Return whether a source has more of this shard's committed entries than such a log."""
         if source.cluster_id != self._shard.shard_id:
             return entry_id == _NO_ENTRY
-        return source.last_id.index > entry_id.index or source.last_id > entry_id
+        if source.last_id.term:
+            return source.last_id > entry_id
+        return source.last_id.index > entry_id.index
 
     # --- what there is -----------------------------------------------------------------------
 
@@ -247,13 +250,22 @@ class Remedies:
                 return source.cluster_id == shard.shard_id
             return shard.slots[0] in source.slots and shard.slots[-1] in source.slots
 
+        def is_outdated(source: Source) -> bool:
+            """Return whether a later term follows it, or has replaced its end in a recovery."""
+            return any(
+                other.cluster_id == source.cluster_id
+                and other.last_id.term > source.last_id.term > 0
+                for other in sources
+            )
+
         def rank(source: Source) -> tuple[bool, bool, bool, int, int]:
             is_related = not known_ids.isdisjoint((source.cluster_id, source.store_id))
             is_own = source.cluster_id == shard.shard_id
             index = source.last_id.index if is_own else 0
             return is_related, source.reaches_cutoff, is_own, index, source.unix_ms
 
-        return max(filter(has_slots, sources), key=rank, default=None)
+        candidates = [source for source in sources if has_slots(source) and not is_outdated(source)]
+        return max(candidates, key=rank, default=None)
 
     # --- the remedies ------------------------------------------------------------------------
 
@@ -267,7 +279,7 @@ class Remedies:
         if not lost:
             return self._keep(Wait(f"{survivor.name} has a leader", Phase.ELECT))
         return Plan(
-            steps=(Force(self._place(first), lost_names, accepts_loss),),
+            steps=(Force(self._place(first), lost_names, accepts_loss), _REJOIN),
             losses=(
                 (
                     f"{self._shard.label} keeps the log of {survivor.name}, up to entry"
@@ -305,15 +317,14 @@ class Remedies:
                 f"the end of the log of {join_names(unknown)} cannot be read, so the last writes to"
                 f" {shard.label} may be lost"
             )
+        if unread:
+            losses.append(
+                f"not known for {shard.label} until all its directories have been read; you are"
+                " asked before anything is changed"
+            )
         index = 0 if unread else merge.last_id.index
         plan = self._rebuild("repair", (*paths, "--accept-loss"), index, losses)
-        if unread:
-            note = (
-                "whether the repair loses anything is known only when all directories have been"
-                " read; the plan is shown again before it changes anything"
-            )
-            plan += Plan(steps=tuple(copies), notes=(note,))
-        return plan
+        return plan + Plan(steps=tuple(copies))
 
     def _restore(self, source: Source) -> Plan:
         """Return the plan to restore the shard from an archive folder or a backup."""
@@ -376,7 +387,7 @@ class Remedies:
         place = self._place(first)
         start = Start(place, Phase.START if place.is_local else Phase.REBUILD)
         return Plan(
-            steps=(*stops, Rebuild(place, command, arguments), start),
+            steps=(*stops, Rebuild(place, command, arguments), start, _REJOIN),
             losses=tuple(losses),
             notes=self._describe_silent_nodes() if self._request.before_ms is None else (),
             excluded_names=tuple([node.name for node in self._silent_nodes]),

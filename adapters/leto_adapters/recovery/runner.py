@@ -296,7 +296,7 @@ def _creator(step: Rebuild, report: Callable[[str], None]) -> Callable[[Path], N
             exit_code = main([*step.arguments, "-raftdir", str(directory), "-id", step.place.name])
         # The rest of the output advises the steps that this command takes anyway.
         for line in output.getvalue().splitlines():
-            if line.startswith("warning") or "have expired" in line:
+            if line.startswith(("warning", "note")) or "have expired" in line:
                 report(line)
         if exit_code:
             raise Failed(f"leto {step.command} has failed, and {step.place.directory} is unchanged")

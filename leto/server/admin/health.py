@@ -135,9 +135,9 @@ def _check_admission(server: ServerStatus) -> Iterator[Condition]:
     node_name = server.settings.name
     if server.admission.is_stopping:
         yield Condition("stopping", Severity.NOT_SERVING, f"{node_name} is stopping")
-    elif server.is_loading:
+    elif server.is_loading and not server.repair_state.wait_reason:
         yield Condition("loading", Severity.NOT_SERVING, f"{node_name} is loading its data")
-    elif not server.admission.is_state_usable:
+    elif not server.is_loading and not server.admission.is_state_usable:
         yield Condition(
             "diverged",
             Severity.NOT_SERVING,
@@ -326,7 +326,7 @@ def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterato
                 "member_lost_data",
                 Severity.PROBLEM,
                 f"{member.name} has lost log entries that it had acknowledged. If it does not"
-                f" repair itself, send LEAVE {member.name}, and start that node with an empty data"
+                f" repair itself, run leto remove {member.name}, and start that node with an empty data"
                 " directory",
                 member.name,
             )
@@ -368,8 +368,8 @@ def _check_upgrade(server: ServerStatus, cluster_view: ClusterView) -> Iterator[
             "half_upgraded",
             Severity.WARNING,
             f"{nodes} run the new release, but the {group} still uses the log format of the"
-            f" previous one: send RAFT UPGRADE{when} to enable all new features. After that, no"
-            " node can be downgraded",
+            f" previous one: send RAFT UPGRADE{when} to enable all new features, or run leto"
+            " upgrade. After that, no node can be downgraded",
         )
 
 
@@ -380,7 +380,7 @@ def _check_divergence(server: ServerStatus, _cluster_view: ClusterView) -> Itera
         remedy = (
             "the differing data is being replaced with a copy from the majority"
             if check_result.has_majority
-            else "find out which node has the wrong data, remove it with LEAVE, and start it with an empty data directory"
+            else "find out which node has the wrong data, remove it with leto remove, and start it with an empty data directory"
         )
         yield Condition("nodes_differ", Severity.WARNING, f"{check_result}; {remedy}")
 

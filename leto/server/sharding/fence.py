@@ -76,8 +76,8 @@ class Fence:
         self.lost_shard_warning = (
             f"the sharded cluster at {sender} expects this node to serve the slots {slots_text}."
             " But this node belongs to a different cluster, so it serves no keys. Stop all nodes"
-            " of this node's cluster. Then start them with their old data, or run leto restore"
-            f" --slots {slots_text} and send RAFT MEET {sender}"
+            " of this node's cluster. Then start them with their old data, or run leto recover"
+            f" --address {sender}"
         )
         self._host.turn.log_error("this node is at the address of a lost shard", slots=slots_text)
         self._set_error(_LOST_SHARD)

@@ -219,9 +219,7 @@ class ShardInfo:
     def _check_shard(self, shard: Shard, slots_text: str) -> Iterator[Condition]:
         """Yield a condition if another shard does not serve, or differs in shared state."""
         remote = self._gossip.remote_shards.get(shard.shard_id)
-        restore_remedy = (
-            f"run leto restore --slots {slots_text}, and send RAFT MEET to the restored node"
-        )
+        restore_remedy = "run leto recover with the path of an archive or a backup"
         if remote is None:
             text = (
                 f"no node is known for the slots {slots_text}: send RAFT MEET with the address of"
@@ -255,7 +253,7 @@ class ShardInfo:
                 slots_text,
             )
         elif remote.is_down:
-            text = f"the shard of the slots {slots_text} has no leader: start its other nodes"
+            text = f"the shard of the slots {slots_text} has no leader: start its other nodes, or run leto recover"
             yield Condition("shard_has_no_leader", Severity.PROBLEM, text, slots_text)
         elif differences := self._differing_shared_state(remote):
             yield Condition(

@@ -143,6 +143,16 @@ def test_the_operator_can_do_without_directories_that_cannot_be_read(new_site):
     assert site.losses
 
 
+def test_the_next_command_carries_no_confirmation_that_has_been_used_up(new_site):
+    site = new_site(3)
+    lose_majority(site)
+
+    result = json.loads(site.run("--json", "--yes", "--stopped", "id1,id2")[1])
+
+    assert ["id1", "id2"] == [step["node"] for step in result["operator_steps"]]
+    assert {"--yes", "--stopped"}.isdisjoint(result["next_command"])
+
+
 def test_a_split_brain_is_refused(new_site):
     site = new_site(3)
     site.machines[2].cut_off()

@@ -322,7 +322,7 @@ def test_no_client_is_sent_to_nodes_that_have_returned_empty(operator, world, lo
     for machine in uppers:
         assert "whose shard was lost" in operator.send(machine, "SET b twice").message
         assert () == operator.send(machine, "CLUSTER SLOTS")
-        assert "restore --slots 8192-16383" in conditions(machine)["shard_lost_here"]
+        assert "run leto recover" in conditions(machine)["shard_lost_here"]
 
 
 def test_another_cluster_that_only_inherits_an_address_keeps_serving(operator, lower, upper):
