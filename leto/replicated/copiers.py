@@ -13,11 +13,11 @@ Invariants:
 
 import dataclasses
 import typing
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import compress, count, islice
-from operator import is_, is_not, not_
+from operator import is_, is_not, length_hint, not_
 from types import NoneType
-from typing import Annotated, Any, Final, get_args
+from typing import Annotated, Any, Final, TypeAlias, get_args
 
 import attrs
 
@@ -28,6 +28,9 @@ from leto.replicated.values import codec_of, substitute_type_variables
 
 MISSING: Final = object()
 """The substitute for an old value if there is none."""
+
+Elements: TypeAlias = Any
+"""A list, a tuple, or a view of a dict's keys or values."""
 
 
 class _NeedsCodec(Exception):
@@ -64,18 +67,25 @@ class Copier:
         positions = list(compress(count(), map(has_mutable_part, stored)))
         return _replaced(stored, self._normalize_at(stored, positions))
 
-    def normalize_new(self, values: Sequence[Any], old: Sequence[Any]) -> dict[int, Any]:
-        """Normalize the values that are not in `old`, and return them by position."""
+    def normalize_new(self, values: Elements, old: Elements) -> dict[int, Any]:
+        """Normalize the values that are not in `old`, and return their replacements by position."""
         return self._normalize_at(values, _positions_of_new(values, old))
 
-    def _normalize_at(self, values: Sequence[Any], positions: Sequence[int]) -> dict[int, Any]:
+    def _normalize_at(self, values: Elements, positions: Sequence[int]) -> dict[int, Any]:
+        """Normalize the values at some positions, and return those that have to be replaced."""
         if not positions:
             return {}
-        normalized = self._normalize_list([values[position] for position in positions])
-        return dict(zip(positions, normalized, strict=True))
+        if not isinstance(values, Sequence):
+            values = list(islice(values, positions[-1] + 1))
+        selected = [values[position] for position in positions]
+        if set(map(type, selected)) == {self.scalar_type}:
+            for value in selected:
+                SCALARS[self.scalar_type](value)  # raises if it is invalid
+            return {}
+        return dict(zip(positions, self._normalize_list(selected), strict=True))
 
 
-def _replaced(values: Sequence[Any], replacements: dict[int, Any]) -> list[Any]:
+def _replaced(values: Elements, replacements: dict[int, Any]) -> list[Any]:
     """Return a list of `values` in which those at some positions are replaced."""
     result = list(values)
     for position, value in replacements.items():
@@ -83,22 +93,27 @@ def _replaced(values: Sequence[Any], replacements: dict[int, Any]) -> list[Any]:
     return result
 
 
-def _positions_of_new(values: Sequence[Any], old: Sequence[Any]) -> Sequence[int]:
+def _positions_of_new(values: Elements, old: Elements) -> Sequence[int]:
     """Return positions in `values` that include those of all objects that are not in `old`.
 
     Usually the two have a long common prefix or suffix, which is much faster to find than a set of
     identities is to build. All loops run in C.
     """
     common = min(len(values), len(old))
-    start = next(compress(count(), map(is_not, values, old)), common)
-    from_end = islice(map(is_not, reversed(values), reversed(old)), common - start)
-    suffix = next(compress(count(), from_end), common - start)
+    start = _common_length(iter(values), iter(old), common)
+    suffix = _common_length(reversed(values), islice(reversed(old), common - start), common - start)
     positions = range(start, len(values) - suffix)
     if len(positions) <= 1:
         return positions
-    known = set(map(id, old[start : len(old) - suffix]))
-    is_known = map(known.__contains__, map(id, values[start : positions.stop]))
+    known = set(map(id, islice(old, start, len(old) - suffix)))
+    is_known = map(known.__contains__, map(id, islice(values, start, positions.stop)))
     return list(compress(positions, map(not_, is_known)))
+
+
+def _common_length(values: Iterator[object], old: Iterator[object], length_max: int) -> int:
+    """Count the identical objects at the start of two iterators. `values` must know its length."""
+    length = length_hint(values)
+    return length - length_hint(values) - 1 if any(map(is_not, values, old)) else length_max
 
 
 class _CompositeCopier(Copier):
@@ -107,7 +122,7 @@ class _CompositeCopier(Copier):
     def copy_all(self, stored: Sequence[Any]) -> list[Any]:
         return list(map(self.copy, stored) if self.is_mutable else stored)
 
-    def normalize_new(self, values: Sequence[Any], old: Sequence[Any]) -> dict[int, Any]:
+    def normalize_new(self, values: Elements, old: Elements) -> dict[int, Any]:
         """Compare mutable values by position, because a command has only copies of them."""
         if not self.is_mutable:
             return super().normalize_new(values, old)
@@ -129,7 +144,10 @@ class _SequenceCopier(_CompositeCopier):
     def normalize(self, value: Any, old: Any) -> Any:  # noqa: ANN401 - a list or tuple
         if value is old or type(value) is not self._class or type(old) is not self._class:
             return super().normalize(value, old)
-        return self._from_list(_replaced(value, self._element.normalize_new(value, old)))
+        replacements = self._element.normalize_new(value, old)
+        if self._class is tuple and not replacements:
+            return value
+        return self._from_list(_replaced(value, replacements))
 
     def _from_list(self, elements: list[Any]) -> Sequence[Any]:
         return elements if self._class is list else tuple(elements)
@@ -151,12 +169,13 @@ class _DictCopier(_CompositeCopier):
     def normalize(self, value: Any, old: Any) -> Any:  # noqa: ANN401 - a dict
         if type(value) is not dict or type(old) is not dict:
             return super().normalize(value, old)
-        keys, items = list(value), list(value.values())
-        new_keys = self._key.normalize_new(keys, list(old))
-        new_items = self._value.normalize_new(items, list(old.values()))
-        if not all(type(keys[position]) is self._key.scalar_type for position in new_keys):
-            return dict(zip(_replaced(keys, new_keys), _replaced(items, new_items), strict=True))
+        new_keys = self._key.normalize_new(value.keys(), old.keys())
+        new_items = self._value.normalize_new(value.values(), old.values())
+        if new_keys:
+            keys, items = _replaced(value, new_keys), _replaced(value.values(), new_items)
+            return dict(zip(keys, items, strict=True))
         result = value.copy()  # several times as fast as building a dict
+        keys = list(islice(value, max(new_items, default=-1) + 1))
         for position, item in new_items.items():
             result[keys[position]] = item
         return result

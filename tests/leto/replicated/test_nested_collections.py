@@ -13,7 +13,10 @@ from pydantic import BaseModel
 
 from leto.replicated import BytesAdapter, Machine, NotPlain, ReadOnly
 from leto.replicated.collection_types import CHUNK_ELEMENTS
+from leto.replicated.copiers import copier_of
 from leto.replicated.state import StateReader
+from leto.replicated.values import codec_of
+from leto_adapters.replicated import ReplicatedDict
 from leto_sim.walks.sessions import sample
 from leto_sim.walks.sessions.object_operations import describe
 from leto_sim.walks.sessions.object_types import draw_value
@@ -148,6 +151,14 @@ def test_a_field_of_tuples_can_become_a_field_of_lists():
     assert {"a": [Order(0), Order(1)]} == restored(lines, Later()).machine.history
 
 
+def test_nested_collections_are_arguments_and_results_of_a_generic_machine():
+    node = BytesAdapter(ReplicatedDict[str, dict[int, list[Order]]]())
+
+    call(node, "set", "a", {1: [Order(1)]})
+
+    assert {1: [Order(1)]} == call(node, "setdefault", "a", {}) == call(node, "pop", "a")
+
+
 def test_only_a_command_changes_an_inner_collection():
     shop = BytesAdapter(Shop(1)).machine
 
@@ -161,11 +172,22 @@ def test_only_a_command_changes_an_inner_collection():
         (lambda shop: shop.orders["a"].append(1), "1 is not of type Order"),
         (lambda shop: shop.orders.update(b="text"), "an element of orders cannot become 'text'"),
         (lambda shop: shop.book.orders.append(1), "changed in place, and is no longer a valid"),
+        (lambda shop: shop.book.index.update({1 << 9_000: Model(number=1)}), "no longer a valid"),
     ],
 )
 def test_an_element_of_another_type_is_rejected(change, message):
     with pytest.raises(NotPlain, match=message):
         run(BytesAdapter(Shop(1)), change)
+
+
+@given(st.lists(st.integers(0, 3), max_size=6), st.lists(st.integers(0, 5), max_size=6))
+def test_a_new_element_is_normalized_wherever_it_is_among_the_stored_ones(old, new):
+    pool = [0.5, 1.5, 2.5, 3.5, 4, 5]
+    stored, value = ([pool[index] for index in indexes] for indexes in (old, new))
+
+    normalized = copier_of(list[float]).normalize(value, stored)
+
+    assert repr(codec_of(list[float]).normalize(value)) == repr(normalized)
 
 
 def test_a_change_to_a_list_that_was_copied_into_a_field_fails_instead_of_being_lost():
