@@ -14,8 +14,11 @@ __all__ = ["earlier"]
 
 pytestmark = pytest.mark.thorough
 
+FIFTH = "e37cc53efdd9a807a4808649fa57686638c8e785"
+
 HOST = """
 import enum, json, sys
+from concurrent.futures import ThreadPoolExecutor
 import leto
 from leto.raft import Config
 from leto_adapters.replicated import Machine, command, replicate_blocking
@@ -28,6 +31,14 @@ class Taken(Exception):
 
 class Hall(Machine):
     seats: dict[int, tuple[bytes, State]]
+    visits: list[int]
+
+    @command
+    def visit(self) -> int:
+        visits = self.visits
+        self.visits += [1]
+        visits.append(2)  # its effect depends on the command level, and the nodes compare results
+        return len(self.visits)
 
     @command
     def reserve(self, seat: int, guest: bytes, state: State) -> int:
@@ -41,6 +52,8 @@ where = {"name": name, "directory": name, "address": address, "join": join}
 with replicate_blocking(Hall(), config=Config(snapshot_after_entries=10), **where) as hall:
     print(json.dumps(leto.__file__), flush=True)
     for seat in map(int, sys.stdin):
+        with ThreadPoolExecutor() as pool:  # concurrent calls may share a request
+            assert 5 == len(set(pool.map(lambda _: hall.visit(), range(5))))
         count = hall.reserve.once(f"seat {seat}", seat, bytes([255, seat]), State.OPEN)
         try:
             hall.reserve(seat, b"", State.OPEN)
@@ -50,7 +63,8 @@ with replicate_blocking(Hall(), config=Config(snapshot_after_entries=10), **wher
 """
 
 
-def test_hosts_of_both_releases_serve_one_object(earlier, tmp_path, monkeypatch):
+@pytest.mark.parametrize("release", [THIRD, FIFTH])
+def test_hosts_of_both_releases_serve_one_object(release, earlier, tmp_path, monkeypatch):
     addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     hosts, seats = {}, []
 
@@ -78,7 +92,7 @@ def test_hosts_of_both_releases_serve_one_object(earlier, tmp_path, monkeypatch)
             reserve(host, 1)  # a repetition of the first call
 
     try:
-        earlier(THIRD)
+        earlier(release)
         for name in addresses:
             start(name)
         assert all(map(is_earlier, addresses))
