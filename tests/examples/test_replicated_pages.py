@@ -94,6 +94,19 @@ asyncio.run(main())
     ] == run(how_to["ready.py"] + start, tmp_path)
 
 
+def test_the_order_book_answers_a_range_query(how_to, tmp_path, address):
+    start = f"""
+from leto_adapters.replicated import replicate_blocking
+with replicate_blocking(Market(), name="a", directory="a", address="{address}") as market:
+    for price, count in ((99, 1), (101, 2), (100, 3), (101, 4)):
+        market.bid(price, Order("ann", count))
+    for price, orders in market.bids_from(100).items():
+        print(price, *[order.count for order in orders])
+"""
+
+    assert ["101 2 4", "100 3"] == run(how_to["market.py"] + start, tmp_path)
+
+
 def test_threads_do_the_same(how_to, tmp_path, address):
     code = f'{how_to["site.py"]}\nstart("{address}")\n'
 

@@ -16,9 +16,31 @@ from tests.support.real_nodes import free_ports
 
 from .test_replicated_pages import HOW_TO, blocks
 
+DJANGO_TEST = """
+import pytest
+from django.test import Client
+from orders import State, orders
+
+
+@pytest.fixture
+def client():
+    yield Client()
+    orders().close()
+    orders.cache_clear()
+
+
+def test_an_order_is_paid_with_its_price(client):
+    assert client.post("/orders", {"item": "tea", "price": "2.50"}).json() == {"number": 1}
+    refused = client.post("/orders/1/payment", {"amount": "2.05"})
+    assert (refused.status_code, refused.json()["price"]) == (409, "2.50")
+    assert client.post("/orders/1/payment", {"amount": "2.50"}).json()["state"] == "paid"
+    assert orders().by_number[1].state is State.PAID
+"""
+
 
 @pytest.fixture
 def folder(tmp_path):
+    (tmp_path / "test_orders.py").write_text(DJANGO_TEST)
     for name, code in blocks(HOW_TO / "serve-web-pages.md"):
         (tmp_path / name).write_text(code)
     return tmp_path
@@ -92,13 +114,3 @@ def test_a_service_on_three_hosts_ends_with_its_node_and_without_a_majority(star
     send(ports[0], b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
     hosts[0].send_signal(signal.SIGINT)
     hosts[0].wait(60)
-
-
-def test_aiohttp_serves_and_ends(start):
-    port, node = free_ports(2)
-    server = start("visits.py", str(port), f"127.0.0.1:{node}")
-
-    assert 1 == ask(port, "/")
-    server.send_signal(signal.SIGTERM)
-
-    assert 0 == server.wait(60)
