@@ -266,12 +266,13 @@ def _memory_fields(server: ServerStatus) -> InfoFields:
     log_bytes = server.cluster_view.raft.log_memory_bytes if server.cluster_view is not None else 0
     dataset_bytes = server.machine.memory_bytes
     used_bytes = dataset_bytes + log_bytes
-    yield "used_memory", used_bytes
-    yield "used_memory_human", _format_size(used_bytes)
+    # Monitoring compares `used_memory` with `maxmemory`, which does not limit the log.
+    yield "used_memory", dataset_bytes
+    yield "used_memory_human", _format_size(dataset_bytes)
     yield "used_memory_dataset", dataset_bytes
     yield "used_memory_log", log_bytes
-    yield "used_memory_overhead", log_bytes
-    yield "used_memory_startup", 0  # only the data and the log are counted
+    yield "used_memory_overhead", 0
+    yield "used_memory_startup", 0  # only the data is counted
     if server.process_usage is not None:
         usage = server.process_usage()
         resident_bytes, system_bytes = usage.resident_bytes, usage.memory_max_bytes

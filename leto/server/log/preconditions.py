@@ -95,7 +95,7 @@ class PreconditionChecker:
             return errors.USERS_CHANGED
         if slots_end is not None and slots_end != self.slots_end():
             return errors.SLOTS_CHANGED
-        if not self._upgrade.can_reach(preconditions.level):
+        if preconditions.level != ANY_LEVEL and not self._upgrade.can_reach(preconditions.level):
             return errors.LOADING  # the sender had not caught up; a retry gets the precise error
         return self._admission.check_space() if preconditions.may_grow else None
 

@@ -133,7 +133,8 @@ def test_keys_and_commands_are_counted(world):
         seen["total_commands_applied"], seen["total_commands_processed"], seen["expired_keys"]
     )  # fmt: skip
     assert int(seen["instantaneous_ops_per_sec"]) > 0
-    assert int(seen["used_memory"]) > int(seen["used_memory_dataset"]) > 0
+    assert int(seen["used_memory"]) == int(seen["used_memory_dataset"]) > 0
+    assert int(seen["used_memory_log"]) > 0
 
     assert OK == client.execute("CONFIG RESETSTAT")
     assert ("1", "0") == tuple(
