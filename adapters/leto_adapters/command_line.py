@@ -66,7 +66,7 @@ from leto_adapters.options import (
     unknown_variables,
 )
 from leto_adapters.reload import ReadSecrets, Reloader
-from leto_adapters.resources import raise_file_limit
+from leto_adapters.resources import HeapTrimmer, raise_file_limit
 from leto_adapters.runtime import Listeners, Runtime, process_use
 from leto_adapters.systemd import SystemdNotifier
 from leto_adapters.version import running_version
@@ -211,7 +211,8 @@ async def _serve(
 
         archiver = Archiver(archive, directory.path, lambda: server.status)
     observer = None if archiver is None else archiver.on_applied
-    server: Server = Server(settings, rng, observer, process_use=process_use, clock=monotonic_us)
+    measure = HeapTrimmer(process_use, monotonic_us).measure
+    server: Server = Server(settings, rng, observer, process_use=measure, clock=monotonic_us)
     server.status.data_directory = str(directory.path.resolve())
     runtime = Runtime(server, directory, listeners, tls)
     signal_handler = SignalHandler(runtime)

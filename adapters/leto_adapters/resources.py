@@ -4,18 +4,24 @@ The memory limit is the physical memory, or less if a container, systemd's `Memo
 `MemoryHigh=`, or `ulimit -v` restricts it.
 """
 
+import ctypes
 import os
 import resource
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Final
+
+from leto.raft.types import Micros
+from leto.server.world import ProcessUsage
 
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _OWN_CGROUPS: Final = Path("/proc/self/cgroup")
 # Above memory.high, the kernel throttles a process so much that a node is as good as dead.
 _V2_LIMIT_FILES: Final = ("memory.max", "memory.high")
 _FILES_ON_MACOS: Final = 10_240  # OPEN_MAX; macOS rejects more despite an unlimited hard limit
+_TRIMMED_SHARE: Final = 0.8  # of the memory limit
+_TRIM_INTERVAL_US: Final = 1_000_000
 
 
 def memory_bytes() -> int:
@@ -60,6 +66,36 @@ def cgroup_limit_files(own_cgroups: Path, cgroups: Path) -> Iterator[Path]:
                     yield from [cgroups / cgroup / name for name in _V2_LIMIT_FILES]
                 elif "memory" in controllers.split(","):
                     yield cgroups / "memory" / cgroup / "memory.limit_in_bytes"
+
+
+class HeapTrimmer:
+    """A measurement of the process that first returns free memory to the system, if it is scarce.
+
+    The C library keeps freed memory for later use, but Python's small objects cannot use it. The
+    node would take it for memory that is lost, and lower its automatic `maxmemory` for good.
+
+    Args:
+        measure: Measures the process.
+        clock: Returns the monotonic time.
+    """
+
+    def __init__(self, measure: Callable[[], ProcessUsage], clock: Callable[[], Micros]) -> None:
+        self._measure = measure
+        self._clock = clock
+        self._next_trim_at: Micros = 0
+
+    def measure(self) -> ProcessUsage:
+        """Return the usage of the process, after trimming its heap if that is due."""
+        usage = self._measure()
+        is_scarce = usage.resident_bytes > _TRIMMED_SHARE * usage.memory_max_bytes > 0
+        if not is_scarce or self._clock() < self._next_trim_at:
+            return usage
+        self._next_trim_at = self._clock() + _TRIM_INTERVAL_US
+        # Trimming frees no address space, so it would not help under a limit on that.
+        if resource.getrlimit(resource.RLIMIT_AS)[0] == resource.RLIM_INFINITY:
+            with suppress(AttributeError):  # only the GNU C library has this function
+                ctypes.CDLL(None).malloc_trim(0)
+        return self._measure()
 
 
 def raise_file_limit() -> None:

@@ -1,12 +1,15 @@
 """How much memory a process may have, by its control groups."""
 
+import platform
 import resource
 import subprocess
 import sys
 
+import attrs
 import pytest
 
-from leto_adapters.resources import cgroup_limit_files, raise_file_limit
+from leto_adapters.resources import HeapTrimmer, cgroup_limit_files, raise_file_limit
+from leto_adapters.runtime import process_use
 
 
 @pytest.mark.parametrize(
@@ -60,3 +63,15 @@ def test_a_limit_of_addresses_leaves_less_for_memory():
     printed = subprocess.check_output([sys.executable, "-c", program])
 
     assert 0 < int(printed) < 1 << 30
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc can trim its heap")
+def test_freed_values_stop_counting_as_resident_when_memory_is_scarce():
+    values = [b"%d" % number * 5_000 for number in range(1_000, 4_000)]  # 60 MB
+    values = values[::50]  # these keep the heap from shrinking by itself
+    limit_bytes = process_use().resident_bytes
+    trimmer = HeapTrimmer(lambda: attrs.evolve(process_use(), memory_max_bytes=limit_bytes), int)
+
+    usage = trimmer.measure()
+
+    assert usage.resident_bytes < limit_bytes - 40_000_000
