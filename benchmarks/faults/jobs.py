@@ -1,8 +1,9 @@
 """The producers and workers for Celery and RQ that `queues` starts.
 
-Usage: `python -m benchmarks.faults.jobs celery worker PORT LOG`. Each prints a line of JSON for
-every job that is added or finished, and for every warning or error. The producer reads the worker's
-log to keep the backlog short.
+Usage: `python -m benchmarks.faults.jobs celery worker PORT LOG [--wait]`. Each prints a line of
+JSON for every job that is added or finished, and for every warning or error. The producer reads the
+worker's log to keep the backlog short. With `--wait`, RQ's client has no socket timeout; Celery
+never has a short one.
 """
 
 import json
@@ -48,7 +49,8 @@ def _celery(port):
 def _rq(port):
     from rq import Queue, SimpleWorker  # noqa: PLC0415
 
-    connection = redis.Redis(HOST, port, db=2)
+    options = {"socket_timeout": None} if "--wait" in sys.argv else {}
+    connection = redis.Redis(HOST, port, db=2, **options)
     queue = Queue(connection=connection)
     return (
         lambda number: queue.enqueue("benchmarks.faults.jobs.do", number),
@@ -74,7 +76,7 @@ def _produce(add, worker_log):
 
 def main():
     """Run a producer or a worker."""
-    application, role, port, worker_log = sys.argv[1:]
+    application, role, port, worker_log = sys.argv[1:5]
     warnings.simplefilter("ignore")  # Celery warns about running as root
     logging.basicConfig(level=logging.WARNING, handlers=[_Errors()])
     add, work = {"celery": _celery, "rq": _rq}[application](int(port))

@@ -1,14 +1,19 @@
-"""Check that job queues run every job while leaders are killed, frozen and replaced.
+"""Check that job queues run every job through failovers, restarts and a slow transaction.
 
 Three nodes run with `-writes forward`. A producer at one follower adds up to four jobs a second,
 and a worker at the other runs them, both with default settings. The leader is killed, frozen or
 replaced, and then made leader again for the next round. The report shows how many jobs never ran,
 and all errors that either program logged. Bull, bee-queue and BullMQ need `npm ci --prefix
 tests/applications`.
+
+With `--fault restarted`, all nodes are stopped and started one after the other, so errors about
+lost connections are expected. With `--fault slow`, another client sends a transaction that takes
+ten seconds, and nodes and clients have the settings that the manual gives for that.
 """
 
 import contextlib
 import json
+import re
 import shutil
 import signal
 import sys
@@ -18,7 +23,8 @@ from pathlib import Path
 
 import attrs
 
-from benchmarks.faults.clients import FAULTS
+from benchmarks.faults.clients import FAULTS as LEADER_FAULTS
+from benchmarks.support.client import Client
 from benchmarks.support.cluster import READY_WITHIN_S, scratch_directory, three_nodes
 from benchmarks.support.processes import Failure, Program, wait_until
 from benchmarks.support.report import parser, run, table
@@ -30,6 +36,34 @@ HERE = Path(__file__).parent
 NODE_MODULES = HERE.parents[1] / "tests" / "applications" / "node_modules"
 PYTHON = ("celery", "rq")
 NODE = ("bull", "bee-queue", "bullmq")
+SLOW_S = 10.0
+LIST_LENGTH = 100_000
+CONNECTION_ERRORS = re.compile("connect|ECONN|EPIPE|loading|Retry|Traceback|^\\s", re.IGNORECASE)
+
+
+def restart_all(cluster):
+    """Stop and start each node in turn."""
+    for node in cluster.nodes:
+        node.program.stop()
+        node.program.start()
+        cluster.wait_ready()
+        time.sleep(CALM_S)
+
+
+def run_slow_transaction(cluster):
+    """Keep all nodes busy for about `SLOW_S` with one transaction."""
+    scan = ("LREM", "long list", 0, "x" * 36)
+    with Client(cluster.leader.port, timeout_s=WITHIN_S) as client:
+        client.call("DEL", "long list")
+        for start in range(0, LIST_LENGTH, 2_000):
+            client.call("RPUSH", "long list", *[f"{n:036}" for n in range(start, start + 2_000)])
+        started_s = time.monotonic()
+        client.call_many([scan] * 50)
+        count = int(SLOW_S * 50 / (time.monotonic() - started_s))
+        client.call_many([("MULTI",), *[scan] * count, ("EXEC",)])
+
+
+FAULTS = {**LEADER_FAULTS, "restarted": restart_all, "slow": run_slow_transaction}
 
 
 @attrs.frozen(kw_only=True)
@@ -52,12 +86,13 @@ class Report:
 
     @property
     def violations(self):
-        """The lost jobs and the logged errors."""
+        """The lost jobs, and the logged errors apart from connections that a restart has closed."""
         lost = [f"{name}: {one.lost} jobs are lost" for name, one in self.work.items() if one.lost]
         errors = [
             f"{name}: {count} x {text}"
             for name, one in self.work.items()
             for text, count in one.errors.items()
+            if not (self.fault == "restarted" and CONNECTION_ERRORS.search(text))
         ]
         return lost + errors
 
@@ -70,8 +105,11 @@ class Report:
         return table((f"{self.fault} {self.times} times", "added", "lost", "twice", "errors"), rows)
 
 
-def command(application, role, port, worker_log):
-    """Return the command line of an application's producer or worker."""
+def command(application, role, port, worker_log, *, waits):
+    """Return the command line of an application's producer or worker.
+
+    With `waits`, it has no socket timeout. The libraries for Node.js have none by default.
+    """
     if application in PYTHON:
         return [
             sys.executable,
@@ -81,6 +119,7 @@ def command(application, role, port, worker_log):
             role,
             str(port),
             str(worker_log),
+            *["--wait"] * waits,
         ]
     node = shutil.which("node")
     if node is None or not (NODE_MODULES / application).is_dir():
@@ -98,9 +137,11 @@ def command(application, role, port, worker_log):
 
 def measure(parent, applications, *, fault, times):
     """Run the applications while the fault is injected `times` times."""
+    waits = fault == "slow"
+    flags = ["-writes", "forward", *["-overload-policy", "wait"] * waits]
     with (
         scratch_directory(parent) as scratch,
-        three_nodes(scratch, "-writes", "forward") as cluster,
+        three_nodes(scratch, *flags) as cluster,
         contextlib.ExitStack() as programs,
     ):
         victim = cluster.leader
@@ -110,7 +151,7 @@ def measure(parent, applications, *, fault, times):
             halves[name] = producer, worker = [
                 Program(
                     name=f"{name} {role}",
-                    command=command(name, role, port, scratch / f"{name}.worker"),
+                    command=command(name, role, port, scratch / f"{name}.worker", waits=waits),
                     log=scratch / f"{name}.{role}",
                 )
                 for role, port in (("producer", at), ("worker", to))

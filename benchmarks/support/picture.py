@@ -1,4 +1,4 @@
-"""SVG bar charts for the manual."""
+"""SVG charts for the manual."""
 
 from collections.abc import Mapping, Sequence
 from html import escape
@@ -6,7 +6,8 @@ from html import escape
 import attrs
 
 _WIDTH, _LABELS, _LINE = 720, 170, 18
-_COLOURS = ("#3b6ea5", "#d98032", "#6a9a58")
+_COLOURS = ("#3b6ea5", "#d98032", "#6a9a58", "#8e5ea2", "#333333")
+_CHART_HEIGHT, _CHART_SHARE_MAX = 150, 1.25
 
 
 @attrs.frozen
@@ -34,10 +35,49 @@ def picture(title: str, groups: Mapping[str, Sequence[Bar]]) -> str:
             lines.append(_text(_LABELS + length + 5, y + 12, f"{bar.share:.2f}"))
             y += _LINE
         y += _LINE // 2
-    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {y}"'
+    return _document(lines, y)
+
+
+def curves(
+    title: str, labels: Sequence[str], charts: Mapping[str, Mapping[str, Sequence[float]]]
+) -> str:
+    """Return line charts side by side. Each series of a chart has one share for each label."""
+    names = list(dict.fromkeys(name for series in charts.values() for name in series))
+    colours = {name: _COLOURS[place % len(_COLOURS)] for place, name in enumerate(names)}
+    lines = [_text(0, 16, title, "bold")]
+    for place, name in enumerate(names):
+        lines += [_bar(place * 140, 28, 10, colours[name]), _text(place * 140 + 16, 39, name)]
+    width, bottom = _WIDTH / len(charts), 4 * _LINE + _CHART_HEIGHT
+
+    def height_of(share: float) -> float:
+        return bottom - _CHART_HEIGHT * min(share, _CHART_SHARE_MAX) / _CHART_SHARE_MAX
+
+    for place, (heading, series) in enumerate(charts.items()):
+        left = place * width + 30
+        xs = [left + index * (width - 70) / (len(labels) - 1) for index in range(len(labels))]
+        lines.append(_text(left, 4 * _LINE - 4, heading, "bold"))
+        lines += [_text(x - 8, bottom + _LINE, label) for x, label in zip(xs, labels, strict=True)]
+        for share in (0, 0.5, 1):
+            y = height_of(share)
+            lines += [
+                _text(left - 26, y + 4, f"{share:.1f}"),
+                _line([(left, y), (xs[-1], y)], "#ddd"),
+            ]
+        for name, shares in series.items():
+            lines.append(_line(list(zip(xs, map(height_of, shares), strict=True)), colours[name]))
+    return _document(lines, bottom + 2 * _LINE)
+
+
+def _document(lines: Sequence[str], height: float) -> str:
+    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {height}"'
     style = 'font-family="sans-serif" font-size="12" fill="#333"'
-    background = f'<rect width="{_WIDTH}" height="{y}" fill="#fff"/>'
+    background = f'<rect width="{_WIDTH}" height="{height}" fill="#fff"/>'
     return "\n".join([f"{head} {style}>", background, *lines, "</svg>", ""])
+
+
+def _line(points: Sequence[tuple[float, float]], colour: str) -> str:
+    coordinates = " ".join(f"{x:.0f},{y:.1f}" for x, y in points)
+    return f'<polyline points="{coordinates}" fill="none" stroke="{colour}" stroke-width="2"/>'
 
 
 def _text(x: float, y: float, text: str, weight: str = "normal") -> str:

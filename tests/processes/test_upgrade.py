@@ -26,6 +26,7 @@ FIRST = "86aae7d1e6f8c062b10674922ae689b53683361c"
 SECOND = "3536cb0be3e425efbce679fb3da05e395654217f"
 THIRD = "3a5db37dec870ed359c67581ff12c24ca49928fa"
 FOURTH = "a3ce46c8c06afecb2c2d43194bb43480ea635998"
+FIFTH = "e37cc53efdd9a807a4808649fa57686638c8e785"
 PASSING = (  # what a client of a node that is restarted hears with every release
     "Connection",
     "Error while reading",
@@ -311,6 +312,7 @@ def test_the_state_of_a_half_upgraded_cluster_is_found_at_any_address(
         (THIRD, FORWARD, "RPUSH", ()),
         # Its followers reject a forwarded script if the leader changes before it is logged.
         (FOURTH, FORWARD, "RPUSH", ("the leader was lost while it had this script",)),
+        (FIFTH, FORWARD, "RPUSH", ("the leader was lost while it had this script",)),
     ],
 )
 def test_an_upgrade_loses_nothing_and_does_nothing_twice(

@@ -1,0 +1,300 @@
+"""Measure what three nodes and a redis-server achieve when they are offered more than they can do.
+
+First, 50 clients that wait for their replies measure the capacity. Then the clients send 0.5, 1, 2
+and 10 times that rate, whether they get replies or not. The cheap command is SET, and the expensive
+one is an LREM that scans 100,000 elements. The report gives the rate of successes as a share of the
+capacity, leaving out the first fifth of each run.
+
+At ten times the capacity, Leto must succeed at 0.8 of it, without an election and with bounded
+memory. With `overload-policy wait` there must be no error, and otherwise fewer than 1 % UNKNOWN.
+"""
+
+import contextlib
+import selectors
+import socket
+import struct
+import sys
+import time
+from collections.abc import Sequence
+from itertools import product
+from pathlib import Path
+from typing import Final
+
+import attrs
+
+from benchmarks.support.client import HOST, Client
+from benchmarks.support.cluster import (
+    READY_WITHIN_S,
+    Cluster,
+    redis_server,
+    scratch_directory,
+    three_nodes,
+)
+from benchmarks.support.picture import curves
+from benchmarks.support.processes import Failure, Program, wait_until
+from benchmarks.support.report import REDIS, markdown_table, mebibytes, parser, run
+from leto.resp import encode_request
+
+LOADS: Final = (0.5, 1, 2, 10)  # as multiples of the capacity
+PLACES: Final = ("leader", "followers")
+POLICIES: Final = ("reject", "wait")
+# Each command, with the pipeline depth at which the capacity is measured.
+COMMANDS: Final = {
+    "SET": (encode_request([b"SET", b"key", b"v" * 100]), 100),
+    "LREM": (encode_request([b"LREM", b"list", b"0", b"x" * 36]), 2),
+}
+
+_CLIENT_COUNT: Final = 50
+_LIST_LENGTH: Final = 100_000
+_WARM_UP_SHARE: Final = 0.2
+_TICK_S: Final = 0.005
+_REQUESTS_PER_SEND_MAX: Final = 500
+_SUCCESS_SHARE_MIN: Final = 0.8
+_UNKNOWN_SHARE_MAX: Final = 0.01
+_GROWTH_BYTES_MAX: Final = 256 << 20
+
+
+@attrs.define
+class Tally:
+    """The replies of one run."""
+
+    reply_count: int = 0
+    error_count: int = 0
+    unknown_count: int = 0
+    successes_per_s: float = 0.0
+
+
+@attrs.frozen(kw_only=True)
+class Curve:
+    """The runs of one command on one system, one for each of `LOADS`."""
+
+    command: str
+    system: str
+    capacity_per_s: float
+    tallies: Sequence[Tally]
+    growth_bytes: int  # of the largest process, at the end of the highest load
+    election_count: int = 0
+    recovery_s: float = 0.0  # from the end of the highest load until a write succeeds
+
+    @property
+    def shares(self) -> list[float]:
+        """The rate of successes of each run, as a share of the capacity."""
+        return [tally.successes_per_s / self.capacity_per_s for tally in self.tallies]
+
+    def violations(self) -> list[str]:
+        """Return the promises of the module's docstring that Leto has not kept."""
+        unknown_share = max(each.unknown_count / max(1, each.reply_count) for each in self.tallies)
+        error_count = sum(tally.error_count for tally in self.tallies)
+        checks = {
+            f"{self.shares[-1]:.2f} of the capacity": self.shares[-1] < _SUCCESS_SHARE_MIN,
+            f"{self.election_count} elections": self.election_count > 0,
+            f"{mebibytes(self.growth_bytes)} more memory": self.growth_bytes > _GROWTH_BYTES_MAX,
+            f"{unknown_share:.1%} UNKNOWN": unknown_share >= _UNKNOWN_SHARE_MAX,
+            f"{error_count} errors": error_count > 0 and self.system.endswith("wait"),
+        }
+        return [f"{self.command}, {self.system}: {text}" for text, is_so in checks.items() if is_so]
+
+    def row(self) -> list[str]:
+        """Format the curve for the table."""
+        last = self.tallies[-1]
+        return [
+            f"{self.command}, {self.system}",
+            f"{self.capacity_per_s:,.0f}",
+            *[f"{share:.2f}" for share in self.shares],
+            f"{last.error_count / max(1, last.reply_count):.1%}",
+            f"{last.unknown_count / max(1, last.reply_count):.1%}",
+            mebibytes(self.growth_bytes),
+            f"{self.recovery_s:.1f} s",
+        ]
+
+
+@attrs.frozen
+class Overload:
+    """All curves."""
+
+    curves: Sequence[Curve]
+
+    @property
+    def violations(self) -> Sequence[str]:
+        """The promises that Leto has not kept."""
+        return [text for each in self.curves if each.system != REDIS for text in each.violations()]
+
+    def lines(self) -> Sequence[str]:
+        """Format a Markdown table. The last four columns are for the highest load."""
+        loads = [f"{load}x" for load in LOADS]
+        header = ["", "capacity per s", *loads, "errors", "UNKNOWN", "more memory", "recovery"]
+        return markdown_table(header, [curve.row() for curve in self.curves])
+
+    def picture(self) -> str:
+        """Draw the curves as SVG, with one chart for each command."""
+        charts: dict[str, dict[str, Sequence[float]]] = {}
+        for curve in self.curves:
+            charts.setdefault(curve.command, {})[curve.system] = curve.shares
+        title = "Successes as a share of the capacity, by the offered load"
+        return curves(title, [f"{load}x" for load in LOADS], charts)
+
+
+class _Connection:
+    """A non-blocking connection that repeats one request, whose reply is a single line."""
+
+    def __init__(self, port: int, request: bytes) -> None:
+        self.socket = socket.create_connection((HOST, port))
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # Closing resets the connection, so that the server does not work through the backlog.
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.socket.setblocking(False)  # noqa: FBT003 - the standard library's signature
+        self.sent_count = self.reply_count = 0
+        self._request = request
+        self._unsent = self._partial_line = b""
+
+    def send_up_to(self, total_count: int) -> None:
+        """Send requests until `total_count` have been sent, as far as the socket takes them."""
+        if not self._unsent:
+            count = max(0, min(total_count - self.sent_count, _REQUESTS_PER_SEND_MAX))
+            self._unsent, self.sent_count = self._request * count, self.sent_count + count
+        with contextlib.suppress(BlockingIOError):
+            if self._unsent:
+                self._unsent = self._unsent[self.socket.send(self._unsent) :]
+
+    def receive(self, tally: Tally) -> None:
+        """Count the replies that have arrived."""
+        data = self.socket.recv(1 << 18)
+        if not data:
+            raise Failure("the server has closed a connection")
+        lines, newline, self._partial_line = (self._partial_line + data).rpartition(b"\n")
+        count, lines = lines.count(b"\n") + len(newline), b"\n" + lines
+        self.reply_count += count
+        tally.reply_count += count
+        tally.error_count += lines.count(b"\n-")
+        tally.unknown_count += lines.count(b"\n-UNKNOWN")
+
+
+def _offer(
+    ports: Sequence[int],
+    command: str,
+    rate_per_s: float | None,
+    seconds: float,
+    programs: Sequence[Program],
+) -> tuple[Tally, int]:
+    """Send a command at a rate, or as fast as replies come; also return the largest process."""
+    request, depth = COMMANDS[command]
+    with contextlib.ExitStack() as stack:
+        selector, tally = stack.enter_context(selectors.DefaultSelector()), Tally()
+        connections = [_Connection(ports[n % len(ports)], request) for n in range(_CLIENT_COUNT)]
+        for connection in connections:
+            selector.register(
+                stack.enter_context(connection.socket), selectors.EVENT_READ, connection
+            )
+        started_s, warm_s, warm_successes = time.monotonic(), 0.0, 0
+        while (elapsed_s := time.monotonic() - started_s) < seconds:
+            if elapsed_s < _WARM_UP_SHARE * seconds:
+                warm_s, warm_successes = elapsed_s, tally.reply_count - tally.error_count
+            for number, connection in enumerate(connections):
+                connection.send_up_to(
+                    connection.reply_count + depth
+                    if rate_per_s is None
+                    else int((rate_per_s * elapsed_s + number) / _CLIENT_COUNT)
+                )
+            for key, _ in selector.select(_TICK_S):
+                key.data.receive(tally)
+            if rate_per_s is not None:
+                time.sleep(_TICK_S)  # leave the processor to the server
+        successes = tally.reply_count - tally.error_count - warm_successes
+        tally.successes_per_s = successes / (elapsed_s - warm_s)
+        return tally, max(program.memory_bytes() for program in programs)
+
+
+def _wait_until_idle(ports: Sequence[int]) -> float:
+    """Wait until a write succeeds at each port, and return the seconds that this took."""
+
+    def accepts_writes(port: int) -> bool:
+        with socket.create_connection((HOST, port), 10 * READY_WITHIN_S) as connection:
+            connection.sendall(encode_request([b"SET", b"idle", b"1"]))
+            return connection.recv(100) == b"+OK\r\n"
+
+    started_s = time.monotonic()
+    wait_until("a write", lambda: all(map(accepts_writes, ports)), timeout_s=READY_WITHIN_S)
+    return time.monotonic() - started_s
+
+
+def _measure_curve(
+    command: str, system: str, ports: Sequence[int], programs: Sequence[Program], seconds: float
+) -> Curve:
+    with Client(ports[0]) as client:
+        for start in range(0, _LIST_LENGTH if command == "LREM" else 0, 2_000):
+            client.call("RPUSH", "list", *[f"{n:036}" for n in range(start, start + 2_000)])
+    idle_bytes = max(program.memory_bytes() for program in programs)
+    capacity, memory_bytes = _offer(ports, command, None, seconds, programs)
+    tallies: list[Tally] = []
+    for load in LOADS:
+        _wait_until_idle(ports)
+        rate_per_s = load * capacity.successes_per_s
+        tally, memory_bytes = _offer(ports, command, rate_per_s, seconds, programs)
+        tallies.append(tally)
+    return Curve(
+        command=command,
+        system=system,
+        capacity_per_s=capacity.successes_per_s,
+        tallies=tallies,
+        growth_bytes=memory_bytes - idle_bytes,
+        recovery_s=_wait_until_idle(ports),
+    )
+
+
+def _measure_leto(cluster: Cluster, command: str, place: str, policy: str, seconds: float) -> Curve:
+    leader = cluster.leader
+    term = leader.term
+    ports = [node.port for node in cluster.nodes if (node is leader) == (place == "leader")]
+    programs = [node.program for node in cluster.nodes]
+    curve = _measure_curve(command, f"{place}, {policy}", ports, programs, seconds)
+    return attrs.evolve(curve, election_count=max(cluster.terms.values()) - term)
+
+
+def measure(
+    parent: Path | None,
+    commands: Sequence[str],
+    setups: Sequence[tuple[str, str]],
+    seconds: float,
+    leto: Path | None = None,
+) -> Overload:
+    """Measure each command on a new cluster for each place and policy, and on a redis-server."""
+    found: list[Curve] = []
+    for command in commands:
+        for place, policy in setups:
+            flags = ["-writes", "forward", *["-overload-policy", policy] * (policy != "reject")]
+            with (
+                scratch_directory(parent) as scratch,
+                three_nodes(scratch, *flags, leto=leto) as cluster,
+            ):
+                found.append(_measure_leto(cluster, command, place, policy, seconds))
+        with scratch_directory(parent) as scratch, redis_server(scratch) as redis:
+            found.append(_measure_curve(command, REDIS, [redis.port], [redis.program], seconds))
+    return Overload(found)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Parse the flags and measure."""
+    flags = parser(__doc__)
+    flags.add_argument("--seconds", type=float, default=15.0, help="of each run (default: 15)")
+    flags.add_argument("--command", choices=COMMANDS, help="measure only this command")
+    flags.add_argument("--at", choices=PLACES, help="send only to these nodes")
+    flags.add_argument("--policy", choices=POLICIES, help="measure only this overload policy")
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
+    flags.add_argument("--svg", type=Path, metavar="PATH", help="draw the curves into this file")
+    given = flags.parse_args(arguments)
+    commands = [given.command] if given.command else list(COMMANDS)
+    setups = list(
+        product([given.at] if given.at else PLACES, [given.policy] if given.policy else POLICIES)
+    )
+
+    def measure_and_draw() -> Overload:
+        result = measure(given.directory, commands, setups, given.seconds, given.leto)
+        if given.svg is not None:
+            given.svg.write_text(result.picture())
+        return result
+
+    return run(measure_and_draw, as_json=given.json, within_s=int(1_800 + 100 * given.seconds))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
