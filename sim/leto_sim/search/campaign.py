@@ -12,6 +12,7 @@ from collections.abc import Callable
 from concurrent import futures
 from itertools import islice, pairwise
 from pathlib import Path
+from threading import Lock
 from typing import Final
 
 import attrs
@@ -30,6 +31,8 @@ _SIZES_BEFORE_SPLIT: Final = (1, 2, 3, 3)  # smaller, because more nodes join be
 _SUBMITTED_PER_JOB: Final = 3  # keeps seeds queued, so that no worker is idle
 _POLL_INTERVAL_SECONDS: Final = 0.2  # how often to check whether the campaign should stop
 _WORKER_LOSSES_MAX: Final = 3  # after this many lost workers, the seed itself is blamed
+# A walk replaces constants in the whole process, and a Dask worker runs tasks in several threads.
+_ONE_RUN_AT_A_TIME: Final = Lock()
 
 
 @attrs.frozen(kw_only=True)
@@ -128,7 +131,8 @@ class CampaignTotals:
 def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
     """Run one seed, usually in a worker process. An exception is returned as a failure."""
     started = time.thread_time()
-    outcome = _run_seed_catching_errors(campaign, seed)
+    with _ONE_RUN_AT_A_TIME:
+        outcome = _run_seed_catching_errors(campaign, seed)
     return attrs.evolve(outcome, cpu_seconds=time.thread_time() - started)
 
 

@@ -208,3 +208,22 @@ def test_a_worker_outlives_no_parent_however_that_ends(tmp_path):
         assert "" == parent.stdout.read()  # which ends when no process has it open any more
     status = Path(f"/proc/{worker}/stat")  # an orphan may stay as a zombie
     assert not status.exists() or status.read_text().rpartition(")")[2].split()[0] in "ZX"
+
+
+@pytest.mark.plain
+def test_walks_in_threads_of_one_process_do_not_disturb_each_other():
+    walks = Campaign(level="wal-walk", first_seed=1, last_seed=20)
+
+    def digests(threads):
+        found = {}
+        with ThreadPoolExecutor(threads) as executor:
+            run_campaign(
+                walks,
+                executor,
+                CampaignTotals(),
+                jobs=threads,
+                on_outcome=lambda outcome: found.update({outcome.seed: outcome.result.digest}),
+            )
+        return found
+
+    assert digests(1) == digests(4)
