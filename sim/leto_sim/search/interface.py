@@ -14,7 +14,7 @@ import attrs
 
 from leto_sim.world.result import PropertyViolated, SimulationFailed
 
-CaseT = TypeVar("CaseT", bound=Hashable)
+CaseT = TypeVar("CaseT")
 RunT = TypeVar("RunT")
 
 

@@ -43,8 +43,7 @@ def write_report(
             if path is not None:
                 page = test.draw(recorded, next(iter(commands.values()), ""))
                 page_path = write_artifact(path.with_name(f"{path.name}.html"), page)
-    summary = shrunk.summary if shrunk.attempts or not shrunk.is_done else ""
-    footer = format_commands(**commands, view=page_path, shrunk=summary)
+    footer = format_commands(**commands, view=page_path, shrunk=shrunk.summary)
     return Report("\n".join([*test.explain(shown), *footer, *warning]), shown)
 
 

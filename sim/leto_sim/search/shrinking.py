@@ -47,6 +47,8 @@ class Shrunk(Generic[CaseT, RunT]):
     @property
     def summary(self) -> str:
         """One line with the number of attempts, the reductions, and why the search ended."""
+        if self.is_done and not self.attempts:
+            return "0 attempts: it is already as small as it can be"
         parts = [
             f"{before:,} to {after:,} {unit}" for unit, (before, after) in self.reductions.items()
         ]
@@ -73,14 +75,14 @@ def shrink(
     search without losing its result: see `Shrunk.ended_by`.
     """
     deadline_s, signature = time.monotonic() + budget.time_s, failed.signature
-    smallest, tried, attempts = failed, {failed.case}, 0
+    smallest, tried, attempts = failed, [failed.case], 0  # a case need not be hashable
     is_done, ended_by = False, None
     try:
         candidates = iter(test.simpler_cases(failed))
         while (case := next((case for case in candidates if case not in tried), None)) is not None:
             if attempts >= budget.attempts_max or time.monotonic() >= deadline_s:
                 break
-            tried.add(case)
+            tried.append(case)
             attempts += 1
             outcome = test.run(case)
             if outcome.signature == signature and test.is_acceptable(outcome, failed):
