@@ -98,7 +98,7 @@ class Injector:
             UnsupportedFault: Hosts cannot have this fault.
         """
         match fault:
-            case faults.Crash() | faults.CutPower() | faults.CutPowerWhileSaving():
+            case faults.Kill() | faults.CutPower() | faults.CutPowerWhileSaving():
                 self._inject_crash(fault, self._victim_of(fault), rng, on_hit)
                 return
             case faults.Pause():
@@ -130,10 +130,10 @@ class Injector:
         """Kill a process or cut the power: now, during the next sync, or at a crash point."""
 
         def crash() -> None:
-            if host.is_running or not isinstance(fault, faults.Crash):
+            if host.is_running or not isinstance(fault, faults.Kill):
                 on_hit()
             self.schedule(fault.down_us, host.restart)
-            if isinstance(fault, faults.Crash):
+            if isinstance(fault, faults.Kill):
                 host.kill()
             else:
                 host.cut_power(seed=loss_seed)

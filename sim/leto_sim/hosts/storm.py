@@ -100,7 +100,7 @@ def _disk_fault(name: str, cls: Callable[[int, Micros], faults.AnyFault]) -> _Ki
 
 
 _KINDS: Final = (
-    _crash("kill", faults.Crash),
+    _crash("kill", faults.Kill),
     _crash("power", faults.CutPower),
     _crash("power_in_sync", faults.CutPowerWhileSaving, needs_disk=True),
     _Kind(

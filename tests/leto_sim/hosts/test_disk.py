@@ -5,7 +5,9 @@ import errno
 import fcntl
 import os
 import random
+import shutil
 import sqlite3
+import tempfile
 import time
 from pathlib import Path
 
@@ -211,3 +213,118 @@ def test_a_slow_disk_delays_each_sync():
         return [time.sleep(1.5) or w.hosts[0].is_running for _ in range(2)]
 
     assert [True, False] == HostWorld(1).run(test)
+
+
+def after_power_cuts(program):
+    def test(w):
+        state = w.hosts[0].directory / "state"
+        state.write_text("old")
+        w.hosts[0].run(program)
+        w.hosts[0].cut_power()
+        return state.read_text() if state.exists() else None
+
+    return {HostWorld(1, seed=seed).run(test) for seed in SEEDS}
+
+
+def test_a_rewritten_file_can_be_empty_after_a_power_loss():
+    assert {"old", "", "new"} <= after_power_cuts(lambda: Path("state").write_text("new"))
+
+
+def write_and_sync(path):
+    with Path(path).open("wb", buffering=0) as file:
+        file.write(b"new")
+        os.fsync(file)
+
+
+def test_a_name_that_is_removed_and_created_again_can_be_missing_after_a_power_loss():
+    def main():
+        write_and_sync("next")
+        Path("state").unlink()
+        Path("next").rename("state")
+
+    assert {"old", None, "new"} == after_power_cuts(main)
+
+
+def test_a_synced_temporary_file_keeps_its_data_when_it_is_moved_to_the_disk():
+    def main():
+        path = Path(tempfile.mkdtemp(), "next")
+        write_and_sync(path)
+        path.replace("state")
+        sync_directory()
+
+    assert {"new"} == after_power_cuts(main)
+
+
+@pytest.mark.parametrize("writes_again, outcomes", [(False, {True, False}), (True, {True})])
+def test_a_sync_after_a_failed_one_may_not_save_the_data(writes_again, outcomes):
+    def main():
+        with Path("log").open("wb", buffering=0) as log:
+            sync_directory()
+            log.write(b"record")
+            time.sleep(1)
+            with contextlib.suppress(OSError):
+                os.fsync(log)
+            time.sleep(1)
+            if writes_again:
+                os.pwrite(log.fileno(), b"record", 0)
+            os.fsync(log)
+            time.sleep(100)
+
+    def test(w):
+        host = w.hosts[0]
+        host.start(main)
+        for pause_s, fault in ((0.5, host.fail_disk), (1, host.repair_disk), (1, host.cut_power)):
+            time.sleep(pause_s)
+            fault()
+        return (host.directory / "log").read_bytes() == b"record"
+
+    assert outcomes == {HostWorld(1, seed=seed).run(test) for seed in SEEDS}
+
+
+def test_a_full_disk_can_take_a_part_of_one_write():
+    def main():
+        descriptor = os.open("log", os.O_WRONLY | os.O_CREAT)
+        written = os.write(descriptor, bytes(100))
+        with pytest.raises(OSError, match="No space"):
+            os.write(descriptor, bytes(100))
+        return 0 < written == Path("log").stat().st_size < 100
+
+    def test(w):
+        w.hosts[0].fill_disk(short_write=True)
+        w.hosts[0].start(main)
+        time.sleep(0.5)
+        return w.hosts[0].result
+
+    assert HostWorld(1).run(test)
+
+
+def test_a_copy_to_a_full_disk_fails():
+    def test(w):
+        (w.hosts[0].directory / "data").write_bytes(bytes(100_000))
+        w.hosts[0].fill_disk()
+        w.hosts[0].start(shutil.copyfile, "data", "backup")
+        time.sleep(0.5)
+        return w.hosts[0].error.errno
+
+    assert errno.ENOSPC == HostWorld(1).run(test)
+
+
+def test_file_times_follow_the_clock_of_the_host_and_survive_a_kill():
+    def write():
+        Path("touched").touch()
+        time.sleep(10)
+        Path("written").write_text("a")
+        time.sleep(100)
+
+    def ages():
+        times = [Path(name).stat().st_mtime for name in ("config", "touched", "written")]
+        return [round(time.time() - then) for then in (*times, Path("written").stat().st_ctime)]
+
+    def test(w):
+        (w.hosts[0].directory / "config").write_text("a")
+        w.hosts[0].start(write)
+        time.sleep(60)
+        w.hosts[0].kill()
+        return w.hosts[0].run(ages)
+
+    assert [60, 60, 50, 50] == HostWorld(1).run(test)

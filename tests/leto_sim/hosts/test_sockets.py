@@ -1,10 +1,15 @@
 """TCP and UDP between simulated hosts."""
 
 import asyncio
+import ctypes.util
 import errno
+import os
 import select
+import signal
 import socket
 import ssl
+import struct
+import threading
 import time
 
 import pytest
@@ -146,14 +151,15 @@ def test_datagrams_are_lost_and_duplicated_on_request():
     assert received != sorted(received)
 
 
-def test_tls_runs_and_its_random_bytes_stay_out_of_the_digest():
-    def context(protocol):
-        anonymous = ssl.SSLContext(protocol)
-        anonymous.check_hostname, anonymous.verify_mode = False, ssl.CERT_NONE
-        anonymous.maximum_version = ssl.TLSVersion.TLSv1_2
-        anonymous.set_ciphers("AECDH:@SECLEVEL=0")
-        return anonymous
+def context(protocol):
+    anonymous = ssl.SSLContext(protocol)
+    anonymous.check_hostname, anonymous.verify_mode = False, ssl.CERT_NONE
+    anonymous.maximum_version = ssl.TLSVersion.TLSv1_2
+    anonymous.set_ciphers("AECDH:@SECLEVEL=0")
+    return anonymous
 
+
+def test_tls_runs_and_its_random_bytes_stay_out_of_the_digest():
     async def main():
         tls = context(ssl.PROTOCOL_TLS_SERVER)
         server = await asyncio.start_server(lambda _, out: out.write(b"hi\n"), port=PORT, ssl=tls)
@@ -167,3 +173,160 @@ def test_tls_runs_and_its_random_bytes_stay_out_of_the_digest():
 
     assert b"hi\n" == first[0]
     assert first == again
+
+
+def test_blocking_tls_carries_more_than_the_buffers_hold():
+    def main():
+        tls = context(ssl.PROTOCOL_TLS_SERVER)
+        with tls.wrap_socket(socket.create_server(("", PORT)), server_side=True) as listener:
+            connection, _ = listener.accept()
+            connection.sendall(connection.makefile("rb").readline().upper())
+            connection.unwrap().sendall(b"plain")
+
+    def test(_):
+        client = context(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(
+            socket.create_connection(("n1", PORT), 5)
+        )
+        client.sendall(b"a" * 1_000_000 + b"\n")
+        select.select([client], [], [])
+        return (
+            client.version(),
+            client.makefile("rb").readline(),
+            client.unwrap().recv(5, socket.MSG_WAITALL),
+        )
+
+    version, line, plain = with_server(test, main)
+
+    assert ("TLSv1.2", b"A" * 1_000_000 + b"\n") == (version, line)
+    assert b"plain".startswith(plain or b"?")
+
+
+def stay_silent():
+    with socket.create_server(("", PORT)):
+        time.sleep(10_000)
+
+
+@pytest.mark.parametrize("restarts, error", [(False, TimeoutError), (True, ConnectionResetError)])
+def test_keepalive_detects_a_dead_peer_but_spares_a_silent_one(restarts, error):
+    def test(w):
+        connection = socket.create_connection(("n1", PORT))
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT):
+            connection.setsockopt(socket.IPPROTO_TCP, option, 2)
+        assert not select.select([connection], [], [], 60)[0]
+        w.hosts[0].cut_power()
+        if restarts:
+            w.hosts[0].start()
+        with pytest.raises(error):
+            connection.recv(1)
+
+    with_server(test, stay_silent)
+
+
+def test_a_user_timeout_gives_up_data_that_is_not_acknowledged():
+    def test(w):
+        connection = socket.create_connection(("n1", PORT))
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000)
+        connection.send(b"arrives")
+        assert not select.select([connection], [], [], 5)[0]
+        w.hosts[0].cut_power()
+        connection.send(b"does not")
+        with pytest.raises(TimeoutError):
+            connection.recv(1)
+
+    with_server(test, stay_silent)
+
+
+def test_the_receive_timeout_option_ends_a_blocking_call():
+    def test(_):
+        connection = socket.create_connection(("n1", PORT))
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 1, 0))
+        with pytest.raises(BlockingIOError):
+            connection.recv(1)
+
+    with_server(test, stay_silent)
+
+
+def test_only_a_socket_with_a_timeout_sends_a_part():
+    def test(_):
+        partial, whole = (socket.create_connection(("n1", PORT), wait) for wait in (5, None))
+        return partial.send(bytes(1_000_000)), whole.send(bytes(1_000_000))
+
+    def main():
+        listener = socket.create_server(("", PORT))
+        _unread = listener.accept()
+        listener.accept()[0].makefile("rb").read()
+
+    partial, whole = with_server(test, main)
+
+    assert 0 < partial < whole == 1_000_000
+
+
+def test_the_peer_sees_a_bound_source_port():
+    def test(_):
+        listener = socket.create_server(("", PORT))
+        _client = socket.create_connection(("test", PORT), source_address=("", 1234))
+        return listener.accept()[1][1]
+
+    assert 1234 == HostWorld(1).run(test)
+
+
+def test_the_file_of_a_unix_socket_outlives_a_kill():
+    async def main():
+        server = await asyncio.start_unix_server(lambda _, out: out.write(b"hi\n"), "socket")
+        await server.serve_forever()
+
+    def test(w):
+        path = str(w.hosts[0].directory / "socket")
+        w.hosts[0].kill()
+        assert errno.ECONNREFUSED == socket.socket(socket.AF_UNIX).connect_ex(path)
+        w.hosts[0].start()
+        time.sleep(1)
+        client = socket.socket(socket.AF_UNIX)
+        client.connect(path)
+        return client.recv(10)
+
+    assert b"hi\n" == with_server(test, main)
+
+
+def run_on_a_host(main):
+    return HostWorld(1).run(lambda w: w.hosts[0].run(main))
+
+
+def test_a_pipe_blocks_its_reader_and_its_writer_in_simulated_time():
+    def main():
+        reader, writer = map(os.fdopen, os.pipe(), ("rb", "wb"))
+        threading.Timer(5, lambda: (writer.write(bytes(500_000)), writer.close())).start()
+        return select.select([reader], [], [], 1)[0], len(reader.read())
+
+    assert ([], 500_000) == run_on_a_host(main)
+
+
+def test_edge_triggered_epoll_reports_each_arrival_once():
+    def main():
+        (reader, writer), epoll = socket.socketpair(), select.epoll()
+        epoll.register(reader, select.EPOLLIN | select.EPOLLET)
+        for delay_s in (1, 5):
+            threading.Timer(delay_s, writer.send, [b"a"]).start()
+        return [len(epoll.poll(timeout_s)) for timeout_s in (2, 2, None)]
+
+    assert [1, 0, 1] == run_on_a_host(main)
+
+
+def test_an_alarm_interrupts_a_blocking_call():
+    def main():
+        signal.signal(signal.SIGALRM, lambda *_: 1 / 0)
+        signal.alarm(100)
+        remaining_s, began = signal.alarm(3), time.monotonic()
+        with pytest.raises(ZeroDivisionError):
+            socket.create_server(("", PORT)).accept()
+        return remaining_s, round(time.monotonic() - began)
+
+    assert (100, 3) == run_on_a_host(main)
+
+
+def test_a_program_can_look_up_a_library_and_its_own_process():
+    def main():
+        return ctypes.util.find_library("c"), os.path.exists(f"/proc/{os.getpid()}/stat")  # noqa: PTH110
+
+    assert main() == run_on_a_host(main)

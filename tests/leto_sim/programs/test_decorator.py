@@ -151,3 +151,41 @@ def test_the_replay_command_selects_the_parameters_that_failed(run):
 
     result.assert_outcomes(failed=1)
     assert f"pytest '{test_id}' --leto-seeds 0..0" in result.stdout.str()
+
+
+def test_pytest_fail_gets_the_same_report_as_an_assertion(run):
+    test = DONE_ONCE.format(nodes=3, kill="leader", program="worker")
+    check = 'assert await w.redis().get("done") == b"1"'
+
+    result = run(test.replace(check, 'await w.redis().get("done") or pytest.fail("lost")'))
+
+    result.stdout.fnmatch_lines(["*Failed: lost", "*run 2: the leader*", "*rerun *", "*view *"])
+
+
+def test_a_program_has_both_a_disk_that_loses_power_and_servers(run):
+    result = run("""
+    import os, pathlib
+
+    async def archive(url):
+        r = redis.asyncio.Redis.from_url(url)
+        if job := await r.lindex("jobs", 0):
+            pathlib.Path("archive").write_bytes(job)
+            await r.lpop("jobs")
+
+    @world.test(hosts=1, nodes=1, kill="power", seeds=30)
+    async def test_archived(w):
+        await w.redis().lpush("jobs", "a")
+        w.hosts[0].start(archive, w.url)
+        await w.quiet()
+        assert [b"a"] == [path.read_bytes() for path in w.hosts[0].directory.iterdir()]
+    """)
+
+    result.stdout.fnmatch_lines(
+        [
+            "*run *: n1 lost power at n1's LPOP jobs, after its *",
+            "*n1 * loses power",
+            "*lost        n1*",
+            "*missing: a sync of the *",
+            "*view *",
+        ]
+    )

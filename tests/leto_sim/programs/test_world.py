@@ -291,3 +291,30 @@ def test_a_test_that_waits_for_nothing_is_ended(monkeypatch):
 
     with pytest.raises(TookTooLong, match="the test is stuck"):
         World(nodes=1).run(test)
+
+
+def test_an_assertion_in_a_program_fails_the_test_even_after_a_fault():
+    async def checker(url):
+        client = redis.asyncio.Redis.from_url(url)
+        assert await client.incr("n") == 1, "counted twice"
+
+    async def test(world):
+        await world.start(checker, world.url)
+        await world.quiet()
+
+    fault = CallFault("checker-1", "INCRBY n", 1, CallPhase.COMMITTED, "program")
+    with pytest.raises(AssertionError, match="counted twice"):
+        World(nodes=1, faults=[fault]).run(test)
+
+
+def test_a_storm_hits_programs():
+    async def test(world):
+        await world.start(asyncio.sleep, 1000)
+        world.storm(20, every_s=0.5)
+        await world.quiet(for_s=0)
+        return world.programs[0].is_running
+
+    world = World(nodes=1)
+
+    assert world.run(test)
+    assert {"kill", "pause", "partition"} <= set(world.totals().faults)

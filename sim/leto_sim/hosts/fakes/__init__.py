@@ -12,6 +12,7 @@ import random
 import sys
 import tempfile
 import uuid
+import weakref
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
@@ -93,9 +94,12 @@ def install_fakes() -> Generator[None]:
 def seeded_random(seed: int) -> Generator[None]:
     """Seed `random`, and reset the counters of `uuid` and `tempfile`, so that runs are repeatable.
 
-    After the block, restore the state of `random` and the garbage collector's callbacks.
+    After the block, restore the state of `random` and the garbage collector's callbacks, and keep
+    the finalizers of the programs' objects from running when Python exits.
     """
     state, gc_callbacks = random.getstate(), gc.callbacks[:]
+    finalizers = vars(weakref.finalize)["_registry"]
+    earlier_finalizers = set(finalizers)
     random.seed(seed)
     vars(uuid).update(_last_timestamp=None, _last_timestamp_v6=None, _last_timestamp_v7=None)
     vars(tempfile)["_name_sequence"] = None
@@ -104,4 +108,6 @@ def seeded_random(seed: int) -> Generator[None]:
     finally:
         random.setstate(state)
         gc.callbacks[:] = gc_callbacks
+        for finalizer in finalizers.keys() - earlier_finalizers:
+            finalizer.atexit = False
         vars(tempfile)["_name_sequence"] = None

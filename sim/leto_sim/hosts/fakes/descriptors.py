@@ -89,6 +89,10 @@ def _wait_for(is_ready: Callable[[], object]) -> None:
 # --- Reading and writing ---
 
 
+def _number_of(file: Any) -> Any:
+    return file.fileno() if isinstance(file, io.FileIO) else file
+
+
 def _read(process: Process, real: Function, file: Any, *arguments: Any) -> Any:
     """Implement the functions and the methods of `FileIO` that read once."""
     if (
@@ -97,7 +101,7 @@ def _read(process: Process, real: Function, file: Any, *arguments: Any) -> Any:
         and arguments in {(), (-1,), (None,)}
     ):
         return file.readall()
-    if arguments != (0,) and _can_block(process, descriptor := descriptor_of(file)):
+    if arguments != (0,) and _can_block(process, descriptor := _number_of(file)):
         _wait_for_pipe(descriptor, READABLE)
     return real(file, *arguments)
 
@@ -110,7 +114,7 @@ def _read_all(process: Process, real: Function, file: io.FileIO) -> Any:
 
 def _write(process: Process, real: Function, file: Any, data: Any) -> Any:
     """Implement `os.write` and `FileIO.write`, for a pipe or a file."""
-    descriptor, view = descriptor_of(file), memoryview(data)
+    descriptor, view = _number_of(file), memoryview(data)
     view = view.cast("B") if view.nbytes else memoryview(b"")
     if _can_block(process, descriptor):
         for start in range(0, len(view), select.PIPE_BUF):

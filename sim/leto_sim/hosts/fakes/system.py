@@ -157,9 +157,8 @@ FAKES: Final = [
         },
     ),
     *wrappers_of(ctypes.util, {"find_library": _ask_real_system}),
-    *wrappers_of(
-        platform, dict.fromkeys(("architecture", "platform", "processor"), _ask_real_system)
-    ),
+    *wrappers_of(platform, {"architecture": _ask_real_system}),
+    *wrappers_of(vars(platform)["_Processor"], {"from_subprocess": _ask_real_system}),
     *wrappers_of(os, {"getpid": _get_pid}, needs_disk=True),
     *fakes_of(
         atexit, {"register": _register_at_exit, "unregister": _unregister_at_exit}, needs_disk=True

@@ -1,0 +1,123 @@
+"""Crashes between two system calls: at random in a storm, and at each call in turn."""
+
+import os
+import socket
+import time
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from leto_sim.hosts import HostWorld
+from leto_sim.hosts.crash_points import at_random_call
+from leto_sim.programs import world
+
+
+def save_in_place(text):
+    Path("state").write_text(text)
+
+
+def save_atomically(text):
+    with Path("new").open("w") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file)
+    Path("new").replace("state")
+    descriptor = os.open(".", os.O_RDONLY)
+    os.fsync(descriptor)
+    os.close(descriptor)
+
+
+def keep_saving(save):
+    assert Path("state").read_text(), "the state is empty"
+    while True:
+        save(str(time.time()))
+        time.sleep(0.1)
+
+
+def in_a_storm(save, faults):
+    def test(w):
+        (w.hosts[0].directory / "state").write_text("first")
+        w.hosts[0].start(keep_saving, save)
+        w.storm(3, faults=faults, every_s=0.5)
+        time.sleep(3.5)
+
+    return test
+
+
+def test_a_storm_kills_a_program_between_two_calls_and_the_report_names_the_call():
+    with pytest.raises(AssertionError, match="the state is empty") as caught:
+        world.test(hosts=1)(in_a_storm(save_in_place, ["kill"]))()
+
+    line = save_in_place.__code__.co_firstlineno + 1
+    assert f"is about to call write at test_crash_points.py:{line}" in caught.value.__notes__[0]
+
+
+def test_crash_points_can_be_turned_off():
+    world.test(hosts=1, seeds=5, crash_points=False)(in_a_storm(save_in_place, ["kill"]))()
+
+
+def test_an_atomic_replacement_survives_and_its_crash_points_are_counted():
+    worlds = [HostWorld(1, seed=seed) for seed in range(4)]
+
+    for w in worlds:
+        w.run(in_a_storm(save_atomically, ["kill", "power"]))
+
+    calls = {call.split()[0] for w in worlds for call in w.totals().crash_points}
+    assert {"open", "write", "fsync", "rename"} == calls
+
+
+def test_a_storm_kills_a_program_between_a_send_and_a_write():
+    def announce_then_record():
+        with Path("log").open("ab", buffering=0) as log:
+            while True:
+                socket.socket(type=socket.SOCK_DGRAM).sendto(b"%d" % log.tell(), ("test", 1))
+                log.write(b".")
+                time.sleep(0.1)
+
+    def test(w):
+        receiver, numbers = socket.socket(type=socket.SOCK_DGRAM), []
+        receiver.bind(("test", 1))
+        w.hosts[0].start(announce_then_record)
+        w.storm(3, faults=["kill"], every_s=0.5)
+        while w.is_stormy:
+            numbers.append(receiver.recv(10))
+        return len(numbers) - len(set(numbers))
+
+    assert any(HostWorld(1, seed=seed).run(test) for seed in range(10))
+
+
+def test_a_rare_call_site_is_preferred():
+    def count_crashes(rarity):
+        return sum(at_random_call(Random(seed))("write", rarity) for seed in range(300))
+
+    assert count_crashes(20) > 2 * count_crashes(1)
+
+
+def states_after_each_crash(save, seed=0, **options):
+    def test(w):
+        host = w.hosts[0]
+        (host.directory / "state").write_text("old")
+        return [
+            (call and call.split()[0], (host.directory / "state").read_text())
+            for call in host.each_crash_point(save, "new", **options)
+        ]
+
+    return HostWorld(1, seed=seed).run(test)
+
+
+def test_each_crash_point_is_tried_once_from_the_same_files():
+    expected = [("open", "old"), ("write", ""), (None, "new")]
+
+    assert expected == states_after_each_crash(save_in_place)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_atomic_replacement_survives_a_power_cut_at_each_crash_point(seed):
+    calls, states = zip(
+        *states_after_each_crash(save_atomically, seed, cut_power=True), strict=True
+    )
+
+    assert ("open", "write", "fsync", "rename", "fsync", None) == calls
+    assert ("old", "old", "old", "old", "new") == (*states[:4], states[5])
+    assert states[4] in {"old", "new"}

@@ -1,0 +1,122 @@
+"""The values of `leto_sim.faults` on simulated hosts, alone and in storms."""
+
+import os
+import time
+
+import pytest
+
+from leto_sim import faults
+from leto_sim.hosts import FAULTS, HostWorld
+from leto_sim.world.time import SECOND
+
+
+def keep_syncing():
+    while True:
+        os.fsync(os.open(".", os.O_RDONLY))
+        time.sleep(0.1)
+
+
+@pytest.mark.parametrize(
+    "fault, begins, ends",
+    [
+        (faults.Kill(1, SECOND), "n2 is killed", "n2 starts"),
+        (faults.CutPower(1, SECOND), "n2 loses power", "n2 starts"),
+        (faults.CutPowerWhileSaving(1, SECOND), "n2 loses power", "n2 starts"),
+        (faults.CutAllPower(SECOND), "n1 loses power", "n2 starts"),
+        (faults.Pause(0, SECOND), "n1 is paused", "n1 resumes"),
+        (faults.FillDisk(0, SECOND), "n1 has a full disk", "n1 has a healthy disk"),
+        (faults.StallDisk(0, SECOND), "n1 has a stalled disk", "n1 has a healthy disk"),
+        (faults.SlowDisk(0, 5000, SECOND), "n1 syncs 5 ms slower", "n1 syncs at normal speed"),
+        (
+            faults.Isolate(0, faults.Direction.TO_IT, SECOND),
+            "network cuts the links from n2 to n1",
+            "network restores the links from n2 to n1",
+        ),
+        (
+            faults.DegradeNetwork(0.1, 0, 0, SECOND),
+            "network loses 10% of packets",
+            "network stops losing packets",
+        ),
+    ],
+)
+def test_a_fault_begins_and_ends_by_itself(fault, begins, ends):
+    def test(w):
+        for host in w.hosts:
+            host.start(keep_syncing)
+        w.inject(fault)
+        time.sleep(2)
+        return [f"{entry.source} {entry.text}" for entry in w.journal.entries[2:]]
+
+    events = HostWorld(2).run(test)
+
+    assert (begins, ends) == (events[0], events[-1])
+
+
+@pytest.mark.parametrize("fault", [faults.AddNode(), faults.Kill(faults.LEADER, 1)])
+def test_a_fault_that_hosts_lack_is_rejected(fault):
+    with pytest.raises(faults.UnsupportedFault, match="simulated hosts"):
+        HostWorld(1).run(lambda w: w.inject(fault))
+
+
+def test_a_clock_jump_moves_the_wall_clock_only():
+    def main():
+        before = time.time(), time.monotonic()
+        time.sleep(2)
+        return round(time.time() - before[0]), round(time.monotonic() - before[1])
+
+    def test(w):
+        w.hosts[0].start(main)
+        time.sleep(1)
+        w.inject(faults.JumpClock(0, -60_000))
+        time.sleep(2)
+        return w.hosts[0].result
+
+    assert (-58, 2) == HostWorld(1).run(test)
+
+
+def test_no_sync_completes_on_a_stalled_disk():
+    def test(w):
+        w.hosts[0].stall_disk()
+        w.hosts[0].start(lambda: os.fsync(os.open(".", os.O_RDONLY)))
+        time.sleep(60)
+        was_waiting = w.hosts[0].is_running
+        w.heal()
+        time.sleep(1)
+        return was_waiting, w.hosts[0].is_running
+
+    assert (True, False) == HostWorld(1).run(test)
+
+
+def faults_of_a_storm(names):
+    def test(w):
+        for host in w.hosts:
+            host.start(keep_syncing)
+        w.storm(40, faults=names, every_s=0.4)
+        time.sleep(41)
+
+    w = HostWorld(3)
+    w.run(test)
+    return w
+
+
+def test_a_storm_injects_every_kind_of_fault():
+    names = [*FAULTS, "jump_clock"]
+
+    assert set(names) == set(faults_of_a_storm(names).totals().faults)
+
+
+def test_a_storm_accepts_the_names_of_the_fault_classes():
+    usual, by_class = (
+        faults_of_a_storm(names)
+        for names in (["partition", "full_disk"], ["cut_links", "fill_disk"])
+    )
+
+    assert usual.digest == by_class.digest
+
+
+def test_a_fault_without_an_effect_is_not_counted():
+    w = HostWorld(1)
+
+    w.run(lambda w: (w.storm(10, faults=["kill", "pause", "partition"]), time.sleep(11)))
+
+    assert ({}, True) == (w.totals().faults, bool(w.storms.injected))

@@ -1,0 +1,214 @@
+"""Races, deadlocks and hangs of threads, and deadlines that only a stall makes a program miss."""
+
+import asyncio
+import fcntl
+import sqlite3
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from leto_sim.hosts import Deadlock, HostWorld, TookTooLong
+from leto_sim.programs import world
+
+needs_stalls = pytest.mark.skipif(
+    sys.version_info < (3, 12) and sys.gettrace() is not None, reason="coverage prevents stalls"
+)
+
+
+def together(*functions):
+    threads = [threading.Thread(target=function) for function in functions]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+
+def on_a_host(main, *arguments):
+    return lambda w: w.hosts[0].run(main, *arguments)
+
+
+class Account:
+    def __init__(self):
+        self.lock, self.balance = threading.RLock(), 10
+
+    def withdraw(self):
+        if self.balance >= 10:
+            self.balance -= 10
+
+    def withdraw_with_lock(self):
+        with self.lock:
+            self.withdraw()
+
+    def transfer(self, other):
+        with self.lock:  # noqa: SIM117 - a thread can stall between the lines
+            with other.lock:
+                self.balance, other.balance = other.balance, self.balance
+
+
+def withdraw_twice(method):
+    account = Account()
+    together(getattr(account, method), getattr(account, method))
+    assert account.balance == 0, "overdrawn"
+
+
+@needs_stalls
+def test_a_race_is_found_and_shrunk_to_its_line():
+    with pytest.raises(AssertionError, match="overdrawn") as caught:
+        world.test(hosts=1)(on_a_host(withdraw_twice, "withdraw"))()
+
+    (line,) = [
+        line for line in caught.value.__notes__[0].splitlines() if line.startswith("stalled")
+    ]
+    assert line.endswith("in withdraw: self.balance -= 10")
+
+
+@pytest.mark.parametrize(
+    "method, stalls",
+    [("withdraw_with_lock", None), ("withdraw_with_lock", True), ("withdraw", False)],
+)
+def test_nothing_is_found_with_a_lock_or_without_stalls(method, stalls):
+    world.test(hosts=1, stalls=stalls)(on_a_host(withdraw_twice, method))()
+
+
+@needs_stalls
+def test_the_threads_of_the_test_stall_on_request():
+    world.test(hosts=1, seeds=10)(lambda _: withdraw_twice("withdraw"))()
+
+    with pytest.raises(AssertionError, match="overdrawn"):
+        world.test(hosts=1, stalls=True)(lambda _: withdraw_twice("withdraw"))()
+
+
+def transfer_both_ways():
+    one, other = Account(), Account()
+    together(lambda: one.transfer(other), lambda: other.transfer(one))
+
+
+@needs_stalls
+def test_a_deadlock_is_found_and_names_its_threads():
+    with pytest.raises(Deadlock) as caught:
+        world.test(hosts=1)(on_a_host(transfer_both_ways))()
+
+    assert 2 == str(caught.value).count("in transfer: with other.lock:")
+
+
+def test_a_hang_says_where_each_thread_and_task_waits():
+    async def forgotten():
+        await asyncio.Event().wait()
+
+    async def main():
+        threading.Thread(target=lambda: threading.Event().wait()).start()
+        await asyncio.create_task(forgotten())
+
+    with pytest.raises(TookTooLong) as caught:
+        HostWorld(1, time_limit_s=1).run(on_a_host(main))
+
+    assert "n1, thread 1, waits at\n    test_stalls.py" in str(caught.value)
+    assert "in forgotten: await asyncio.Event().wait()" in str(caught.value)
+
+
+def time_own_work():
+    def work():
+        began = time.monotonic()
+        total = sum(range(10))
+        total += 1
+        assert time.monotonic() - began < 0.00004, "too slow"
+
+    together(work)
+
+
+def wait_for_a_worker():
+    done = threading.Event()
+
+    def work():
+        time.sleep(0.01)
+        done.set()
+
+    thread = threading.Thread(target=work)
+    assert thread.start() or done.wait(0.0102), "too slow"
+
+
+@needs_stalls
+@pytest.mark.parametrize("main", [time_own_work, wait_for_a_worker])
+def test_a_deadline_that_a_stall_exceeds_is_a_failure_only_on_request(main):
+    world.test(hosts=1)(on_a_host(main))()
+
+    with pytest.raises(AssertionError, match="too slow"):
+        world.test(hosts=1, stalls=True)(on_a_host(main))()
+
+
+@pytest.mark.parametrize("new_lock", [threading.Lock, threading.RLock, threading.Condition])
+def test_a_lock_from_before_the_run_waits_in_simulated_time(new_lock):
+    lock = new_lock()
+
+    def hold():
+        lock.acquire()
+        time.sleep(1)
+        lock.release()
+        with lock:
+            time.sleep(1)
+
+    w = HostWorld(1)
+    w.run(lambda _: together(hold, hold))
+
+    assert 4 == round(w.now_us / 1e6)
+
+
+@pytest.mark.parametrize("is_from_before", [True, False])
+def test_a_lock_that_processes_share_is_released_when_its_holder_is_killed(is_from_before):
+    early_lock = threading.Lock()
+
+    def hold(lock, seconds):
+        with lock:
+            time.sleep(seconds)
+
+    def test(w):
+        lock = early_lock if is_from_before else threading.Lock()
+        w.hosts[0].start(hold, lock, 1000)
+        time.sleep(1)
+        threading.Timer(1, w.hosts[0].kill).start()
+        w.hosts[1].run(hold, lock, 1)
+
+    HostWorld(2, time_limit_s=5).run(test)
+
+
+def lock_a_file():
+    with Path("lock").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        time.sleep(1)
+
+
+def test_threads_take_turns_with_a_file_lock():
+    w = HostWorld(1)
+
+    w.run(on_a_host(together, lock_a_file, lock_a_file))
+
+    assert 2 == round(w.now_us / 1e6)
+
+
+def share_a_connection():
+    db = sqlite3.connect("db", check_same_thread=False, isolation_level=None)
+    db.execute("create table t(n)")
+    together(
+        *[lambda: db.execute("insert into t values (1)")] * 3,
+        lambda: list(db.execute("select * from t")),
+    )
+    return db.cursor().execute("select count(*) from t").fetchone()
+
+
+def test_threads_share_a_sqlite_connection():
+    assert (3,) == HostWorld(1).run(on_a_host(share_a_connection))
+
+
+def test_time_passes_in_a_loop_that_keeps_reading_the_clock():
+    def main():
+        deadline = time.monotonic() + 1
+        while time.monotonic() < deadline:
+            pass
+
+    w = HostWorld(1)
+    w.run(on_a_host(main))
+
+    assert 1 == round(w.now_us / 1e6, 1)
