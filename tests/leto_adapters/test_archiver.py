@@ -182,7 +182,8 @@ async def test_damage_is_reported_and_followed_by_a_backup(
             os.pwrite(file.fileno(), b"X", path.read_bytes().index(marker))
 
         await until(lambda: len(backup_indexes(tmp_path)) >= 2)
-        assert status.archive_damage.startswith(f"{path} is damaged")
+        texts = {condition.name: condition.text for condition in find_conditions(status)}
+        assert f"{path} is damaged" in texts["archive_damaged"]
         assert 3 == restored_keys(tmp_path, next_index)
         path.unlink()
         await until(lambda: status.archive_damage is None)

@@ -5,7 +5,7 @@ Each check yields the conditions that it finds in this node's view of itself and
 through them the alerts), the web page and the log all derive from its result, so they agree.
 
 To add a check, list it in `_NODE_CHECKS` or `_CLUSTER_CHECKS`, and describe its conditions in
-docs/reference/health.md.
+docs/how-to/troubleshooting.md.
 """
 
 from collections.abc import Callable, Iterator
@@ -174,7 +174,7 @@ def _check_certificate(server: ServerStatus) -> Iterator[Condition]:
 
 
 def _check_archive(server: ServerStatus) -> Iterator[Condition]:
-    """Check that the archive for point-in-time recovery, if there is one, can be written."""
+    """Check that the archive for point-in-time recovery, if any, is writable and intact."""
     if server.archive_error is not None:
         yield Condition(
             "archive_fails",
@@ -182,6 +182,14 @@ def _check_archive(server: ServerStatus) -> Iterator[Condition]:
             f"{server.settings.name} cannot write its archive, so point-in-time recovery is"
             f" missing the latest writes: {server.archive_error}. Check the disk of -archive, or"
             " lower -archive-keep",
+        )
+    if server.archive_damage is not None:
+        yield Condition(
+            "archive_damaged",
+            Severity.WARNING,
+            f"the archive of {server.settings.name} may not restore every moment, because"
+            f" {server.archive_damage}. Check the disk of -archive; leto check shows which periods"
+            " are left",
         )
 
 
