@@ -39,6 +39,7 @@ from leto.wal import (
     segment_name,
     snapshot_name,
 )
+from leto_adapters.archive.origin import write_restored_from
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.damaged_logs import locate_intact_snapshots, scan_log
 from leto_adapters.commands.new_node import (
@@ -96,7 +97,14 @@ def _repair_and_report(options: Namespace) -> int:
         _check_for_loss(merged_log, scans, is_loss_accepted=options.accept_loss)
         snapshot_directory = directory_by_snapshot.get(merged_log.snapshot, paths[0])
         contents = _examine(merged_log, snapshot_directory, descriptors[snapshot_directory])
-        _write_new_node(merged_log, snapshot_directory, options.raftdir, options.id, contents)
+        _write_new_node(
+            merged_log,
+            snapshot_directory,
+            options.raftdir,
+            options.id,
+            contents,
+            max([scan.cluster_id for scan in scans]),
+        )
     print(
         f"{options.raftdir}: created a new single-node cluster with the log up to entry"
         f" {merged_log.last_id.index}. Start it with: leto -id {options.id.name} -raftdir"
@@ -174,6 +182,7 @@ def _write_new_node(
     path: Path,
     settings: Settings,
     contents: _Contents,
+    former_cluster_id: int,
 ) -> None:
     """Create a data directory with the merged log, and a copy of its snapshot.
 
@@ -181,6 +190,7 @@ def _write_new_node(
     """
     first_segment = segment_name(1)
     with create_empty_directory(path) as directory, closing(Files(directory.descriptor)) as files:
+        write_restored_from(path, former_cluster_id)
         for disk_op in _snapshot_copy_operations(merged_log.snapshot, snapshot_directory):
             files.perform(disk_op)
         for disk_op in _log_file_operations(merged_log, settings, contents):
