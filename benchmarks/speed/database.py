@@ -1,0 +1,181 @@
+"""Compare the replicated database on three hosts with a local SQLite file, in the same run.
+
+The local file is in WAL mode, and syncs every commit. Reads are `get()` calls of Django's ORM in
+one request; their figure is processor time, and leaves out the request's one read barrier. Each
+write is a transaction that reads a row and updates it.
+"""
+
+import sqlite3
+import sys
+import tempfile
+import time
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+import attrs
+
+from benchmarks.support import report
+from benchmarks.support.database_hosts import new_process, open_database, query, three_hosts
+
+ROW_COUNT = 10_000
+READS_PER_ROUND = 500
+ROUNDS = 9
+CREATE = f"""
+    create table items (id integer primary key, name text, count integer);
+    with recursive n (i) as (select 1 union all select i + 1 from n limit {ROW_COUNT})
+    insert into items select i, hex(randomblob(20)), 0 from n"""  # noqa: S608 - a constant
+
+
+@attrs.frozen
+class Outcome:
+    """The measurements of one run."""
+
+    local_read_us: float
+    read_us: float
+    barrier_us: float
+    local_commits_per_s: float
+    commits_per_s: float  # of one writer, as the median of the hosts
+    contended_commits_per_s: float
+    lost_updates: int
+
+    @property
+    def violations(self) -> list[str]:
+        """The checks that failed."""
+        return [f"{self.lost_updates} updates were lost"] if self.lost_updates else []
+
+    def lines(self) -> list[str]:
+        """Format the outcome as text."""
+        return [
+            f"read: {self.read_us:.0f} µs, {self.read_us / self.local_read_us:.2f} of a local file",
+            f"read barrier at a follower or the leader: {self.barrier_us:.0f} µs",
+            (
+                f"one writer: {self.commits_per_s:.0f} commits/s,"
+                f" {self.commits_per_s / self.local_commits_per_s:.2f} of a local file"
+            ),
+            (
+                f"six writers: {self.contended_commits_per_s:.0f} commits/s,"
+                f" {self.contended_commits_per_s / self.commits_per_s:.2f} of one writer"
+            ),
+        ]
+
+
+def measure_reads(directory: Path, local_file: Path) -> tuple[float, float]:
+    """Return the processor time of a read from the file and from the cluster, in microseconds."""
+    import django  # noqa: PLC0415 - only this process needs it
+    from django.conf import settings  # noqa: PLC0415
+    from django.core.signals import request_started  # noqa: PLC0415
+    from django.db import models  # noqa: PLC0415
+
+    settings.configure(
+        DATABASES={
+            "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": local_file},
+            "replicated": {"ENGINE": "leto_adapters.database.django", "NAME": directory},
+        }
+    )
+    django.setup()
+
+    class Item(models.Model):  # noqa: DJ008
+        name, count = models.TextField(), models.IntegerField()
+
+        class Meta:
+            app_label, db_table = "shop", "items"
+
+    def measure(alias: str) -> float:
+        request_started.send(None)
+        Item.objects.using(alias).get(id=1)
+        started_at = time.thread_time()
+        for number in range(READS_PER_ROUND):
+            Item.objects.using(alias).get(id=1 + number * 7919 % ROW_COUNT)
+        return (time.thread_time() - started_at) / READS_PER_ROUND * 1e6
+
+    local, replicated = zip(
+        *((measure("default"), measure("replicated")) for _ in range(ROUNDS)), strict=True
+    )
+    return median(local), median(replicated)
+
+
+def measure_barrier(directory: Path) -> float:
+    """Return the median time of a read that passes its own barrier, in microseconds."""
+    durations = []
+    with closing(open_database(directory)) as db:
+        for _ in range(200):
+            started_at = time.perf_counter()
+            db.execute("select name from items where id = 1").fetchall()
+            durations.append(time.perf_counter() - started_at)
+    return median(durations) * 1e6
+
+
+def open_local(file: Path) -> sqlite3.Connection:
+    """Open a local file that syncs every commit."""
+    db = sqlite3.connect(file, isolation_level=None)
+    db.executescript("pragma journal_mode = wal; pragma synchronous = full")
+    return db
+
+
+def write_until(open_connection, end_at: float) -> int:
+    """Increment a counter until a time, and return the number of commits."""
+    commit_count = 0
+    with closing(open_connection()) as db:
+        while time.time() < end_at:
+            db.execute("begin immediate")
+            [(count,)] = db.execute("select count from items where id = 1")
+            db.execute("update items set count = ? where id = 1", [count + 1])
+            db.execute("commit")
+            commit_count += 1
+    return commit_count
+
+
+def measure(root: Path, seconds: float) -> Outcome:
+    """Run all measurements in a directory."""
+    local_file = root / "local.db"
+    with closing(open_local(local_file)) as db:
+        db.executescript(CREATE)
+    with three_hosts(root, local_file) as hosts, ExitStack() as processes:
+        writers = [(host, host.process) for host in hosts]
+        writers += [(host, processes.enter_context(new_process())) for host in hosts]
+        for host, process in writers:
+            process.submit(query, host.directory, "select 1 from items limit 1").result()
+
+        def count_commits(chosen) -> int:
+            end_at = time.time() + seconds
+            running = [
+                process.submit(write_until, partial(open_database, host.directory), end_at)
+                for host, process in chosen
+            ]
+            return sum(writer.result() for writer in running)
+
+        alone = [count_commits([writer]) for writer in writers[3:]]
+        together = count_commits(writers)
+        host, worker = writers[-1]
+        [(count,)] = worker.submit(query, host.directory, "select max(count) from items").result()
+        barrier_us = worker.submit(measure_barrier, host.directory).result()
+        local_read_us, read_us = worker.submit(measure_reads, host.directory, local_file).result()
+    local_count = write_until(partial(open_local, local_file), time.time() + seconds)
+    return Outcome(
+        local_read_us=local_read_us,
+        read_us=read_us,
+        barrier_us=barrier_us,
+        local_commits_per_s=local_count / seconds,
+        commits_per_s=median(alone) / seconds,
+        contended_commits_per_s=together / seconds,
+        lost_updates=sum(alone) + together - count,
+    )
+
+
+def main() -> int:
+    """Run the benchmark, and return the exit code."""
+    flags = report.parser(__doc__)
+    flags.add_argument("--seconds", type=float, default=5, help="duration of each test of writes")
+    arguments = flags.parse_args()
+
+    def run() -> Outcome:
+        with tempfile.TemporaryDirectory(dir=arguments.directory) as root:
+            return measure(Path(root), arguments.seconds)
+
+    return report.run(run, as_json=arguments.json, within_s=300 + int(10 * arguments.seconds))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
