@@ -1,26 +1,52 @@
-"""The hatchling build hook that adds compiled modules to Leto's wheel.
+"""The hatchling build hook that adds compiled code to Leto's wheel.
 
-mypyc compiles the modules that `tools.native.sources` lists, for the current Python and machine.
-Python imports these instead of the source files next to them. The hook runs only with
-`HATCH_BUILD_HOOK_ENABLE_CUSTOM=true`, and then the build fails if it cannot compile.
+If there is a C compiler, the hook builds the small SQLite extension of `leto_adapters.sqlite_api`.
+
+With `HATCH_BUILD_HOOK_ENABLE_CUSTOM=true`, mypyc also compiles the modules that
+`tools.native.sources` lists, for the current Python and machine. Python imports these instead of
+the source files next to them. The build then fails if it cannot compile.
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 import sysconfig
+import tempfile
 from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
+_EXTENSION_SOURCE = "adapters/leto_adapters/sqlite_api.c"
+_EXTENSION_NAME = "sqlite-api.so"
+_MYPYC_REQUIREMENTS = ["attrs", "mypy==2.4.1", "pybind11", "setuptools"]
+
+
+def _uses_mypyc() -> bool:
+    """Return whether the environment asks for the compiled build, in hatchling's notation."""
+    names = ("HATCH_BUILD_HOOK_ENABLE_CUSTOM", "HATCH_BUILD_HOOKS_ENABLE")
+    return any(os.environ.get(name) in {"1", "true"} for name in names)
+
+
+def _compiler() -> str:
+    return (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()[0]
+
+
+def compile_sqlite_extension(source: Path, library: Path) -> bool:
+    """Compile the extension, and return whether that has worked. Most Pythons do not need it."""
+    for compiler in filter(shutil.which, ("cc", _compiler())):
+        command = [compiler, "-shared", "-fPIC", str(source), "-o", str(library)]
+        if subprocess.run(command, capture_output=True, check=False).returncode == 0:
+            return True
+    return False
+
 
 def _check_toolchain() -> str | None:
     """Return why this machine cannot compile extensions, or None if it can."""
-    compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()[0]
-    if shutil.which(compiler) is None:
-        return f"there is no C compiler ({compiler})"
+    if shutil.which(_compiler()) is None:
+        return f"there is no C compiler ({_compiler()})"
     headers = Path(sysconfig.get_path("include"))
     return None if (headers / "Python.h").exists() else f"Python's headers are not in {headers}"
 
@@ -30,10 +56,27 @@ class NativeHook(BuildHookInterface[Any]):
 
     PLUGIN_NAME = "custom"
 
+    def dependencies(self) -> list[str]:
+        """Return the packages that the build needs."""
+        return _MYPYC_REQUIREMENTS if _uses_mypyc() else []
+
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Compile the modules, and add the libraries to the wheel's files in `build_data`."""
-        if version == "editable":
-            return  # compiled modules would hide edits to their sources
+        """Compile what can be compiled, and add it to the wheel's files in `build_data`."""
+        source = Path(self.root, _EXTENSION_SOURCE)
+        if version == "editable":  # compiled modules would hide edits to their sources
+            compile_sqlite_extension(source, source.with_name(_EXTENSION_NAME))
+            return
+        self._scratch = tempfile.TemporaryDirectory()
+        library = Path(self._scratch.name, _EXTENSION_NAME)
+        if compile_sqlite_extension(source, library):
+            build_data["force_include"][str(library)] = f"leto_adapters/{_EXTENSION_NAME}"
+            build_data["pure_python"] = False
+            if not _uses_mypyc():  # the extension works with any version of Python
+                build_data["tag"] = f"py3-none-{re.sub('[-.]', '_', sysconfig.get_platform())}"
+        if _uses_mypyc():
+            self._add_compiled_modules(build_data)
+
+    def _add_compiled_modules(self, build_data: dict[str, Any]) -> None:
         if problem := _check_toolchain():
             raise RuntimeError(f"Leto cannot be compiled: {problem}")
         folder = Path(self.directory).resolve() / "native"

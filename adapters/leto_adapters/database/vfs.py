@@ -19,7 +19,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, TypeAlias
 
-import cffi  # type: ignore[import-untyped]  # it has no types of its own
+import cffi
 
 from leto_adapters.database.errors import NotCommitted
 from leto_adapters.database.file import SHARED, DatabaseFile, Intent, SnapshotOutdated

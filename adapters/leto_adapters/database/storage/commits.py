@@ -27,7 +27,7 @@ PAGES_PER_PART: Final = 256
 _FORMAT: Final = 1
 _HEADER: Final = Struct(f">BQ{ID_BYTES}s{ID_BYTES}sI?Q")
 _PAGE: Final = Struct(f">I{PAGE_BYTES}s")
-_FASTEST_COMPRESSION: Final = 1
+_SAMPLE_BYTES: Final = 32 << 10
 
 
 class Verdict(Enum):
@@ -73,7 +73,7 @@ class CommitPart:
             self.size_bytes,
         )
         pages = b"".join(_PAGE.pack(*page) for page in self.pages.items())
-        return header + zlib.compress(pages, _FASTEST_COMPRESSION)
+        return header + zlib.compress(pages, _compression_level(pages))
 
     @classmethod
     def decode(cls, command: bytes) -> "CommitPart":
@@ -96,3 +96,11 @@ class CommitPart:
             size_bytes=size_bytes,
             pages=dict(_PAGE.iter_unpack(zlib.decompress(command[_HEADER.size :]))),
         )
+
+
+def _compression_level(pages: bytes) -> int:
+    """Return the fastest level, or none at all for a large part whose sample does not shrink."""
+    sample = pages[len(pages) // 2 :][:_SAMPLE_BYTES]
+    if len(sample) == _SAMPLE_BYTES and len(zlib.compress(sample, 1)) > 0.9 * _SAMPLE_BYTES:
+        return zlib.Z_NO_COMPRESSION
+    return zlib.Z_BEST_SPEED

@@ -12,6 +12,8 @@ can tell that from the name.
 import re
 import sqlite3
 import threading
+from contextlib import closing
+from functools import lru_cache
 from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
@@ -37,6 +39,7 @@ _SCHEMA: Final = f"""
     create table history (slot integer primary key, number integer, id blob);
     create table notes (key blob primary key, value blob) without rowid;
 """
+_SELECT_HEAD: Final = "select cast(value as blob) from notes where key = ? union all select null"
 _HEAD: Final = Struct(f">Q{ID_BYTES}sQQ{ID_BYTES}sIQ")
 
 
@@ -61,15 +64,26 @@ class Head(NamedTuple):
 
 def read_head(store: sqlite3.Connection) -> Head:
     """Return a store's head, or raise `PageDamaged`."""
+    with closing(store.cursor()) as cursor:
+        return _begin_reading_head(cursor)
+
+
+def _begin_reading_head(cursor: sqlite3.Cursor) -> Head:
+    """Return the head. The statement has one more row, so its snapshot lasts until it is closed.
+
+    That takes a third of the time of BEGIN, SELECT and COMMIT.
+    """
     try:
-        rows = store.execute(
-            "select cast(value as blob) from notes where key = ?", (HEAD_KEY,)
-        ).fetchall()
+        [stored] = cursor.execute(_SELECT_HEAD, (HEAD_KEY,)).fetchone()
     except sqlite3.DatabaseError as error:
         if not is_corruption(error):
             raise
-        rows = []
-    stored = rows[0][0] or b"" if rows else b""
+        stored = None
+    return _decode_head(stored or b"")
+
+
+@lru_cache(maxsize=8)
+def _decode_head(stored: bytes) -> Head:
     if stored[_HEAD.size :] != xxh3_64_digest(stored[: _HEAD.size]):
         raise PageDamaged("the root of this host's copy of the database is damaged")
     return Head._make(_HEAD.unpack_from(stored))
@@ -110,6 +124,7 @@ class Snapshot:
         self.lock = threading.RLock()
         self.head: Head | None = None
         self._file: Path | None = None
+        self._cursor: sqlite3.Cursor | None = None  # whose statement keeps the snapshot
 
     def begin(self, file: Path) -> Head:
         """Begin to read the last commit of a store, and return its head."""
@@ -118,10 +133,10 @@ class Snapshot:
                 self.close()
                 self.store = connect_read_only(file)
                 self.tree, self._file = PageTree(self.store), file
-            self.end()
-            self.store.execute("begin")
+            if self._cursor is None:
+                self._cursor = self.store.cursor()
             try:
-                self.head = read_head(self.store)
+                self.head = _begin_reading_head(self._cursor)
             except BaseException:
                 self.close()
                 raise
@@ -135,14 +150,14 @@ class Snapshot:
     def end(self) -> None:
         """Release the version, so that the store's WAL can be reused."""
         with self.lock:
-            self.head = None
-            if self._file is not None and self.store.in_transaction:
-                self.store.commit()
+            cursor, self._cursor, self.head = self._cursor, None, None
+            if cursor is not None:
+                cursor.close()
 
     def close(self) -> None:
         """End the snapshot, and close the store until the next `begin`."""
         with self.lock:
-            self.head = None
+            self.end()
             if self._file is not None:
                 self._file = None
                 self.store.close()

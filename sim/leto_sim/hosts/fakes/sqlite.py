@@ -85,11 +85,12 @@ def _run_disk_operation(operation: Callable[[Disk], None]) -> int:
 class _SimulatedVfs:
     """The modified VFS. There is one for the life of the process, as open files refer to it."""
 
-    def __init__(self, library: ctypes.CDLL) -> None:
-        """Copy the default VFS of the SQLite `library`, and replace the simulated methods."""
-        library.sqlite3_vfs_find.restype = POINTER(_Vfs)
-        self._library = library
-        self._real = library.sqlite3_vfs_find(None).contents
+    def __init__(self, address_of: Callable[[str], int]) -> None:
+        """Copy the default VFS. `address_of` finds one of SQLite's functions by its name."""
+        self._register = CFUNCTYPE(c_int, c_void_p, c_int)(address_of("vfs_register"))
+        self._unregister = CFUNCTYPE(c_int, c_void_p)(address_of("vfs_unregister"))
+        self._reseed = CFUNCTYPE(None, c_int, c_void_p)(address_of("randomness"))
+        self._real = CFUNCTYPE(POINTER(_Vfs), c_char_p)(address_of("vfs_find"))(None).contents
         self._files: dict[int, _File] = {}  # by the address of their `sqlite3_file`
         self._io_methods: dict[int, Any] = {}  # the copy of each real table, by its address
         self._callbacks: dict[int, Any] = {
@@ -109,14 +110,14 @@ class _SimulatedVfs:
         The 1 in `sqlite3_vfs_register` means "make it the default", and `sqlite3_randomness(0,
         None)` makes SQLite take a new seed from the default VFS.
         """
-        self._library.sqlite3_vfs_register(ctypes.byref(self._vfs), 1)
-        self._library.sqlite3_randomness(0, None)
+        self._register(ctypes.byref(self._vfs), 1)
+        self._reseed(0, None)
         try:
             yield
         finally:
-            self._library.sqlite3_vfs_unregister(ctypes.byref(self._vfs))
-            self._library.sqlite3_vfs_register(ctypes.byref(self._real), 1)
-            self._library.sqlite3_randomness(0, None)
+            self._unregister(ctypes.byref(self._vfs))
+            self._register(ctypes.byref(self._real), 1)
+            self._reseed(0, None)
 
     def _open(
         self, _vfs: int, name: int | None, file: int, flags: int, out_flags: int | None
@@ -211,10 +212,16 @@ def _read_clock(_vfs: int, out: Any) -> int:
 
 @cache
 def _load_vfs() -> _SimulatedVfs | None:
-    """Return the VFS, or None if this Python has no SQLite or does not export its functions."""
+    """Return the VFS, or None if this Python has no SQLite or its functions cannot be found."""
     try:
-        return _SimulatedVfs(ctypes.CDLL(getattr(import_module("_sqlite3"), "__file__", None)))
-    except (AttributeError, ImportError, OSError):
+        import sqlite3  # noqa: PLC0415 - Python can be built without it
+
+        from leto_adapters.sqlite_api import function_address  # noqa: PLC0415 - the same
+    except ImportError:
+        return None
+    try:
+        return _SimulatedVfs(function_address)
+    except sqlite3.NotSupportedError:
         return None
 
 

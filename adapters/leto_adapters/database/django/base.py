@@ -1,0 +1,133 @@
+"""Django's SQLite backend on a replicated connection.
+
+`NAME` is the node's directory, and `OPTIONS` has the other arguments of `connect`. It differs from
+Django's own backend in three ways:
+
+- Transactions begin with IMMEDIATE, so that they queue for the write lock instead of failing.
+- The reads of a request share one read barrier, except in transactions.
+- A web server starts the node when it loads the application, and not at the first query.
+
+Django's test runner uses an ordinary database, in memory or in the file `TEST["NAME"]`.
+"""
+
+import inspect
+import re
+import sqlite3
+from pathlib import Path
+from typing import Any, Final
+
+from django.core import signals
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management.base import CommandError
+from django.db import connections
+from django.db.backends.sqlite3 import base, client
+from django.db.backends.sqlite3._functions import register as register_functions
+from django.utils.asyncio import async_unsafe
+
+from leto.server.settings import InvalidSettings
+from leto_adapters.database.connection import Connection
+from leto_adapters.database.opening import NODE_ARGUMENTS, connect, start_node
+
+_ENGINE: Final = __name__.removesuffix(".base")
+_OWN_OPTIONS: Final = NODE_ARGUMENTS | {"cluster_timeout", "stale"}
+_CLONE_NAME: Final = re.compile(r"_\d+$")  # the end of the stem of a parallel test's copy
+_SERVER_ENTRY_POINTS: Final = frozenset({"get_wsgi_application", "get_asgi_application"})
+
+
+class DatabaseClient(client.DatabaseClient):
+    """The client for `manage.py dbshell`, which has no file to open."""
+
+    def runshell(self, _parameters: object) -> None:
+        raise CommandError(
+            "the program sqlite3 cannot open a replicated database: use `manage.py shell`, or"
+            " write a copy with `leto export FILE --from DIRECTORY`"
+        )
+
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    """One thread's connection to the replicated database."""
+
+    client_class = DatabaseClient
+    is_in_request = False
+
+    def get_connection_params(self) -> dict[str, Any]:
+        parameters: dict[str, Any] = super().get_connection_params()
+        self.transaction_mode: str = self.transaction_mode or "IMMEDIATE"
+        if self._is_ordinary:
+            return {name: value for name, value in parameters.items() if name not in _OWN_OPTIONS}
+        return parameters
+
+    @property
+    def _is_ordinary(self) -> bool:
+        """True if this is a database for tests, or one of its clones."""
+        name, test_name = self.settings_dict["NAME"], self.settings_dict["TEST"].get("NAME")
+        is_clone = _CLONE_NAME.search(Path(name).stem) is not None and Path(name).is_file()
+        return bool(self.is_in_memory_db()) or name == test_name or is_clone
+
+    @async_unsafe
+    def get_new_connection(self, conn_params: dict[str, Any]) -> sqlite3.Connection:
+        if self._is_ordinary:
+            ordinary: sqlite3.Connection = super().get_new_connection(conn_params)
+            return ordinary
+        arguments = dict(conn_params)
+        try:
+            connection = connect(arguments.pop("database"), **arguments)
+        except InvalidSettings as error:
+            raise ImproperlyConfigured(f"settings.DATABASES[{self.alias!r}]: {error}") from None
+        register_functions(connection)
+        connection.share_read_barrier(self.is_in_request)
+        for statement in ("PRAGMA foreign_keys = ON", "PRAGMA legacy_alter_table = OFF"):
+            connection.execute(statement)
+        for statement in self.init_commands:
+            connection.execute(statement)
+        return connection
+
+    def is_usable(self) -> bool:
+        """Return whether a persistent connection still works, as it does not after a restore."""
+        try:
+            self.connection.execute("PRAGMA schema_version").fetchall()
+        except sqlite3.Error:
+            return False
+        return True
+
+    def set_in_request(self, *, is_in_request: bool) -> None:
+        """Begin or end a request, whose reads share one read barrier."""
+        self.is_in_request = is_in_request
+        if isinstance(self.connection, Connection):
+            self.connection.share_read_barrier(is_in_request)
+
+
+def _aliases() -> list[str]:
+    return [alias for alias, each in connections.settings.items() if each["ENGINE"] == _ENGINE]
+
+
+def _on_request_signal(signal: object, **_: object) -> None:
+    for alias in _aliases():
+        connections[alias].set_in_request(is_in_request=signal is signals.request_started)
+
+
+def _start_nodes_in_a_server() -> None:
+    """Start the nodes if a web server is loading the application.
+
+    Management commands import this module too, and must start no node unless they use the database.
+    Django has no signal that tells the two apart.
+    """
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_name not in _SERVER_ENTRY_POINTS:
+        frame = frame.f_back
+    if frame is None:
+        return
+    for alias in _aliases():
+        settings = connections.settings[alias]
+        options = {
+            name: settings["OPTIONS"][name] for name in NODE_ARGUMENTS & settings["OPTIONS"].keys()
+        }
+        try:
+            start_node(settings["NAME"], **options)
+        except InvalidSettings as error:
+            raise ImproperlyConfigured(f"settings.DATABASES[{alias!r}]: {error}") from None
+
+
+signals.request_started.connect(_on_request_signal)
+signals.request_finished.connect(_on_request_signal)
+_start_nodes_in_a_server()

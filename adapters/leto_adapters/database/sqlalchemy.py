@@ -1,0 +1,83 @@
+"""The SQLAlchemy dialect of the replicated database, for ordinary engines and for asyncio.
+
+    create_engine("sqlite+leto:///data?address=10.0.0.1:7001&peers=10.0.0.2:7001,10.0.0.3:7001")
+
+The path is the node's directory. The query, and `connect_args`, have the other arguments of
+`connect`. The first connection starts the node.
+"""
+
+from functools import partial
+from typing import Any, Final
+
+from sqlalchemy import URL, util
+from sqlalchemy.dialects.sqlite.aiosqlite import SQLiteDialect_aiosqlite
+from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+from sqlalchemy.exc import ArgumentError
+
+from leto_adapters.database.errors import DatabaseReplaced
+from leto_adapters.database.opening import connect
+
+_OPTION_TYPES: Final[dict[str, Any]] = {
+    **dict.fromkeys(("address", "peers", "advertise", "name", "secret", "initial"), str),
+    **dict.fromkeys(("timeout", "cluster_timeout"), float),
+    **dict.fromkeys(("detect_types", "cached_statements"), int),
+    **dict.fromkeys(("stale", "check_same_thread"), util.asbool),
+    "isolation_level": str,
+}
+_ROWS_PER_FETCH: Final = 64  # as in `aiosqlite.connect`
+
+
+class _Replicated(SQLiteDialect_pysqlite):
+    """What the two dialects share."""
+
+    def create_connect_args(self, url: URL) -> tuple[list[str], dict[str, Any]]:
+        if url.host or url.username or url.port or url.database in {None, "", ":memory:"}:
+            raise ArgumentError(
+                "the URL must name a directory: sqlite+leto:///relative or sqlite+leto:////absolute"
+            )
+        options: dict[str, Any] = {"check_same_thread": False}
+        for name, values in url.normalized_query.items():
+            if name not in _OPTION_TYPES:
+                raise ArgumentError(f"{name!r} is not one of {', '.join(_OPTION_TYPES)}")
+            try:
+                options[name] = _OPTION_TYPES[name](",".join(values))
+            except ValueError as error:
+                raise ArgumentError(f"{name} in the URL is invalid: {error}") from None
+        return [str(url.database)], options
+
+    def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:  # noqa: ANN401
+        """Make the pool replace its connections after a restore."""
+        return isinstance(e, DatabaseReplaced) or bool(super().is_disconnect(e, connection, cursor))
+
+
+class Dialect(_Replicated):
+    """The dialect `sqlite+leto`."""
+
+    driver = "leto"
+    supports_statement_cache = True
+
+    def connect(self, *arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
+        return connect(*arguments, **keywords)
+
+    @classmethod
+    def get_async_dialect_cls(cls, _url: URL) -> type["AsyncDialect"]:
+        return AsyncDialect
+
+
+class AsyncDialect(_Replicated, SQLiteDialect_aiosqlite):
+    """The dialect `sqlite+leto` in `create_async_engine`. It needs aiosqlite."""
+
+    driver = "leto"
+    supports_statement_cache = True
+
+    def connect(self, *arguments: Any, **keywords: Any) -> Any:  # noqa: ANN401
+        dbapi: Any = self.loaded_dbapi
+
+        def open_in_thread() -> object:
+            connector = partial(connect, *arguments, **keywords)
+            connection = dbapi.aiosqlite.Connection(connector, _ROWS_PER_FETCH)
+            # As SQLAlchemy does, so that a pool that is never closed lets the program exit.
+            getattr(connection, "_thread", connection).daemon = True
+            return connection
+
+        return dbapi.connect(async_creator_fn=open_in_thread)

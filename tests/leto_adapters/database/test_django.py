@@ -1,0 +1,118 @@
+"""The Django backend, in a project that runs in its own processes."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+SETTINGS = """
+SECRET_KEY, ROOT_URLCONF, ALLOWED_HOSTS = "key", "urls", ["*"]
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
+DATABASES = {{"default": {{"ENGINE": "leto_adapters.database.django", **{database!r}}}}}
+"""
+URLS = """
+from django.contrib.auth.models import Group
+from django.db import transaction
+from django.http import HttpResponse
+from django.urls import path
+
+def view(request):
+    counts = [Group.objects.count() for _ in range(3)]
+    if request.GET:
+        with transaction.atomic():
+            Group.objects.create(name=request.GET["name"])
+    return HttpResponse(f"{counts} {Group.objects.count()}")
+
+urlpatterns = [path("", view)]
+"""
+REQUESTS = """
+import django
+from django.core.management import call_command
+from leto_adapters.database.node.link import Link
+django.setup()
+call_command("migrate", verbosity=0)
+from django.test import Client
+sent, request = [], Link.request
+Link.request = lambda *arguments: sent.append(arguments[1].name) or request(*arguments)
+for query in ("", "?name=staff", ""):
+    print(Client().get(f"/{query}").content.decode(), *sent)
+    sent.clear()
+"""
+TESTS = """
+from django.contrib.auth.models import Group
+from django.test import TestCase
+
+class First(TestCase):
+    def test_it(self):
+        Group.objects.create(name="only in a test")
+
+class Second(First):
+    pass
+"""
+
+
+@pytest.fixture
+def run(tmp_path):
+    def run(*arguments, **database):
+        database = {"NAME": str(tmp_path / "data"), **database}
+        for name, text in {
+            "settings": SETTINGS.format(database=database),
+            "urls": URLS,
+            "tests": TESTS,
+        }.items():
+            (tmp_path / f"{name}.py").write_text(text)
+        environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings"}
+        return subprocess.run(
+            [sys.executable, *arguments],
+            cwd=tmp_path,
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+
+    return run
+
+
+def test_a_request_passes_one_barrier_and_a_transaction_its_own(run, cluster):
+    result = run("-c", REQUESTS, NAME=str(cluster.directories[1]), OPTIONS={"cluster_timeout": 60})
+
+    assert "" == result.stderr
+    assert [
+        "[0, 0, 0] 0 BARRIER",
+        "[0, 0, 0] 1 BARRIER LOCK",
+        "[1, 1, 1] 1 BARRIER",
+    ] == result.stdout.splitlines()
+    assert [("staff",)] == cluster.connect(2).execute("select name from auth_group").fetchall()
+
+
+@pytest.mark.parametrize(
+    "test_settings",
+    [{}, pytest.param({"NAME": "test.db"}, marks=pytest.mark.thorough)],
+)
+def test_the_test_runner_starts_no_node(run, tmp_path, test_settings):
+    options = {"address": "127.0.0.1:1", "peers": "127.0.0.1:2"}
+
+    result = run("-m", "django", "test", "--parallel=2", OPTIONS=options, TEST=test_settings)
+
+    assert "Ran 2 tests" in result.stderr
+    assert (0, False) == (result.returncode, (tmp_path / "data").exists())
+
+
+def test_a_web_server_starts_the_node_before_the_first_request(run):
+    result = run(
+        "-c",
+        "import os, time; from django.core.wsgi import get_wsgi_application\n"
+        "get_wsgi_application()\n"
+        "while not os.path.exists('data/connections'): time.sleep(0.02)",
+    )
+
+    assert (0, "") == (result.returncode, result.stderr)
+
+
+@pytest.mark.thorough
+def test_a_wrong_option_is_explained(run):
+    result = run("-m", "django", "migrate", OPTIONS={"peers": "127.0.0.1:2"})
+
+    assert "settings.DATABASES['default']: peers= needs address=" in result.stderr
