@@ -122,7 +122,9 @@ def test_a_failure_is_shrunk_explained_drawn_and_replayed(kind, pytester, monkey
     done.assert_outcomes(failed=1)
     output = done.stdout.str()
     assert re.search(r"^E .*a process has restarted", output, re.MULTILINE)
-    assert re.search(r"The last fault was \w+\(|(was|is) killed", output)
+    assert (
+        len(re.findall(r"^(?:E)?\s+(?:\d+\s+)?\d+\.\d{3,4}  \S", output, re.MULTILINE)) > 2
+    )  # events
     assert re.match(r"\d+ attempts?: ", labelled(output, "shrunk"))
     page = (pytester.path / labelled(output, "view")).read_text()
     document, _ = json.JSONDecoder().raw_decode(page, page.index('{"run":'))
