@@ -7,7 +7,7 @@ Ongaro's dissertation, "Consensus: Bridging Theory and Practice".
 The modules, in reading order:
     - Value types: `types`, `entries`, `configuration`, `messages`, `events`, `traces`, `actions`,
       `config`, `errors`.
-    - Mutable state: `log`, `write_queue`, `progress`, `read_queue`, `snapshot_state`, `apply_lag`,
+    - Mutable state: `log`, `write_queue`, `progress`, `read_queue`, `snapshot_state`, `lag`,
       `roles`, `state`.
     - Protocol rules: `dispatch`, `role_changes`, `log_updates`, `election`, `replication`,
       `commitment`, `snapshots`, `snapshot_sending`, `snapshot_receiving`, `membership`, `transfer`,

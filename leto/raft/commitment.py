@@ -54,7 +54,7 @@ def apply_committed(state: State) -> None:
         state.last_applied + 1, until=last_applicable_index, bytes_max=state.config.apply_bytes_max
     )
     state.applying_index = entries[-1].id.index
-    state.apply_lag.on_apply(last_applicable_index, state.now)
+    state.apply_lag.start(last_applicable_index, state.now)
     state.applied_bytes += state.log.size_of(state.last_applied + 1, until=state.applying_index)
     state.actions.append(Apply(entries))
 
@@ -74,7 +74,7 @@ def on_applied(state: State, index: Index) -> None:
     state.applying_index = 0
     assert index <= state.commit_index, f"§3.5: applied the uncommitted entry {index}"
     state.last_applied = index
-    state.apply_lag.on_applied(index, state.commit_index, state.now)
+    state.apply_lag.advance(index, state.commit_index, state.now)
     if state.config.log_memory_bytes:
         state.log.release(index, bytes_max=state.config.log_memory_bytes)
     if state.is_traced:

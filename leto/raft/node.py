@@ -356,6 +356,7 @@ class Node:
             state.trace(SteppedDown, Reason.DISK_HANGS if disk_has_hung else Reason.QUORUM_LOST)
             become_follower(state, state.current_term, None)
             return
+        replication.measure_follower_lag(state, leader)
         reads.expire_unconfirmed_reads(state, leader)
         transfer.abort_if_timed_out(state, leader)
         transfer.transfer_if_disk_full(state, leader)

@@ -459,12 +459,21 @@ def has_lost_quorum(state: State, leader: Leader) -> bool:
     return silence_us > state.config.election_timeout_min_us
 
 
+def measure_follower_lag(state: State, leader: Leader) -> None:
+    """Time how long each follower needs to store committed entries. This runs at each heartbeat."""
+    for progress in leader.progress.values():
+        progress.lag.advance(progress.match_index, state.commit_index, state.now)
+        if progress.match_index < state.commit_index:
+            progress.lag.start(state.commit_index, state.now)
+
+
 def is_caught_up(state: State, progress: Progress) -> bool:
-    """Return whether a follower receives pipelined entries, and lacks few committed ones."""
+    """Return whether a follower gets pipelined entries, and stores them soon after their commit."""
     return (
         progress.mode is _REPLICATE
         and not progress.has_lost_entries
         and state.commit_index - progress.match_index <= _LAG_THRESHOLD_ENTRIES
+        and not progress.lag.exceeds(state.config.election_timeout_min_us // 2, state.now)
     )
 
 
@@ -593,7 +602,7 @@ def is_machine_lagging(state: State) -> bool:
     return unapplied_count > 0 and (
         unapplied_count > _LAG_THRESHOLD_ENTRIES
         or state.snapshots.needs_restore
-        or 2 * state.apply_lag.estimate_us(state.now) > state.config.election_timeout_min_us
+        or state.apply_lag.exceeds(state.config.election_timeout_min_us // 2, state.now)
     )
 
 

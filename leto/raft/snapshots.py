@@ -27,10 +27,10 @@ from leto.raft.actions import (
     TakeSnapshot,
     Unknown,
 )
-from leto.raft.apply_lag import ApplyLag
 from leto.raft.entries import CHECKPOINT_CHECKSUM, SnapshotMark
 from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import ReadFailed, SnapshotRequested, SnapshotRestored, SnapshotTaken
+from leto.raft.lag import LagMeter
 from leto.raft.messages import InstallSnapshotResponse
 from leto.raft.progress import Mode, Progress
 from leto.raft.roles import Leader
@@ -425,7 +425,7 @@ def on_snapshot_restored(state: State, event: SnapshotRestored) -> None:
         )
     state.snapshots.restoring = None
     state.last_applied = last_included.index
-    state.apply_lag = ApplyLag()
+    state.apply_lag = LagMeter()
     state.applied_bytes = 0
     # The snapshot skipped these proposals from an earlier leadership, so their results are unknown.
     while state.proposals and state.proposals[0][0].index <= last_included.index:

@@ -22,12 +22,12 @@ Invariants:
 import attrs
 
 from leto.raft.actions import Refusal
-from leto.raft.apply_lag import ApplyLag
 from leto.raft.configuration import Configuration, MemberRole
 from leto.raft.election import FAILOVER_STEP_US
 from leto.raft.entries import Command, Entry
 from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import SplitApplied
+from leto.raft.lag import LagMeter
 from leto.raft.log_updates import extend_log, truncate_log
 from leto.raft.reads import reject_unapplied_reads
 from leto.raft.role_changes import become_follower
@@ -54,7 +54,7 @@ def on_split_applied(state: State, event: SplitApplied) -> None:
             f"SplitApplied names entry {index}, but the configuration at that entry does not list"
             " this node as a splitting member"
         )
-    state.applying_index, state.apply_lag = 0, ApplyLag()
+    state.applying_index, state.apply_lag = 0, LagMeter()
     state.commit_index = state.last_applied = index
     if state.log.last.index > index:
         truncate_log(state, index + 1)

@@ -12,10 +12,10 @@ from typing import Final, ParamSpec
 import attrs
 
 from leto.raft.actions import Action, ReadEntries, Send, Trace
-from leto.raft.apply_lag import ApplyLag
 from leto.raft.config import Config
 from leto.raft.configuration import Configuration, ConfigurationHistory
 from leto.raft.entries import HardState, SnapshotMark
+from leto.raft.lag import LagMeter
 from leto.raft.log import Log
 from leto.raft.messages import Message
 from leto.raft.progress import Progress
@@ -64,7 +64,7 @@ class State:
     commit_index: Index
     last_applied: Index
     applying_index: Index = 0  # the last index of the pending `Apply`, or 0
-    apply_lag: ApplyLag = attrs.field(factory=ApplyLag)
+    apply_lag: LagMeter = attrs.field(factory=LagMeter)
     applied_bytes: int = 0  # the size of the entries applied since the last snapshot
     # The requests for which this node appended an entry as leader, in log order. Each is answered
     # when its entry is applied.

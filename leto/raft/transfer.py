@@ -254,14 +254,15 @@ def _complete_request(state: State, request_id: RequestId | None, outcome: Outco
 def _best_target(state: State, leader: Leader) -> NodeId | None:
     """Return the most suitable follower to become leader, or None if none is eligible.
 
-    Prefer, in this order: free disk space, a fresh response, fewer failed transfers, a higher
-    priority, a longer matching log, and a lower id.
+    Prefer, in this order: free disk space, a fresh response, little lag, fewer failed transfers, a
+    higher priority, a longer matching log, and a lower id.
     """
 
     def rank(progress: Progress) -> tuple[int, ...]:
         return (
             int(_follower_has_space(state, leader, progress)),
             -int(_may_have_just_failed(state, progress)),
+            int(is_caught_up(state, progress)),
             -progress.failed_transfer_count,
             _priority_of(state, progress.node_id),
             progress.match_index,

@@ -182,6 +182,27 @@ def test_a_machine_that_is_always_behind_by_a_few_entries_gets_no_leadership():
     assert cluster.leader is not preferred
 
 
+@pytest.mark.parametrize("is_disk", [True, False])
+def test_no_leader_chooses_a_successor_whose_disk_or_link_is_far_behind(is_disk):
+    cluster = TimedCluster((3, 1, 1), hand_back_after_us=SECOND)
+    cluster.run(5 * SECOND)
+    preferred = cluster.leader
+    cluster.kill(preferred, is_reported=True)
+    cluster.elect()
+    if is_disk:
+        cluster.sync_us[1] = 800 * MS
+    else:
+        cluster.bytes_per_second[1] = 500
+    preferred = cluster.restart(preferred)
+
+    before_us = cluster.longest_outage_us(3 * SECOND)
+    transfer(cluster.leader)
+    after_us = cluster.longest_outage_us(3 * SECOND)
+
+    assert max(before_us, after_us) < 100 * MS
+    assert cluster.leader is not preferred
+
+
 # --- failover ------------------------------------------------------------------------
 
 
