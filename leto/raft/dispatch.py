@@ -114,7 +114,7 @@ def _accept_leader(state: State, leader: NodeId, message: Message) -> bool:
     """
     role = state.role
     if type(role) is Follower and role.leader is not None:
-        state.fast_failover = None  # the leader is alive, even if it was reported dead
+        state.fast_failover_since = None  # the leader is alive, even if it was reported dead
         return role.leader == leader
     if isinstance(role, Leader):
         # Figure 3.2: a term has at most one leader, and this node is that leader.

@@ -42,7 +42,7 @@ from leto.raft.role_changes import (
     vote_for,
 )
 from leto.raft.roles import Candidate, Follower, Leader, PreCandidate, PreVoteRound, Recovery
-from leto.raft.state import FastFailover, State
+from leto.raft.state import State
 from leto.raft.traces import Reason, Record
 from leto.raft.traces.elections import (
     CampaignPutOff,
@@ -152,7 +152,7 @@ def on_peer_gone(state: State, event: PeerGone) -> None:
 
 def _start_fast_failover(state: State, started_at: Micros) -> Micros:
     """Start a fast failover, and return when it is this node's turn to campaign."""
-    state.fast_failover = FastFailover(started_at)
+    state.fast_failover_since = started_at
     return started_at + (_failover_rank(state) + 1) * FAILOVER_STEP_US
 
 
@@ -166,7 +166,7 @@ def start_pre_vote(state: State) -> None:
     )
     previous_role = state.role
     role = become_pre_candidate(state, state.new_id())
-    if isinstance(previous_role, PreCandidate) and state.current_failover is not None:
+    if isinstance(previous_role, PreCandidate) and state.is_in_fast_failover:
         role.pre_vote = previous_role.pre_vote
     _send_pre_votes(state, role.pre_vote)
 
@@ -222,25 +222,24 @@ def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
         sender,
         PreVoteResponse(term=state.current_term, round=message.round, vote_granted=granted),
     )
-    if granted:
+    if granted and state.is_in_fast_failover:
         _yield_in_fast_failover(state, sender, message.last)
 
 
 def _yield_in_fast_failover(state: State, candidate: NodeId, candidate_last: EntryId) -> None:
     """Postpone this node's campaign for a candidate to which it has just granted a pre-vote.
 
-    A pre-candidate yields only to a longer log or a better rank, so of two rivals one continues. A
-    node yields once in a failover, so a candidate that cannot win does not hold up the others.
+    A pre-candidate also abandons its round, but only for a longer log or a better rank, so that of
+    two rivals one continues. A forced recovery never yields.
     """
-    role, failover = state.role, state.current_failover
-    if failover is None or failover.has_yielded or not isinstance(role, Follower | PreCandidate):
+    role = state.role
+    if isinstance(role, Leader) or (isinstance(role, Candidate) and role.recovery is not None):
         return
     if isinstance(role, PreCandidate):
         is_better_ranked = _rank_key(state, candidate) < _rank_key(state, state.node_id)
         if not (is_better_ranked or candidate_last > state.log.last):
             return
         role.pre_vote = PreVoteRound(round=state.new_id(), grants={state.node_id})
-    failover.has_yielded = True
     role.deadline = max(role.deadline, state.now + state.campaign_timeout())
 
 
@@ -351,7 +350,7 @@ def on_own_vote_written(state: State, role: Candidate) -> None:
     Its requests leave only now, so this is when the short timeout of a fast failover starts.
     """
     if state.write_queue.written_seq >= role.own_vote_seq and state.node_id not in role.votes:
-        if state.current_failover is not None:
+        if state.is_in_fast_failover:
             role.deadline = min(role.deadline, state.now + state.campaign_timeout())
         role.votes.add(state.node_id)
         state.trace(VoteCounted, state.node_id, len(role.votes))

@@ -42,7 +42,7 @@ def become_follower(state: State, term: Term, leader: NodeId | None) -> Follower
     if term > state.current_term:
         _set_hard_state(state, attrs.evolve(state.hard_state, current_term=term, voted_for=None))
     if leader is not None:
-        state.fast_failover = None
+        state.fast_failover_since = None
     role = Follower(leader=leader, deadline=state.now + state.election_timeout())
     _enter_role(state, role)
     state.trace(BecameFollower, leader)

@@ -32,7 +32,7 @@ from leto.raft.log_updates import extend_log, truncate_log
 from leto.raft.reads import reject_unapplied_reads
 from leto.raft.role_changes import become_follower
 from leto.raft.snapshots import reject_snapshot_requests
-from leto.raft.state import FastFailover, State
+from leto.raft.state import State
 from leto.raft.types import EntryId
 
 
@@ -71,7 +71,7 @@ def on_split_applied(state: State, event: SplitApplied) -> None:
     reject_snapshot_requests(state, Refusal.SPLIT_PENDING)  # they waited for this `Apply`
     state.promised_until = state.now  # §6.4.1: the old leader's lease does not depend on a learner
     # The new cluster has no leader yet, so its nodes campaign in turn, as in a fast failover.
-    state.fast_failover = FastFailover(state.now)
+    state.fast_failover_since = state.now
     role = become_follower(state, state.current_term, None)
     role.deadline = (
         state.now + (new_configuration.voters.index(state.node_id) + 1) * FAILOVER_STEP_US

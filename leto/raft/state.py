@@ -33,17 +33,6 @@ FAST_FAILOVER_TIMEOUT_MIN_US: Final = 50_000
 FAST_FAILOVER_TIMEOUT_MAX_US: Final = 150_000
 
 
-@attrs.define
-class FastFailover:
-    """A period in which the leader is known to be gone, so that voters campaign in turn.
-
-    It ends when a leader appears, or after the maximum election timeout. See `leto.raft.election`.
-    """
-
-    started_at: Micros
-    has_yielded: bool = False  # this node has let another candidate go first
-
-
 @attrs.define(kw_only=True)
 class State:
     """The complete state of one Raft node. Fields from figure 3.1 keep their names."""
@@ -77,7 +66,7 @@ class State:
     follower_reads: FollowerReads = attrs.field(factory=FollowerReads)
     reads_awaiting_apply: deque[ReadableAt] = attrs.field(factory=deque[ReadableAt])
     ids_issued: int = 0
-    fast_failover: FastFailover | None = None
+    fast_failover_since: Micros | None = None  # see `leto.raft.election`; None once a node leads
     promised_until: Micros = 0  # the lease promise: the node does not vote until then (§6.4.1)
     disk_full_since: Micros | None = None  # None while the disk has free space
     has_disk_reserve: bool = False  # commands that free space may use the reserve of a full disk
@@ -121,15 +110,10 @@ class State:
         return self.write_queue.has_hung(self.now, self.config.election_timeout_min_us)
 
     @property
-    def current_failover(self) -> FastFailover | None:
-        """The fast failover, unless there is none or its time is over."""
-        failover = self.fast_failover
-        if (
-            failover is None
-            or self.now - failover.started_at >= self.config.election_timeout_max_us
-        ):
-            return None
-        return failover
+    def is_in_fast_failover(self) -> bool:
+        """True during a fast failover, which lasts for the maximum election timeout at most."""
+        since = self.fast_failover_since
+        return since is not None and self.now - since < self.config.election_timeout_max_us
 
     @property
     def was_admitted(self) -> bool:
@@ -162,10 +146,10 @@ class State:
         grows by the time that the failover has taken so far. That time includes this node's round
         trips and syncs, so the timeout suits a slow network or disk without a setting.
         """
-        ordinary_us, failover = self.election_timeout(), self.current_failover
-        if failover is None:
+        ordinary_us, since = self.election_timeout(), self.fast_failover_since
+        if since is None or not self.is_in_fast_failover:
             return ordinary_us
-        elapsed_us = max(0, self.now - failover.started_at)
+        elapsed_us = max(0, self.now - since)
         spread_us = FAST_FAILOVER_TIMEOUT_MAX_US - FAST_FAILOVER_TIMEOUT_MIN_US + elapsed_us
         short_us = FAST_FAILOVER_TIMEOUT_MIN_US + elapsed_us + int(self.rng.random() * spread_us)
         return min(short_us, ordinary_us)

@@ -288,7 +288,8 @@ def _follower_has_space(state: State, leader: Leader, progress: Progress) -> boo
 def _can_lead(state: State, leader: Leader, node_id: NodeId) -> bool:
     """Return whether the node is a live voter with a priority above 0 that is not far behind.
 
-    A voter that a joint configuration is removing does not count.
+    A voter that a joint configuration is removing does not count. Nor does one that has missed the
+    first heartbeats of this term: it may have been down for a long time.
     """
     progress = leader.progress.get(node_id)
     return (
@@ -296,6 +297,7 @@ def _can_lead(state: State, leader: Leader, node_id: NodeId) -> bool:
         and _priority_of(state, node_id) > 0
         and progress is not None
         and state.is_responsive(progress)
+        and (progress.acked_round > 0 or not _may_have_just_failed(state, progress))
         and not progress.has_lost_entries
         and progress.mode is not Mode.SNAPSHOT
         and not progress.is_lagging

@@ -302,6 +302,19 @@ def test_a_transfer_to_a_dead_node_is_refused_at_once(is_reported, silence_us):
     assert Refused(Refusal.CANNOT_LEAD, leader.id) == leader.answers[request]
 
 
+@pytest.mark.parametrize("leading_us", [0, 300 * MS])
+def test_a_new_leader_does_not_wait_long_for_a_node_that_died_before_its_term(leading_us):
+    cluster = TimedCluster()
+    dead = cluster.elect()[0]
+    cluster.kill(dead, is_reported=True)
+    cluster.run(SECOND, until=lambda: cluster.leader)
+    cluster.run(leading_us)
+
+    transfer(cluster.leader, dead.id)
+
+    assert cluster.longest_outage_us(2 * SECOND) < 400 * MS - leading_us
+
+
 def test_a_transfer_avoids_a_preferred_node_that_has_just_fallen_silent():
     cluster = TimedCluster((3, 2, 1), hand_back_after_us=SECOND)
     cluster.run(6 * SECOND)

@@ -5,7 +5,7 @@ import pytest
 
 from leto.raft.configuration import Configuration
 from leto.raft.role_changes import become_follower
-from leto.raft.state import FAST_FAILOVER_TIMEOUT_MAX_US, FAST_FAILOVER_TIMEOUT_MIN_US, FastFailover
+from leto.raft.state import FAST_FAILOVER_TIMEOUT_MAX_US, FAST_FAILOVER_TIMEOUT_MIN_US
 from leto.raft.types import NodeId
 
 
@@ -39,7 +39,7 @@ def test_patience_is_longer_for_each_step_below_the_best_priority(make):
 
 
 def test_a_campaign_for_a_dead_leaders_place_is_repeated_soon(state):
-    state.fast_failover = FastFailover(state.now)
+    state.fast_failover_since = state.now
 
     hurried = [state.campaign_timeout() for _ in range(100)]
 
@@ -55,10 +55,10 @@ def test_a_campaign_for_a_dead_leaders_place_is_repeated_soon(state):
 
 
 def test_whoever_follows_again_is_in_no_hurry(state):
-    state.fast_failover = FastFailover(state.now)
+    state.fast_failover_since = state.now
     become_follower(state, 1, None)
-    still = state.current_failover
+    still = state.is_in_fast_failover
 
     become_follower(state, 1, NodeId(2))
 
-    assert (FastFailover(state.now), None) == (still, state.current_failover)
+    assert (True, False) == (still, state.is_in_fast_failover)
