@@ -20,6 +20,7 @@ ALL_LEVELS: Final[Mapping[str, str]] = {
     "node": "leto_sim.node_level.level:LEVEL",
     "server": "leto_sim.walks.server.timed_level:LEVEL",
     "raft-walk": "leto_sim.walks.raft.walk:RaftWalk",
+    "cost-walk": "leto_sim.walks.cost.walk:CostWalk",
     "wal-walk": "leto_sim.walks.wal.walk:WalWalk",
     "kv-walk": "leto_sim.walks.kv.walk:KeyValueWalk",
     "session-walk": "leto_sim.walks.sessions.walk:SessionWalk",

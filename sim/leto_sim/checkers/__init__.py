@@ -11,6 +11,7 @@ The simulator calls the hooks of `Checkers` as things happen, and the first viol
 - `leases`, `requests`: lease reads, and the answers that clients get.
 - `recovery`: forced recovery after a lost quorum.
 - `liveness`, `memory`: progress of a healed cluster, and bounded memory.
+- `traffic`: bounded bytes on links without loss.
 - `coverage`: counters for rare situations.
 """
 
@@ -65,6 +66,7 @@ from leto_sim.checkers.state_machine import DeterminismChecker, StateMachineSafe
 if TYPE_CHECKING:
     from leto_sim.checkers.log import StatusSummary
     from leto_sim.checkers.memory import ObservedCore
+    from leto_sim.checkers.traffic import TrafficChecker
     from leto_sim.world.durable_log import DurableState
     from leto_sim.world.time import Clock
 
@@ -129,6 +131,7 @@ class Checkers:
         self._terms = TermChecker(config or Config())
         self.forced_recoveries = ForcedRecoveryChecker(self._elections)
         self._logs = LogMatchingChecker()
+        self._traffic: TrafficChecker | None = None
         self._durability = DurabilityChecker(self._nodes)
         check_durable, check_votes = self._durability.on_send, self._elections.on_send
         self.send_listeners: dict[type[Message], tuple[SendListener, ...]]
@@ -152,6 +155,12 @@ class Checkers:
         """The number of committed entries."""
         return self.committed_log.last.index
 
+    def watch_traffic(self, checker: "TrafficChecker") -> None:
+        """Add a check of the bytes that leaders send. It suits only links that lose nothing."""
+        self._traffic = checker
+        for message_type in (AppendEntries, InstallSnapshot):
+            self.send_listeners[message_type] += (checker.on_send,)
+
     def on_node_started(self, node: ObservedNode) -> None:
         """Register a new incarnation of a node, and check the state that it has recovered."""
         self._nodes[node.node_id] = node
@@ -166,6 +175,8 @@ class Checkers:
         self.safety.on_node_started(node)
         self.forced_recoveries.on_node_started(node)
         self.coverage.on_node_started(node)
+        if self._traffic is not None:
+            self._traffic.on_node_started(node)
 
     def fork_for_split(self, index: Index) -> "Checkers":
         """Return checkers for a new shard that shares this shard's log up to `index`.
@@ -229,6 +240,8 @@ class Checkers:
         forced recovery appends. `has_log_changed` tells `check_state_change` that the log has
         changed.
         """
+        if self._traffic is not None:
+            self._traffic.on_write_issued(node, write)
         if write.hard_state is not None:
             self._elections.on_write_issued(node, write.hard_state)
             self.leases.on_write_issued(node, write.hard_state)

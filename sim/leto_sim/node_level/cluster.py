@@ -219,15 +219,15 @@ class Cluster:
     def _notify_peers_of_crash(self, crashed: Host) -> None:
         """Schedule `PeerGone` at each reachable host, as if `crashed` had closed its socket.
 
-        It arrives after the shortest round trip of the scenario's network conditions.
+        It arrives after the shortest round trip of the scenario's network conditions. On a link
+        that keeps the order of its messages, that time starts with the last of them.
         """
         delay_us = 2 * self.scenario.network_conditions.delay_least_us
         for host in self.hosts:
-            if (
-                host is not crashed
-                and (crashed.node_id, host.node_id) not in self.network.cut_links
-            ):
-                self.scheduler.after(delay_us, self._deliver_peer_gone, host, crashed)
+            link = crashed.node_id, host.node_id
+            if host is not crashed and link not in self.network.cut_links:
+                closed_at = max(self.scheduler.now, self.network.last_arrival_at(link))
+                self.scheduler.at(closed_at + delay_us, self._deliver_peer_gone, host, crashed)
 
     def _deliver_peer_gone(self, host: Host, crashed: Host) -> None:
         """Notify `host` that its peer `crashed` is down, unless that peer has restarted."""

@@ -6,27 +6,30 @@ that link. Removing one fault from a plan therefore leaves the effects of the ot
 """
 
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import attrs
 
 from leto.raft.messages import Message
-from leto.raft.types import NodeId
+from leto.raft.types import Micros, NodeId
+from leto_sim.checkers.traffic import payload_bytes
 from leto_sim.reports.trace import Journal, describe_message
 from leto_sim.reports.view.recording import Arrival, MessageFlight, Recording
 from leto_sim.world.links import Links
 from leto_sim.world.randomness import DRAW_RANGE, Draws, Roll, exponential_us
-from leto_sim.world.time import Scheduler
+from leto_sim.world.time import SECOND, Scheduler
 
 Link: TypeAlias = tuple[NodeId, NodeId]  # (source, target)
 Deliver: TypeAlias = Callable[[NodeId, NodeId, Message], None]  # (source, target, message)
+_HEADER_BYTES: Final = 50  # about the size of a heartbeat
 
 
 @attrs.frozen(kw_only=True)
 class NetworkConditions:
     """The latency and reliability of the network.
 
-    A delay is `delay_least_us` plus an exponential tail with the mean `delay_tail_us`.
+    A delay is `delay_least_us` plus an exponential tail with the mean `delay_tail_us`. With
+    `bytes_per_second`, each link sends one message after the other, and delivers them in order.
     """
 
     delay_least_us: int = 200
@@ -36,6 +39,7 @@ class NetworkConditions:
     straggling: float = 0.0  # probability of an extra delay of up to `straggling_us`
     straggling_us: int = 0
     capacity: int = 0  # maximum number of messages in flight per link; 0: unlimited
+    bytes_per_second: int = 0  # the bandwidth of each link; 0: unlimited
 
 
 CALM_NETWORK = NetworkConditions()
@@ -50,6 +54,9 @@ class _Traffic:
     # Messages in flight, by flight ID. Only used if the link's capacity is limited.
     in_flight: dict[int, Message] = attrs.field(factory=dict[int, Message])
     flight_count: int = 0
+    # Only used if the link's bandwidth is limited.
+    busy_until: Micros = 0
+    last_arrival_at: Micros = 0
 
 
 @attrs.define(eq=False)
@@ -128,6 +135,11 @@ class DatagramNetwork(Links[NodeId]):
         if roll[4] < conditions.duplication * DRAW_RANGE:
             self._schedule_delivery(link, traffic, roll[5:], message)
 
+    def last_arrival_at(self, link: Link) -> Micros:
+        """Return when the last message on a link with a bandwidth arrives; 0 on other links."""
+        traffic = self._traffic.get(link)
+        return 0 if traffic is None else traffic.last_arrival_at
+
     def _schedule_delivery(
         self, link: Link, traffic: _Traffic, roll: Roll, message: Message
     ) -> None:
@@ -141,6 +153,8 @@ class DatagramNetwork(Links[NodeId]):
         if roll[1] < conditions.straggling * DRAW_RANGE:
             delay_us += roll[2] % (conditions.straggling_us + 1)
         delay_us = self.latency_with_faults_us(link, delay_us)
+        if conditions.bytes_per_second:
+            delay_us = self._wait_for_link_us(traffic, message, delay_us)
         if not conditions.capacity:
             self._scheduler.after(delay_us, self._deliver, *link, message)
             return
@@ -152,6 +166,14 @@ class DatagramNetwork(Links[NodeId]):
             random_value = traffic.draws.roll(-flight_id)[0]
             del in_flight[list(in_flight)[random_value % len(in_flight)]]
         self._scheduler.after(delay_us, self._deliver_unless_dropped, link, traffic, flight_id)
+
+    def _wait_for_link_us(self, traffic: _Traffic, message: Message, latency_us: Micros) -> Micros:
+        """Queue a message behind the earlier ones of its link, and return its whole delay."""
+        now, size_bytes = self._scheduler.now, _HEADER_BYTES + payload_bytes(message)
+        transmission_us = size_bytes * SECOND // self.conditions.bytes_per_second
+        traffic.busy_until = max(traffic.busy_until, now) + transmission_us
+        traffic.last_arrival_at = max(traffic.last_arrival_at, traffic.busy_until + latency_us)
+        return traffic.last_arrival_at - now
 
     def _deliver_unless_dropped(self, link: Link, traffic: _Traffic, flight_id: int) -> None:
         """Deliver a message that is in flight, unless a full link has dropped it meanwhile."""

@@ -121,6 +121,7 @@ class Process:
         )
         self._send_listeners = cluster.checker_set.send_listeners
         self._transmit, self._traps = cluster.network.send, cluster.traps
+        self._batches_events = scenario.batches_events
         self._digest_key = b"%d.%d" % identity
         self.clock = Clock.draw(stream(cluster.seed, "clock", *identity), scenario.clock_drift)
         self._timer_at: Micros | None = None  # when the timer fires, in simulated time
@@ -144,6 +145,8 @@ class Process:
         self._handle_now = self._handle_traced if cluster.journal.is_traced else self._handle
         self.processor = Processor(cluster.scheduler, self._handle_now)
         self._checkers.on_node_started(self)
+        if restored.applied.index:
+            self.machine_runner.open_files(restored.applied.index, durable_state.machine_files)
         self._checkers.attach_clock(self, self.clock, lambda: cluster.scheduler.now)
         self._arm_timer()
 
@@ -231,8 +234,10 @@ class Process:
         local_now = self.clock.reading_at(now)
         if type(event) is MessageReceived or type(event) is ConfigurationForced:
             self._checkers.before_event(self, event)
+        processor = self.processor
+        is_last = not (processor.waiting and self._batches_events) or processor.is_deferring
         try:
-            actions = node.handle(event, local_now)
+            actions = node.handle(event, local_now, is_last=is_last)
         except Exception as error:
             message = describe_exception(error)
             raise PropertyViolated(CORE_ASSERTIONS_HOLD, message, node=self.name) from error
@@ -362,6 +367,12 @@ class MachineRunner:
         self._stalled_until: Micros = 0  # the end of an injected stall
         self._stalled_jobs: list[Callable[[], None]] = []  # jobs submitted during a stall
 
+    def open_files(self, index: Index, content: bytes) -> None:
+        """Start as a state machine on disk does: with the content of its last checkpoint."""
+        restore_checked(self._process.name, self.machine, content, is_compared=False)
+        self.last_applied = index
+        self._checkers.safety.on_restored(self._process, index, content)
+
     # --- Faults ---
 
     def stall_until(self, time_us: Micros) -> None:
@@ -388,9 +399,8 @@ class MachineRunner:
         self._check_idle("a snapshot")
         content = self._snapshot()
         self._checkers.safety.check_content(self._process, action.last_included.index, content)
-        self._schedule_unqueued(
-            partial(self._store_snapshot, action.last_included, content), self._snapshot_us
-        )
+        store = self._store_snapshot if action.needs_content else self._store_checkpoint
+        self._schedule_unqueued(partial(store, action.last_included, content), self._snapshot_us)
 
     def read_chunk(self, action: act.ReadSnapshotChunk) -> None:
         """Schedule the read of a snapshot chunk. The first read of every other transfer is slow."""
@@ -466,6 +476,11 @@ class MachineRunner:
             last_included=last_included, size_bytes=len(content), checksum=checksum
         )
         self._process.deliver(taken)
+
+    def _store_checkpoint(self, last_included: EntryId, content: bytes) -> None:
+        """Sync the files of a state machine on disk, and report `SnapshotTaken` to the node."""
+        self._process.durable_state.store_checkpoint(last_included, content)
+        self._process.deliver(SnapshotTaken(last_included=last_included, size_bytes=0, checksum=0))
 
     def _read_chunk(self, action: act.ReadSnapshotChunk) -> None:
         """Deliver a snapshot chunk to the node, with one bit flipped if a fault requests that."""

@@ -76,6 +76,8 @@ class Scenario(AnyScenario):
     """The lease duration in the initial configuration."""
     tells_deaths: bool = False
     """Whether nodes are notified when the process of a peer dies."""
+    batches_events: bool = False
+    """Whether a node gets the events that have queued up during a pause as one batch."""
     heals_core_only: bool = False
     """Whether only a quorum is healed at first, and must make progress alone."""
     habits: ClientProfile = attrs.field(factory=ClientProfile)

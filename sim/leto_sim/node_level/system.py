@@ -110,7 +110,15 @@ class CoreSystem(ClusterSystem):
         return [self.view.node(process.name) for process in self.member_processes()]
 
     def _await_pending_changes(self) -> None:
-        """With hand-back, wait until a voter of the highest priority leads."""
+        """Wait for the answers to all requests so far, and for any hand-back.
+
+        A later write could end a wait that would otherwise last forever, so this comes first.
+        """
+        requests = self.checkers.requests.open_requests
+        earlier_ids = list(requests)
+        self.run_until(
+            lambda: not any(map(requests.__contains__, earlier_ids)), "requests are not answered"
+        )
         if self.scenario.config.hand_back_after_us:
             self.run_until(
                 self._leads_with_highest_priority, "the leadership is not transferred back"

@@ -33,6 +33,7 @@ CONSTANTS: Final[Mapping[str, str]] = {
     "SCANNED_PER_STEP": "leto.kv.types.lists:_SCANNED_PER_STEP",
     "BLOCK_RECORDS": "leto.kv.types.streams.records:_BLOCK_RECORDS",
     "LAG_THRESHOLD_ENTRIES": "leto.raft.replication:_LAG_THRESHOLD_ENTRIES",
+    "FIRST_CHUNK_BYTES": "leto.raft.snapshot_sending:FIRST_CHUNK_BYTES",
     "HEARTBEATS_BEFORE_RESENDING": "leto.raft.snapshot_sending:HEARTBEATS_BEFORE_RESENDING",
     "HAND_BACK_DOUBLINGS_MAX": "leto.raft.transfer:_HAND_BACK_DOUBLINGS_MAX",
     "DELAYED_MESSAGES_MAX": "leto.raft.write_queue:DELAYED_MESSAGES_MAX",

@@ -62,9 +62,10 @@ class WalkScenario(AnyScenario):
 
     def settings(self, prefix: str, defaults: SettingsT) -> SettingsT:
         """Return a copy of the attrs object `defaults` with the limits named `prefix.field`."""
-        changes = {
-            limit.name.removeprefix(f"{prefix}."): limit.value
-            for limit in self.limits
-            if limit.name.startswith(f"{prefix}.")
-        }
+        changes: dict[str, int] = {}
+        for limit in self.limits:
+            if limit.name.startswith(f"{prefix}."):
+                name = limit.name.removeprefix(f"{prefix}.")
+                is_flag = isinstance(getattr(defaults, name), bool)
+                changes[name] = bool(limit.value) if is_flag else limit.value
         return attrs.evolve(defaults, **changes)  # type: ignore[misc]  # always an attrs object

@@ -104,6 +104,8 @@ class DurableState:
         # Only the one that `snapshot` refers to is used on recovery.
         self._contents: dict[EntryId, bytes] = {}
         self._received: dict[EntryId, bytearray] = {}
+        # The own files of a state machine on disk, and the last entry that they reflect.
+        self.machine_files, self._machine_applied = b"", BEFORE_LOG
         if initial_snapshot is not None:
             self._contents[initial_snapshot.last_included] = content
 
@@ -129,6 +131,9 @@ class DurableState:
 
     def store_snapshot(self, last_included: EntryId, content: bytes) -> None:
         self._contents[last_included] = content
+
+    def store_checkpoint(self, last_included: EntryId, content: bytes) -> None:
+        self.machine_files, self._machine_applied = content, last_included
 
     def snapshot_content(self, mark: SnapshotMark) -> bytes:
         """Return a snapshot's content; raise `ImpossibleWrite` if it is missing or differs."""
@@ -167,10 +172,11 @@ class DurableState:
     def recover(self, node_id: NodeId, incarnation: int) -> Restored:
         """Return the state from which a node starts, and delete all but the current snapshot."""
         snapshot = self.snapshot
-        if snapshot is None:
+        if snapshot is None or snapshot.is_checkpoint:
             self._contents.clear()
         else:
             self._contents = {snapshot.last_included: self.snapshot_content(snapshot)}
+        if snapshot is not None:
             self.log.compact(snapshot.before_log)
         return Restored(
             node_id=node_id,
@@ -179,6 +185,7 @@ class DurableState:
             snapshot=snapshot,
             entries=tuple(self.log.entries),
             part=self._partial_snapshot(),
+            applied=self._machine_applied,
         )
 
     def _partial_snapshot(self) -> SnapshotPart | None:
@@ -213,7 +220,8 @@ class DurableState:
                 f" {previous.last_included}"
             )
         self.snapshot = mark
-        self.snapshot_content(mark)  # raises unless the content is complete
+        if not mark.is_checkpoint:
+            self.snapshot_content(mark)  # raises unless the content is complete
 
 
 def _is_content_of(mark: SnapshotMark, content: bytes | bytearray) -> bool:

@@ -1,5 +1,8 @@
 """The rules of the Raft walk accept what an operator may do."""
 
+import attrs
+
+from leto.raft import Config
 from leto.raft.configuration import AddMember, ChangeRole, MemberRole
 from leto.raft.events import ChangeRequested
 from leto_sim.node_level.cluster import make_member
@@ -7,6 +10,7 @@ from leto_sim.node_level.process import ignore_outcome
 from leto_sim.node_level.scenario import Scenario
 from leto_sim.node_level.system import CoreSystem
 from leto_sim.runs.system_under_test import REGISTERS
+from leto_sim.walks.raft.walk import RaftWalk
 from leto_sim.workloads.profile import ClientProfile
 
 
@@ -26,3 +30,9 @@ def test_an_operator_may_promote_a_joining_member_that_lags():
     leader.request(ChangeRequested(2, (promotion,)), {2: ignore_outcome})
 
     assert leader.status.configuration.is_voter(joiner.node_id)
+
+
+def test_the_walk_draws_every_field_of_the_config():
+    drawn = {name for name, choices in RaftWalk.limit_choices.items() if len(set(choices)) > 1}
+
+    assert set() == {f"raft.{field.name}" for field in attrs.fields(Config)} - drawn

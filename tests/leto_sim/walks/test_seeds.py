@@ -9,6 +9,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsA
 
 SEEDS_IN_CI = {
     "raft-walk": 150,
+    "cost-walk": 10,
     "wal-walk": 120,
     "kv-walk": 40,
     "session-walk": 150,

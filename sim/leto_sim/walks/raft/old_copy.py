@@ -32,6 +32,7 @@ class OutdatedFollower:
             incarnation=1,
             hard_state=HardState(leader.status.current_term),
             snapshot=snapshot,
+            applied=BEFORE_LOG if snapshot is None else snapshot.last_included,
             entries=tuple(
                 entry
                 for entry in leader.memory_log.entries

@@ -79,12 +79,18 @@ class RaftWalk(ClusterWalk):
     step_counts = (8, 12, 20, 40)
     favourite_counts = (0, 0, 1, 2)
     limit_choices = {  # noqa: RUF012 - never changed
+        "raft.heartbeat_interval_us": (None, None, None, HEARTBEAT_US // 2),
+        "raft.election_timeout_min_us": (None, None, None, 3 * HEARTBEAT_US),
+        "raft.election_timeout_max_us": (None, None, None, 6 * HEARTBEAT_US),
         "raft.append_bytes_max": (None, 1, 200),
         "raft.appends_in_flight_max": (None, None, 1, 2),
         "raft.bytes_in_flight_max": (None, None, 1, 300),
         "raft.uncommitted_bytes_max": (None, None, 300),
         "raft.apply_bytes_max": (None, 1),
-        "checks_snapshot_receivers": (None, 1),
+        "raft.checks_snapshot_receivers": (None, 1),
+        "checks_snapshot_receivers": (None,),  # its name in the scenario files of earlier releases
+        "raft.snapshots_on_demand": (None, None, 1),
+        "raft.has_initial_state": (None, None, 1),
         "raft.commit_delay_us": (None, None, 10 * MS),
         "raft.hand_back_after_us": (None, None, None, HEARTBEAT_US, 4 * HEARTBEAT_US),
         "raft.log_memory_bytes": (None, 1, 200),
@@ -103,6 +109,7 @@ class RaftWalk(ClusterWalk):
         "lease_us": (None, None, HEARTBEAT_US // 2, 2 * HEARTBEAT_US, 8 * HEARTBEAT_US),
         "has_bad_clocks": (None, None, None, 1),
         "reports_crashes": (None, 1),
+        "batches_events": (None, 1, 1),
         "learners": (None, None, None, None, 1, 2),
         "heals_quorum_first": (None, None, 1),
         "fails_over_in_the_end": (*[None] * 7, 1),
@@ -110,6 +117,7 @@ class RaftWalk(ClusterWalk):
         "DELAYED_MESSAGES_MAX": (None, None, 4),
         "LAG_THRESHOLD_ENTRIES": (None, 2),
         "HAND_BACK_DOUBLINGS_MAX": (None, 1),
+        "FIRST_CHUNK_BYTES": (None, 3),
         "HEARTBEATS_BEFORE_RESENDING": (None, 2),
     }
 
@@ -460,6 +468,8 @@ def _node_scenario(walk: WalkScenario) -> Scenario:
     crash to the node's peers, and `heals_core_only` first heals only a quorum in the end.
     """
     config, priority_rng = walk.settings("raft", _CONFIG), stream(walk.seed, "priorities")
+    if walk.option("checks_snapshot_receivers"):
+        config = attrs.evolve(config, checks_snapshot_receivers=True)
     priorities = [priority_rng.randint(1, 3) for _ in range(walk.nodes)]
     return Scenario(
         seed=walk.seed,
@@ -467,9 +477,7 @@ def _node_scenario(walk: WalkScenario) -> Scenario:
         priorities=tuple(priorities) if config.hand_back_after_us else (),
         nodes=walk.nodes,
         learners=min(walk.option("learners"), walk.nodes - 1),
-        config=attrs.evolve(
-            config, checks_snapshot_receivers=bool(walk.option("checks_snapshot_receivers"))
-        ),
+        config=config,
         weather=walk.settings("network", NetworkConditions()),
         disk=walk.settings("disk", DiskSpeed()),
         machine_us=walk.option("machine_us", 100),
@@ -478,6 +486,7 @@ def _node_scenario(walk: WalkScenario) -> Scenario:
         clock_drift=LEASE_DRIFT_MAX,
         breaks_clock_bound=bool(walk.option("has_bad_clocks")),
         tells_deaths=bool(walk.option("reports_crashes")),
+        batches_events=bool(walk.option("batches_events")),
         heals_core_only=bool(walk.option("heals_quorum_first")),
         habits=ClientProfile(clients=0, keys=3, reads=0, burst_max=3),
     )

@@ -1,0 +1,61 @@
+"""A bound on the bytes that a leader sends, for links that neither lose nor reorder messages.
+
+Sending data again does not break Raft, but it can fill a slow link, so that the follower never
+catches up, and it costs the leader processor time and disk reads.
+"""
+
+from collections import Counter
+from typing import Final
+
+from leto.raft import Config
+from leto.raft.actions import Send, Write
+from leto.raft.messages import AppendEntries, InstallSnapshot, Message
+from leto.raft.types import NodeId, Term
+from leto_sim.checkers.observed_node import ObservedNode, node_violation
+
+BOUNDED_TRAFFIC: Final = "a follower is sent little more than it lacks"
+
+
+def payload_bytes(message: Message) -> int:
+    """Return the size of the entries or the snapshot data in a message."""
+    if type(message) is AppendEntries:
+        return sum(entry.size_bytes for entry in message.entries)
+    return len(message.data) if type(message) is InstallSnapshot else 0
+
+
+class TrafficChecker:
+    """A checker that a follower is sent at most twice what it stores, plus one window.
+
+    So a follower that is down gets only heartbeats, once that window is full. The count starts
+    again with each term and each start of the follower, which lose the messages in flight.
+    """
+
+    def __init__(self, config: Config, entry_bytes_max: int) -> None:
+        message_bytes_max = max(config.append_bytes_max, entry_bytes_max)
+        # The pipeline may exceed its limit by one message, and a probe or a chunk may follow it.
+        self._window_bytes = (
+            config.bytes_in_flight_max + 2 * message_bytes_max + config.snapshot_chunk_bytes
+        )
+        self._term: Term = 0
+        self._sent_bytes = Counter[NodeId]()
+        self._stored_bytes = Counter[NodeId]()
+
+    def on_node_started(self, node: ObservedNode) -> None:
+        self._sent_bytes[node.node_id] = self._stored_bytes[node.node_id] = 0
+
+    def on_write_issued(self, node: ObservedNode, write: Write) -> None:
+        chunk_bytes = 0 if write.chunk is None else len(write.chunk.data)
+        entry_bytes = sum(entry.size_bytes for entry in write.entries)
+        self._stored_bytes[node.node_id] += chunk_bytes + entry_bytes
+
+    def on_send(self, node: ObservedNode, send: Send) -> None:
+        """Count a leader's message, and check the total for its receiver."""
+        if send.message.term > self._term:
+            self._term = send.message.term
+            self._sent_bytes.clear()
+            self._stored_bytes.clear()
+        self._sent_bytes[send.to] += payload_bytes(send.message)
+        sent_bytes, stored_bytes = self._sent_bytes[send.to], self._stored_bytes[send.to]
+        if sent_bytes > 2 * stored_bytes + self._window_bytes:
+            explanation = f"has sent {sent_bytes} bytes to {send.to}, which has stored {stored_bytes}, although a window has only {self._window_bytes}"
+            raise node_violation(BOUNDED_TRAFFIC, node, explanation)
