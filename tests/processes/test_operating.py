@@ -2,7 +2,7 @@
 
 import pytest
 
-from leto_adapters.commands import remove, send, status, upgrade
+from leto_adapters.commands import recover, remove, send, status, upgrade
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import exit_code_of
 
@@ -21,6 +21,22 @@ def test_send_follows_a_redirect_and_prints_each_value(at_follower, capfd):
     output = capfd.readouterr()
     assert "2\none\n-2\n" == output.out
     assert output.err.startswith("leto send: WRONGTYPE")
+
+
+def test_recover_logs_in_with_the_secret_if_the_password_is_not_accepted(
+    new_node, tmp_path, capsys
+):
+    node = new_node("id1", "-requirepass", "old", "-secret", "secret")
+    node.start()
+    settings = tmp_path / "settings.toml"
+    flags = ["--config", str(settings), "--address", f"127.0.0.1:{node.port}", "--dry-run"]
+
+    settings.write_text('requirepass = "new"\nsecret = "secret"')
+    assert wait_until(lambda: recover.main(flags) == 0, timeout_s=60), capsys.readouterr()
+    settings.write_text('requirepass = "new"')
+    assert 1 == recover.main(flags)
+
+    assert "cannot be examined: WRONGPASS" in capsys.readouterr().out
 
 
 def test_upgrade_waits_for_every_node_and_remove_takes_one_out(

@@ -73,29 +73,6 @@ def table_of_other_commands():
     return "\n".join(["| Command | What it does |", "|---|---|", *rows])
 
 
-def table_of_alerts():
-    alerts = (ROOT / "examples" / "monitoring" / "alerts.yaml").read_text()
-    told = re.findall(r'alert: (\w+).*?summary: "(.*?)"\n *remedy: "(.*?)"\n', alerts, re.DOTALL)
-    assert len(told) == alerts.count("alert: ")
-    rows = [f"| `{name}` | {general(what)} | {general(remedy)} |" for name, what, remedy in told]
-    return "\n".join(["| Alert | Meaning | What to do |", "|---|---|---|", *rows])
-
-
-def general(text):
-    """What Prometheus fills in, in general words."""
-    words = {
-        "job": "the cluster",
-        "instance": "the node",
-        "member": "the member",
-        "subject": "the member",
-        "condition": "NAME",
-        "slots": "FIRST-LAST",
-    }
-    text = re.sub(r"\{\{ \$labels\.(\w+) \}\}", lambda label: words[label[1]], text)
-    text = re.sub(r"\{\{ \$value[^}]*\}\}", "N", text)
-    return text[0].upper() + text[1:]
-
-
 def table_of_metrics():
     server = Servers().machine.incarnation.server
     told = render_metrics(server.status, LatencyHistogram()).decode()
@@ -113,7 +90,6 @@ def table_of_metrics():
         ("reference/commands.md", table_of_commands),
         ("reference/command-line.md", table_of_other_commands),
         ("reference/metrics.md", table_of_metrics),
-        ("how-to/troubleshooting.md", table_of_alerts),
     ],
 )
 def test_generated_tables_are_those_of_the_code(request, page, table):
@@ -134,6 +110,17 @@ def test_the_page_of_log_lines_has_every_warning():
 
         assert warnings, f"the scan recognizes no log call in {package}"
         assert set() == {text for text in warnings if not text.startswith(beginnings)}
+
+
+def test_the_table_of_conditions_has_every_condition():
+    page = (ROOT / "docs" / "how-to" / "troubleshooting.md").read_text()
+    cells = re.findall(r"^\| (`.*?`) \| `(?:not_serving|problem|warning)` \|", page, re.MULTILINE)
+    source = "".join(module.read_text() for module in (ROOT / "leto" / "server").rglob("*.py"))
+
+    names = set(re.findall(r'\bCondition\(\s*"(\w+)"', source))
+
+    assert "no_leader" in names
+    assert set() == names - set(re.findall("`(.*?)`", " ".join(cells)))
 
 
 def warnings_in(tree):

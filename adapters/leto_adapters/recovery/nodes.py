@@ -153,6 +153,7 @@ def _parse_node(address: str, info: InfoFields) -> RunningNode:
     # An older release does not say whether it has applied its log, but with a leader it soon has.
     has_applied = info.get("slots_are_current", "1" if info.get("leader") else "0") == "1"
     knows_slots = has_applied and state is NodeState.INTACT
+    can_cancel_split = any("SPLIT CANCEL" in text for text in numbered_fields(info, "warning"))
     slots_text = info.get("held_slots", info.get("slots", ALL_SLOTS))
     return RunningNode(
         address=address,
@@ -180,6 +181,7 @@ def _parse_node(address: str, info: InfoFields) -> RunningNode:
         slots=parse_slot_range(slots_text) if knows_slots else None,
         other_shards=_parse_other_shards(info) if knows_slots else (),
         is_held="held" in info,
+        unserved_names=tuple(info["division_waits_for"].split(",")) if can_cancel_split else (),
         rejects_writes="refuses writes" in info.get("two_clusters", ""),
         problems=tuple(numbered_fields(info, "problem")),
     )

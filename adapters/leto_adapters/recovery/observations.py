@@ -123,6 +123,7 @@ class RunningNode:
         slots: Its shard's slots; None until it has applied its log, since that may have a split.
         other_shards: The other shards that it knows; empty while `slots` is None.
         is_held: Whether it was restored with `--slots`, and waits for RAFT MEET or RAFT SERVE.
+        unserved_names: The nodes of a shard that is being split off, and has never served.
         rejects_writes: Whether it has seen another cluster, and takes its own for an accident.
         problems: The problems that it reports, or the reason why it has rejected the login.
     """
@@ -140,6 +141,7 @@ class RunningNode:
     slots: range | None = None
     other_shards: tuple[Shard, ...] = ()
     is_held: bool = False
+    unserved_names: tuple[str, ...] = ()
     rejects_writes: bool = False
     problems: tuple[str, ...] = ()
 

@@ -78,7 +78,12 @@ class Remedies:
     def plan_without_leader(self) -> Plan:
         """Return the plan that gives the shard a leader, and loses least."""
         problems = (f"{self._shard.label} has no leader", *self._describe_nodes())
-        plan = self._continue_rebuild() or self._plan_election() or self._plan_with_loss()
+        plan = (
+            self._continue_rebuild()
+            or self._plan_election()
+            or self._advise_on_split()
+            or self._plan_with_loss()
+        )
         return Plan(problems=problems) + plan
 
     def plan_rollback(self) -> Plan:
@@ -142,6 +147,18 @@ class Remedies:
             return self._keep(Wait(f"a leader is elected among {names}", Phase.ELECT))
         if 2 * (len(running_voters) + len(startable)) > len(voters):
             return self._keep(*[Start(self._place(node)) for node in startable])
+        return None
+
+    def _advise_on_split(self) -> Plan | None:
+        """Return a refusal if the shard was lost during its split, since its keys still exist."""
+        names = set(self._shard.names)
+        for node in self._observations.running if names and not self._survivors else ():
+            if node.is_leader and names.issubset(node.unserved_names):
+                return self._refuse(
+                    f"{self._shard.label} has never served, so {node.name} still has its keys: start"
+                    f" {join_names(names)}. If they are permanently lost, run leto send --address"
+                    f" {node.address} RAFT SPLIT CANCEL"
+                )
         return None
 
     def _plan_with_loss(self) -> Plan:

@@ -7,7 +7,9 @@ import pytest
 
 from leto.resp import OK
 from leto_adapters.archive.folders import format_time
-from leto_adapters.commands import recover
+from leto_adapters.commands import recover, restore
+from tests.leto.server.sharding.conftest import Cluster
+from tests.leto.server.sharding.test_split import order_without
 from tests.support.sites import Site
 
 
@@ -241,6 +243,53 @@ def test_a_replaced_shard_must_be_confirmed_to_stay_off(new_site):
     result = json.loads(site.run("--json", "--yes")[1])
 
     assert ("unconfirmed", ["id2", "id3"]) == (result["result"], result["must_be_stopped"])
+
+
+def test_a_shard_that_was_restored_by_hand_is_connected(new_site):
+    site = new_site(1, 2)
+    for machine in site.shards[1]:
+        site.wipe(machine)
+    assert "leto restore --empty --slots 8192-16383" in site.plan()["needs"][0]
+    first = site.shards[1][0]
+    target = ["-raftdir", str(site.directory(first)), "-id", first.name]
+    assert 0 == restore.main(["--empty", "--slots", "8192-16383", *target])
+    site.start(first)
+    site.world.run(1_000)
+
+    assert "recovered" == site.recover()["result"]
+
+    assert OK == site.execute(site.machines[0], "SET {a}0 new")
+    assert {"id2", "id3"} == first.members.keys()
+
+
+def test_a_shard_that_was_lost_before_it_served_is_not_restored(new_site):
+    site = new_site(2)
+    old, new = site.machines
+    site.begin_archive(old)
+    assert OK == site.execute(old, "RAFT ROLE id2 LEARNER")
+    order_without(Cluster(site.world, [old], [new]), [new], "RAFT SPLIT 8192 id2")
+    site.wipe(new)
+    site.world.run(2_000)
+
+    plan = site.plan()
+
+    assert [] == plan["steps"]
+    assert plan["needs"][0].endswith("RAFT SPLIT CANCEL")
+
+
+def test_all_survivors_stay_and_the_one_with_the_longest_log_leads(new_site):
+    site = new_site(5)
+    site.stop(site.machines[3])
+    site.write(0, 3)
+    for machine in site.machines[:3]:
+        site.wipe(machine)
+    site.start(site.machines[3])
+    site.world.run(1_000)
+
+    assert "recovered" == site.recover()["result"]
+
+    assert "Let id5 continue without id1, id2 and id3 (RAFT RECOVER)." in site.actions
+    assert [0, 1, 2, 3] == site.read(0, 4)
 
 
 def test_an_empty_cluster_in_place_of_a_lost_one_is_pointed_out(new_site):
