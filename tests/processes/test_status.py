@@ -79,6 +79,31 @@ def test_a_given_address_is_reported_while_the_address_of_a_member_is_unknown(mo
     assert f"{waiting} has lost data" in report.problems
 
 
+def test_a_removed_node_is_named_and_the_newest_configuration_is_shown(monkeypatch):
+    def info_of(number, members, leader):
+        return {
+            "name": f"id{number}",
+            "node_id": str(number),
+            "cluster_id": "1",
+            "ready": "1",
+            "leto_version": "0",
+            "leader": leader,
+            "raft_role": "leader" if leader == f"id{number}" else "follower",
+            **{
+                f"member{i}": f"name=id{n},id={n},role=voter,link=up,client_address=127.0.0.1:{n}"
+                for i, n in enumerate(members)
+            },
+        }
+
+    infos = {1: info_of(1, [1, 3], "id3"), 2: info_of(2, [1, 2], ""), 3: info_of(3, [1, 3], "id3")}
+    monkeypatch.setattr(subcommand, "fetch_info_at", lambda address, *_: infos[address.port])
+
+    report = status.collect_report([Address("127.0.0.1", 2)], subcommand.Credentials())
+
+    assert ("id3", ["id1", "id3"]) == (report.leader, [member.name for member in report.members])
+    assert ["id2 was removed"] == [problem[:15] for problem in report.problems]
+
+
 @pytest.mark.thorough
 def test_a_node_that_does_not_answer_is_waited_for_only_once(cluster_of_three, monkeypatch, capsys):
     addresses = [f"127.0.0.1:{node.port}" for node in cluster_of_three]

@@ -46,6 +46,18 @@ def test_a_node_joins_the_shard_that_it_lists_first(world, restored):
     world.run_until(lambda: joiner.name in lower.members)
 
 
+def test_a_restored_node_has_a_warning_even_without_shards_and_join(world):
+    operator = Operator(world)
+    original = operator.new_cluster()
+
+    copy = operator.restore(operator.back_up(original))
+
+    assert [[], ["survives_no_loss"]] == [
+        [condition.name for condition in find_conditions(machine.node.status)]
+        for machine in (original, copy)
+    ]
+
+
 def test_a_restored_shard_of_one_node_has_a_warning(restored):
     _, lower, _ = restored
 
