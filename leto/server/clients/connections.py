@@ -242,8 +242,13 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
         Requests that have only waited for the budget are served first, as they would have been.
         """
-        if self._has_more_requests and self.is_serving and self._backpressure.allowance() <= 0:
-            self._serve_requests(self._limits.pipeline_commands_max - self.replies.command_count)
+        capacity = self._limits.pipeline_commands_max - self.replies.command_count
+        if (
+            self._has_more_requests
+            and self.is_serving
+            and self._backpressure.allowance() <= 0 < capacity
+        ):
+            self._serve_requests(capacity)
         self.drop_pending()
         self._owner.remove(self)
 

@@ -50,6 +50,7 @@ from leto.server.log.errors import (
     UNKNOWN,
     is_retriable,
 )
+from leto.server.log.overload import OverloadControl
 from leto.server.log.pending import InternalRequester, PendingBlocked, PendingWrite
 from leto.server.log.preconditions import only_level
 from leto.server.sharding.manager import ShardManager
@@ -204,6 +205,7 @@ class BlockedClients:
     attempt_timeout_us: Micros  # how long to wait for an attempt after the client's timeout
     _shard_manager: ShardManager
     _stream_readers: StreamReaders
+    _overload: OverloadControl
     _put_back: PutBack = attrs.field(init=False)
     # The blocked clients in arrival order, by database index and key, and then by queue.
     _queues: dict[tuple[int, bytes], dict[_QueueId, dict[BlockedClient, None]]] = attrs.field(
@@ -325,6 +327,9 @@ class BlockedClients:
         are checked after a read barrier. `fallback_reply` is what the client gets if that finds
         nothing. The timer is set again, in case the barrier or the last attempt never finishes.
         """
+        if blocked.fallback_reply is not None and self._overload.extends_deadlines:
+            blocked.timeout_timer.set_in(self.attempt_timeout_us)
+            return
         if blocked.is_attempt_pending or blocked.fallback_reply is not None:
             blocked.unblock(NULL_ARRAY)
             return

@@ -92,6 +92,7 @@ class KeyValueFrontend(AdminFrontend):
             limits.reply_within_us,
             shard_manager,
             self._stream_readers,
+            log.overload,
         )
         runtime_config = RuntimeConfig.from_limits(limits)
         connected: dict[ConnectionId, ClientConnection] = {}

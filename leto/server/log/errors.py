@@ -28,6 +28,9 @@ NOT_PROPOSED: Final = ErrorReply(
 OVERLOADED: Final = ErrorReply(
     "CLUSTERDOWN the command was not executed because this node is overloaded, not applied"
 )
+SCRIPT_TOO_SLOW: Final = ErrorReply(
+    "CLUSTERDOWN a script of the same log entry has run for too long, not applied"
+)
 SCRIPT_LOST_WITH_LEADER: Final = ErrorReply(
     "CLUSTERDOWN the leader was lost while it had this script, not applied"
 )

@@ -107,6 +107,8 @@ class Forwarder:
             sealed = batches.seal(status.current_term, self._overload.window)
             if batches.open_batch.command_count:
                 self._overload.on_backlog()
+            if sealed.needs_preparation:
+                self._overload.on_scripts_forwarded(sealed.append_timeout_ms * 1000)
             self._last_sent_batch_id, self._sent_on_connection = sealed.batch_id, None
             self._acl_fingerprint = self._admission.users_fingerprint()
             self._append_deadline_ms = self._log_clock.log_time_ms() + sealed.append_timeout_ms

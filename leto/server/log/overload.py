@@ -100,7 +100,15 @@ class OverloadControl:
         self.is_busy = True
         self._idle_timer.set(now + _BUSY_FOR_US)
         if self.has_leader():
-            self._progress_at = now
+            self._progress_at = max(self._progress_at, now)
+
+    def on_scripts_forwarded(self, append_timeout_us: Micros) -> None:
+        """Assume that the leader is busy for most of the time that it has for running scripts.
+
+        A follower cannot see that work, but its waiting clients should not time out during it.
+        """
+        busy_until = self._turn.now + append_timeout_us - self._reply_timeout_us // 2
+        self._progress_at = max(self._progress_at, busy_until)
 
     def on_entry_paused(self, slow_request: Request | None) -> None:
         """Record that an entry needs another turn, in the middle of `slow_request` if given."""
@@ -222,6 +230,11 @@ class OverloadControl:
         cutoff = self._turn.now - timeout_us
         is_extended = self.policy is OverloadPolicy.WAIT and self._progress_at > cutoff
         return _NEVER if is_extended else cutoff
+
+    @property
+    def extends_deadlines(self) -> bool:
+        """True if no request must time out now, because requests may wait and the node is busy."""
+        return self.timeout_cutoff(self._reply_timeout_us) == _NEVER
 
     def start_cutoff(self) -> Micros:
         """Return the latest arrival time of a request that would time out if it were started now.

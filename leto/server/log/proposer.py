@@ -36,7 +36,7 @@ from leto.server.host.host import Host
 from leto.server.host.links import Links
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.batches import Batch
+from leto.server.log.batches import APPEND_TIMEOUT_MS, Batch
 from leto.server.log.entries import decode_requests, encode_entry, replace_requests
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.machine import Preparation
@@ -466,7 +466,8 @@ class Proposer:
         """Give up on an entry if one of its batches is past its deadline; return whether it is.
 
         This node's own batch must enter the log within its `append_timeout_ms` of the entry's
-        timestamp, `stamp_ms`. Forwarded batches carry their own deadlines.
+        timestamp, `stamp_ms`. Forwarded batches carry their own deadlines. An entry that has used
+        most of that time itself is rejected, or clients that may wait would have it built for ever.
         """
         deadlines_ms = [_append_deadline_ms(batch) for _, batch in draft.forwarded_batches]
         if draft.own_batch is not None:
@@ -474,7 +475,17 @@ class Proposer:
         if not deadlines_ms or self._log_clock.stamp_ms() <= min(deadlines_ms):
             return False
         self._log_clock.on_entry_lost(stamp_ms)
-        self._requeue_or_reject(draft, errors.NOT_PROPOSED, RejectionCode.LATER, is_transient=True)
+        if (
+            draft.needs_preparation
+            and self._log_clock.stamp_ms() - stamp_ms > APPEND_TIMEOUT_MS // 2
+        ):
+            self._requeue_or_reject(
+                draft, errors.SCRIPT_TOO_SLOW, RejectionCode.FINAL, is_transient=False
+            )
+        else:
+            self._requeue_or_reject(
+                draft, errors.NOT_PROPOSED, RejectionCode.LATER, is_transient=True
+            )
         return True
 
     def _run_build_step(self) -> None:

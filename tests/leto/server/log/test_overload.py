@@ -142,6 +142,41 @@ def test_with_the_policy_wait_a_node_without_progress_still_times_out(world):
     assert errors.UNKNOWN == client.execute("SET a b", within_ms=4_100)
 
 
+def test_with_the_policy_wait_a_blocking_pop_in_a_slow_entry_gets_its_element(world):
+    slow = Slow(world, 1, OverloadPolicy.WAIT)
+    (machine,), (worker, client) = slow.nodes, slow.clients(2)
+    machine.holds_disk = True
+    slow.admin.send("SET a b")
+    client.send_raw(encode_requests([(b"MULTI",), *[SCAN_LIST] * 120, (b"EXEC",)]))
+    worker.send("BLPOP jobs 1")
+
+    machine.release_disk()
+
+    assert [(b"jobs", b"job")] == worker.received()
+
+
+@pytest.mark.parametrize("node", [0, 1])
+def test_with_the_policy_wait_a_script_that_is_too_slow_is_not_run_again(world, node):
+    slow = Slow(world, 2, OverloadPolicy.WAIT)
+    leader, (client,) = slow.nodes[0], slow.clients(1, node)
+    handle = leader.handle
+
+    def charge_for_scripts(event):
+        handle(event)
+        world.now_us += 200_000 * leader.node_at_work.is_building_entry
+
+    leader.handle = charge_for_scripts
+    script = (
+        b"for _ = 1, 200 do redis.call('LREM', 'backlog', 0, 'y') end redis.call('DEL', 'jobs')"
+    )
+
+    slow.send(client, (b"EVAL", script, b"0"))
+    slow.run(10 * SECOND)
+
+    assert [errors.SCRIPT_TOO_SLOW] == client.received()
+    assert 100 == slow.admin.execute("LLEN jobs")
+
+
 def test_the_policy_is_a_lasting_setting_of_the_cluster(world):
     leader, follower, _ = world.cluster()
     client = world.client(leader)
@@ -156,7 +191,7 @@ def test_the_policy_is_a_lasting_setting_of_the_cluster(world):
 
 
 @pytest.mark.parametrize("policy", OverloadPolicy)
-@pytest.mark.parametrize("count,node", [(1, 0), (3, 1)])
+@pytest.mark.parametrize("count,node", [(1, 0), pytest.param(3, 1, marks=pytest.mark.thorough)])
 def test_overload_wastes_no_work_and_ends_with_the_load(world, count, node, policy):
     slow = Slow(world, count, policy)
     slow.keep_busy([slow.admin], [SCAN_LIST] * 6, SECOND // 10)
