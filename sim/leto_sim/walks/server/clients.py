@@ -347,14 +347,16 @@ class ModelClients(ClientGroup):
 
     def push_job(self, machine: ServerMachine) -> None:
         """Push a job to the list, on a new connection to `machine`."""
-        connection = self._connect(machine).connection
-        connection.queue(self._queue.create_push())
-        connection.flush()
+        self.send_call(self._queue.create_push(), machine)
 
     def pop_job(self, rng: Random, machine: ServerMachine) -> None:
         """Start a blocking pop from the job list, on a new connection to `machine`."""
+        self.send_call(self._queue.create_pop(rng), machine)
+
+    def send_call(self, call: Call, machine: ServerMachine) -> None:
+        """Send a call on a new connection to `machine`."""
         connection = self._connect(machine).connection
-        connection.queue(self._queue.create_pop(rng))
+        connection.queue(call)
         connection.flush()
 
     @property

@@ -1,7 +1,7 @@
 """Checks that a sharded cluster behaves like one store.
 
 Invariants:
-    1. In the end, all shards have the same users, including every acknowledged change.
+    1. In the end, all shards have the same users and functions, including every acknowledged change.
     2. With `-standalone`, KEYS and SCAN list each key that exists all the while, exactly once.
 """
 
@@ -10,6 +10,7 @@ from random import Random
 from typing import Final
 
 from leto.kv import KeyValueMachine
+from leto.kv.storage.databases import LIBRARIES_DB
 from leto.resp import ErrorReply, Reply
 from leto_sim.server_level.redis_client import flatten_reply
 from leto_sim.walks.server.connection import Call, words
@@ -49,6 +50,42 @@ class SharedUsers:
         users = shards[0].users
         return all(shard.users.fingerprint == users.fingerprint for shard in shards) and all(
             (users[user] is not None) == exists for user, exists in self._must_exist.items()
+        )
+
+
+class SharedLibraries:
+    """The record of the libraries that were loaded and deleted. Each is changed at most twice."""
+
+    def __init__(self) -> None:
+        self._library_count = 0
+        self._must_exist: dict[bytes, bool] = {}  # without those whose change is undecided
+
+    def draw_change(self, rng: Random) -> Call:
+        """Return a transaction that loads or deletes a library. The caller sends it.
+
+        It usually also reads a key, and so runs in that key's shard.
+        """
+        existing = [name for name, exists in self._must_exist.items() if exists]
+        loads = not existing or bool(rng.randrange(2))
+        self._library_count += loads
+        name = b"library%d" % self._library_count if loads else rng.choice(existing)
+        self._must_exist.pop(name, None)
+        source = b"#!lua name=%b\nredis.register_function('%b', function() end)" % (name, name)
+        change = (b"FUNCTION", b"LOAD", source) if loads else (b"FUNCTION", b"DELETE", name)
+        reads = [words(f"EXISTS unused{rng.randrange(100)}")] if rng.randrange(4) else []
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            """Record whether the library must exist, if the change was acknowledged."""
+            if isinstance(replies[-1], tuple) and not isinstance(replies[-1][0], ErrorReply):
+                self._must_exist[name] = loads
+
+        return Call([words("MULTI"), change, *reads, words("EXEC")], on_replies)
+
+    def are_settled(self, shards: Sequence[KeyValueMachine]) -> bool:
+        """Return whether the shards have the same libraries, as the acknowledged changes demand."""
+        first, *others = [sorted(shard.keyspace(LIBRARIES_DB)) for shard in shards]
+        return all(names == first for names in others) and all(
+            (name in first) == exists for name, exists in self._must_exist.items()
         )
 
 

@@ -34,7 +34,7 @@ from leto_sim.walks.server.limits import (
     server_scenario,
     sharded_scenario,
 )
-from leto_sim.walks.server.one_store import SharedUsers
+from leto_sim.walks.server.one_store import SharedLibraries, SharedUsers
 from leto_sim.walks.server.operations import Wrapping
 from leto_sim.walks.server.reference import GRANT
 from leto_sim.walks.walk import action
@@ -279,13 +279,18 @@ class ShardWalk(ServerWalk):
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
         self._shared_users = SharedUsers()
+        self._shared_libraries = SharedLibraries()
 
     def finish(self) -> None:
-        """Run the final checks. All shards must also end up with the same, acknowledged users."""
+        """Run the final checks. All shards must also have the acknowledged users and functions."""
         super().finish()
         self.system.run_until(
             lambda: self._shared_users.are_settled(self._clients.committed_states),
             "the shards do not agree on the acknowledged users",
+        )
+        self.system.run_until(
+            lambda: self._shared_libraries.are_settled(self._clients.committed_states),
+            "the shards do not agree on the acknowledged functions",
         )
 
     def _create_system(self, scenario: WalkScenario, *, traced: bool) -> KeyValueSystem:
@@ -315,6 +320,11 @@ class ShardWalk(ServerWalk):
         """Create or delete a user through any node."""
         command, on_replies = self._shared_users.draw_change(rng)
         self._operator.send(self._choose_server(rng), command, on_replies=on_replies)
+
+    @action(share=0.3, weight=4)
+    def change_shared_library(self, rng: Random) -> None:
+        """Load or delete a library through any node, in a transaction."""
+        self._clients.send_call(self._shared_libraries.draw_change(rng), self._choose_server(rng))
 
     @action(share=0.5, weight=3)
     def list_keys(self, rng: Random) -> None:
