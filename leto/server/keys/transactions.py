@@ -50,6 +50,7 @@ from leto.server.log.admission import AdmissionControl
 from leto.server.log.pending import PendingReply, ReplyTransform, unchanged
 from leto.server.sharding.manager import ShardManager
 from leto.server.sharding.shared_changes import (
+    NEEDS_UPGRADE,
     changes_functions,
     is_function_command,
 )
@@ -255,10 +256,16 @@ class Transactions:
             connection.reply(outcome)
             return
         arguments = encode_transaction(plan.watched, plan.requests + plan.config_commands)
+
+        def to_exec_reply(reply: Reply) -> Reply:
+            if reply == NEEDS_UPGRADE:
+                return errors.exec_aborted(NEEDS_UPGRADE)
+            return self._merge_local_replies(connection, plan, reply)
+
         self._shared_changes.submit_with_data(
             connection,
             control_command(TRANSACTION, *arguments),
-            partial(self._merge_local_replies, connection, plan),
+            to_exec_reply,
             is_proxied=outcome is not None,
         )
 

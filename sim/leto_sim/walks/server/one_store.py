@@ -1,7 +1,7 @@
 """Checks that a sharded cluster behaves like one store.
 
 Invariants:
-    1. In the end, all shards have the same users and functions, including every acknowledged change.
+    1. In the end, all shards have the same users and functions, with every acknowledged change.
     2. With `-standalone`, KEYS and SCAN list each key that exists all the while, exactly once.
 """
 

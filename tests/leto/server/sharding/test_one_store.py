@@ -11,7 +11,7 @@ from leto.kv.storage.databases import SHARD_MAP_DB
 from leto.levels import SHARED_STATE_LEVEL
 from leto.resp import OK, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
-from leto.server.log.errors import SLOTS_CHANGED
+from leto.server.log.errors import SLOTS_CHANGED, exec_aborted
 from leto.server.sharding.inbound import InboundProxyConnections
 from leto.server.sharding.shared_changes import NEEDS_SECRET, NEEDS_UPGRADE
 from leto.server.world import DiskSpaceMeasured
@@ -627,7 +627,7 @@ def test_a_shard_that_would_lose_a_local_change_rejects_it(store, lower, upper, 
 
     reply = store.send(lower if at_owner else upper, "MULTI", LOAD, "SET a 1", "EXEC")
 
-    assert NEEDS_UPGRADE == reply
+    assert exec_aborted(NEEDS_UPGRADE) == reply
     assert "RAFT UPGRADE" in store.send(upper, "RAFT OVERRIDE CONFIG SET maxmemory 1gb").message
 
 
