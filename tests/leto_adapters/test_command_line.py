@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -267,6 +268,7 @@ class Fake:
 
     def __init__(self, settings, _rng, _observer, **_uses):
         self.settings = settings
+        self.status = SimpleNamespace()
 
     def handle(self, event, _now, _unix_ms):
         if isinstance(event, Started):

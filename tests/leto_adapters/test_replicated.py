@@ -187,8 +187,10 @@ async def test_nodes_that_say_the_same_join_found_one_cluster_and_never_another(
 
         await first.aclose()
         shutil.rmtree(place.directory / "a")
-        with pytest.raises(NodeStopped, match="LEAVE a first"):
-            await first.enter_async_context(place.open("a", join="all"))
+        again = await first.enter_async_context(place.open("a", join="all"))
+
+        assert addresses == again.members
+        assert set(again.status.configuration.voters) & set(node.status.configuration.voters)
 
 
 async def test_a_member_is_removed_and_its_node_ends(place):

@@ -53,10 +53,9 @@ def test_a_new_cluster_has_all_that_the_old_one_had(cluster_of_three, new_node, 
     assert b"value" == new.get("string")
     assert IN_2100_MS == new.pexpiretime("expires")
     assert b"too" == redis.Redis(port=second.port, db=3).get("elsewhere")
-    assert 1 == redis.Redis(port=first.port).execute_command(*counted)
-    redis.Redis(port=first.port).execute_command("ACL SETUSER other on >pw ~* +@all")
-    with pytest.raises(redis.ResponseError, match="NOSESSION"):
-        redis.Redis(port=first.port, username="other", password="pw").execute_command(*counted)
+    assert b"1" == new.get("once")
+    with pytest.raises(redis.ResponseError, match="NOSESSION"):  # a restore ends all sessions
+        redis.Redis(port=first.port).execute_command(*counted)
 
 
 def test_a_damaged_file_and_a_directory_with_data_are_refused(cluster_of_three, tmp_path, capsys):
