@@ -84,7 +84,7 @@ def installed(tmp_path_factory):
     build = [*pip, "wheel", "--no-deps", "--no-build-isolation", "-w", folder, ROOT]
     subprocess.run(build, check=True, capture_output=True)
     (wheel,) = folder.glob("*.whl")
-    assert wheel.name.endswith("py3-none-any.whl")
+    assert "-py3-none-" in wheel.name
     subprocess.run([*pip, "install", "--no-deps", "--target", folder, wheel], check=True)
     return folder
 

@@ -83,7 +83,8 @@ class NativeHook(BuildHookInterface[Any]):
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
         self._compile(folder)
-        for library in sorted(folder.glob("*.so")) + sorted(folder.glob("leto*/**/*.so")):
+        modules = f"*{sysconfig.get_config_var('EXT_SUFFIX')}"
+        for library in sorted(folder.glob(modules)) + sorted(folder.glob(f"leto*/**/{modules}")):
             build_data["force_include"][str(library)] = str(library.relative_to(folder))
         support_module = folder / "leto" / "native_fields.py"
         build_data["force_include"][str(support_module)] = "leto/native_fields.py"
