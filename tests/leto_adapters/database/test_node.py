@@ -157,11 +157,14 @@ FORKS = """
     db.execute("create table t (v)")
     db.execute("begin")
     db.execute("insert into t values ('in the parent')")
+    has_committed, commits = os.pipe()
     child = os.fork()
     try:
         db.commit()
     except sqlite3.ProgrammingError as error:
         print(error, flush=True)
+    # The fork has released the write lock, so an earlier write of the child would be a conflict.
+    os.write(commits, b".") if child else os.read(has_committed, 1)
     for number in range(bool(child), 20, 2):
         db.execute("insert into t values (?)", [number])
     if not child:
