@@ -34,6 +34,8 @@ ALL_LEVELS: Final[Mapping[str, str]] = {
 """The `Level`, or the subclass of `Walk`, that defines each level."""
 
 WALKS: Final = tuple(name for name in ALL_LEVELS if name.endswith("-walk"))
+"""The levels that are random walks."""
+
 LEVELS: Final = tuple(name for name in ALL_LEVELS if name not in WALKS)
 """The levels with timed plans, whose clusters a test can also drive by hand."""
 

@@ -2,7 +2,8 @@
 
 The names are those that `tests.released.programs` checks for compatibility, so the reference cannot
 miss a promised name. An alias from an earlier release is listed with its replacement. Every other
-name needs a docstring, or an entry under `Attributes:` in the docstring of its class.
+name needs a docstring, or an entry under `Attributes:` in the docstring of its class, unless it
+overrides a member of another library's class.
 
 The other definitions that these names' signatures and docstrings mention are listed as related
 names, and a private name in any entry fails the build.
@@ -10,17 +11,21 @@ names, and a private name in any entry fails the build.
 
 import json
 import re
+import sqlite3
 from collections.abc import Iterator
+from importlib import import_module
 from pathlib import Path
 from typing import Final
 
 import griffe
 
 from tests.released.programs import offered
+from tools.site.docstrings import ShowComputedNames
 from tools.site.pages import ROOT, Navigation
 from tools.site.references import Definition, mentioned_definitions, private_names, resolve
 
 SOURCE_ROOTS: Final = (ROOT, ROOT / "sim", ROOT / "adapters")
+_PACKAGES: Final = ("leto", "leto_sim", "leto_adapters")
 _RELATED_NAMES_NOTE: Final = (
     "The signatures and descriptions of the API mention these names. They are described for"
     " reference: see [what Leto promises to keep](../reference/packages.md) before you import one."
@@ -46,8 +51,9 @@ def write_api_pages(target: Path) -> Navigation:
 
 
 def _load_modules() -> griffe.ModulesCollection:
-    loader = griffe.GriffeLoader(search_paths=SOURCE_ROOTS)
-    for package in ("leto", "leto_sim", "leto_adapters"):
+    extensions = griffe.load_extensions(ShowComputedNames)
+    loader = griffe.GriffeLoader(search_paths=SOURCE_ROOTS, extensions=extensions)
+    for package in _PACKAGES:
         loader.load(package)
     return loader.modules_collection
 
@@ -75,8 +81,20 @@ def _undocumented_names(
             if not definition.docstring:
                 yield f"{module}.{name}"
             for member in sorted(members):
-                if not _is_member_documented(definition, member):
+                is_foreign = _belongs_to_other_library(getattr(import_module(module), name), member)
+                if not is_foreign and not _is_member_documented(definition, member):
                     yield f"{module}.{name}.{member}"
+
+
+def _belongs_to_other_library(cls: type, member: str) -> bool:
+    """Return whether `member` only overrides what a base class of another library documents."""
+    if issubclass(cls, sqlite3.Error) and member in {"sqlite_errorcode", "sqlite_errorname"}:
+        return True  # `sqlite3` sets these on instances, so its classes do not have them
+    return any(
+        hasattr(base, member)
+        for base in cls.__mro__
+        if base.__module__.partition(".")[0] not in _PACKAGES
+    )
 
 
 def _promised_definitions(

@@ -1,7 +1,7 @@
 """Build the documentation site as a folder of static files, build/site: `make docs`.
 
-The build fails on a broken link, and on a public name without documentation. The site loads nothing
-from other hosts, and its search also works when the pages are opened as local files.
+The build fails on a broken link, a mermaid block, and a public name without documentation. The site
+loads nothing from other hosts, and its search also works when the pages are opened as local files.
 """
 
 import shutil

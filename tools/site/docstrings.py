@@ -1,4 +1,4 @@
-"""A Griffe extension that prepares Leto's docstrings and classes for the API reference."""
+"""Griffe extensions that prepare Leto's docstrings and classes for the API reference."""
 
 import inspect
 import re
@@ -42,6 +42,17 @@ class PrepareDocstrings(griffe.Extension):
         parameters = [_convert_parameter(parameter) for parameter in signature.parameters.values()]
         constructor = griffe.Function("__init__", parameters=griffe.Parameters(*parameters))
         cls.set_member("__init__", constructor)
+
+
+class ShowComputedNames(griffe.Extension):
+    """Show the value of a constant that is a computed tuple of names, instead of its formula."""
+
+    def on_attribute_instance(self, *, attr: griffe.Attribute, **_: object) -> None:
+        """Replace `tuple(... for ...)` with the resulting strings."""
+        if attr.parent.is_module and str(attr.value).startswith("tuple("):
+            value = griffe.dynamic_import(attr.path)
+            if all(isinstance(item, str) for item in value):
+                attr.value = repr(value)
 
 
 def _convert_parameter(parameter: inspect.Parameter) -> griffe.Parameter:

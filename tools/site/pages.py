@@ -22,6 +22,7 @@ _LINK: Final = re.compile(r"\]\((?!\w+://|#)(?P<path>[^)#\s]+)(?P<anchor>#[^)\s]
 _CONTENTS_LINE: Final = re.compile(
     r"^(?:## (?P<part>.+)|### (?P<section>.+)|- \[(?P<title>.+?)\]\((?P<path>.+?)\))", re.MULTILINE
 )
+_MERMAID: Final = re.compile(r"^ *(?:```|~~~)+ *mermaid", re.MULTILINE)
 _LANGUAGES: Final = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini"}
 
 
@@ -36,6 +37,11 @@ def copy_pages(target: Path) -> None:
             continue
         if source.suffix == ".md":
             text = _LINK.sub(partial(_adjust_link, source, pending), source.read_text())
+            if _MERMAID.search(text):
+                raise SystemExit(
+                    f"{source.relative_to(ROOT)} has a mermaid block, which the site would show as"
+                    " source text; draw the diagram as an SVG file in docs/images"
+                )
         else:
             text = _render_source_files(source)
         page.parent.mkdir(parents=True, exist_ok=True)
