@@ -6,16 +6,11 @@ core in `leto`, and reports the resulting events to it.
 The server, in reading order:
 
 - `launcher` and `command_line`: the entry point of the `leto` program
-- `options` and `option_values`: where settings come from, and how they are parsed
-- `directory`, `listening` and `resources`: the data directory, the ports, and process limits
-- `runtime`, `turns`, `program` and `clock`: the driver, its main loop, the interface of the program
-  that it drives, and time
-- `connection`, `lingering`, `dialer` and `disk`: TCP connections and the disk thread
-- `tls`, `certificates` and `reload`: encryption, and reloading certificates and secrets
+- `startup`: the settings, and the contact with the service manager
+- `runtime`: the driver with its main loop, the clock and the disk
+- `network`: TCP connections and TLS
 - `archive`: backups and committed entries, for point-in-time recovery
-- `logs`, `version`, `gc_control` and `watchdog`: logging, the version string, garbage collection,
-  and detection of a stalled event loop
-- `systemd`: reports to the service manager when the node serves
+- `logs` and `version`: logging, and the version string
 
 Tools for operators:
 
@@ -32,4 +27,5 @@ Libraries for programs:
 - `client`: locks, queues and counters on a cluster
 - `leases` and `threads`: the lease renewal and the blocking wrappers that both libraries use
 - `driving`: building blocks for your own driver around `leto.raft.Node`
+- `certificates`, `directory`, `disk` and `listening`: the stable names of `network` and `runtime`
 """

@@ -36,15 +36,18 @@ from leto.server.addresses import Address
 from leto.server.host.host import EXIT_RESTART
 from leto.server.world import LogLevel, LogLine, Port, Stop
 from leto_adapters.archive.settings import ArchiveSettings, archive_settings_from
-from leto_adapters.certificates import Tls, TlsUnusable
-from leto_adapters.clock import monotonic_us
 from leto_adapters.commands import ALIASES, COMMANDS
-from leto_adapters.directory import DataDirectory, DirectoryUnusable
-from leto_adapters.disk import SWITCH_INTERVAL_S
-from leto_adapters.gc_control import collect_garbage_between_turns
-from leto_adapters.listening import CannotListen, listen, listen_on_unix_socket
 from leto_adapters.logs import LogThread, format_exit_message, write, write_exit_message
-from leto_adapters.option_values import (
+from leto_adapters.network.certificates import Tls, TlsUnusable
+from leto_adapters.network.listening import CannotListen, listen, listen_on_unix_socket
+from leto_adapters.runtime.clock import monotonic_us
+from leto_adapters.runtime.directory import DataDirectory, DirectoryUnusable
+from leto_adapters.runtime.disk import SWITCH_INTERVAL_S
+from leto_adapters.runtime.driver import Listeners, Runtime, process_use
+from leto_adapters.runtime.gc_control import collect_garbage_between_turns
+from leto_adapters.runtime.resources import HeapTrimmer, raise_file_limit
+from leto_adapters.runtime.watchdog import Watchdog
+from leto_adapters.startup.option_values import (
     FileMissing,
     WrongOption,
     flags_with_outer_spaces,
@@ -55,7 +58,7 @@ from leto_adapters.option_values import (
     settings_from,
     watchdog_s,
 )
-from leto_adapters.options import (
+from leto_adapters.startup.options import (
     FLAGS,
     HELP,
     SWITCHES,
@@ -65,12 +68,9 @@ from leto_adapters.options import (
     read_options,
     unknown_variables,
 )
-from leto_adapters.reload import ReadSecrets, Reloader
-from leto_adapters.resources import HeapTrimmer, raise_file_limit
-from leto_adapters.runtime import Listeners, Runtime, process_use
-from leto_adapters.systemd import SystemdNotifier
+from leto_adapters.startup.reload import ReadSecrets, Reloader
+from leto_adapters.startup.systemd import SystemdNotifier
 from leto_adapters.version import running_version
-from leto_adapters.watchdog import Watchdog
 
 # This includes names from `options` and `option_values`, which earlier releases defined here.
 __all__ = [

@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 
 from leto.server.addresses import Address
-from leto_adapters.listening import CannotListen, listen
+from leto_adapters.network.listening import CannotListen, listen
 from leto_adapters.processes import NodeProcess
 
 PORTS: Final = (5379, 6379, 7379)

@@ -20,7 +20,7 @@ from benchmarks.support.client import HOST
 from benchmarks.support.processes import free_ports
 from benchmarks.support.sqlite_nodes import CountingSqlite, SqliteNode
 from leto_adapters.replicated.sqlite import Sqlite
-from leto_adapters.runtime import process_use
+from leto_adapters.runtime.driver import process_use
 
 BLOB_BYTES = 500_000
 MEMORY_MAX_BYTES = 200_000_000

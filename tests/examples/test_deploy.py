@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory
 import pytest
 import yaml
 
-from leto_adapters.options import FLAGS, read_options
 from leto_adapters.processes import wait_until
+from leto_adapters.startup.options import FLAGS, read_options
 from tests.support.deployments import HERE, environments
 from tests.support.real_nodes import new_node, start
 

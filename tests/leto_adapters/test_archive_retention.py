@@ -8,8 +8,8 @@ from leto.archive.folder_record import FolderRecord
 from leto_adapters.archive.folders import Folder, find_folders
 from leto_adapters.archive.retention import delete_former_folders
 from leto_adapters.archive.settings import archive_settings_from
-from leto_adapters.option_values import WrongOption, parse_duration_us
-from leto_adapters.options import read_options
+from leto_adapters.startup.option_values import WrongOption, parse_duration_us
+from leto_adapters.startup.options import read_options
 
 HOUR_MS = 3_600_000
 

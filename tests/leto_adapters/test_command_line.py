@@ -14,9 +14,9 @@ from leto.server import ReadMode, WriteMode
 from leto.server.world import Started, Stop, StopRequested
 from leto_adapters import command_line
 from leto_adapters.command_line import SignalHandler, main, usage
-from leto_adapters.directory import DataDirectory
-from leto_adapters.option_values import parse_size, settings_from
-from leto_adapters.options import parse_flags
+from leto_adapters.runtime.directory import DataDirectory
+from leto_adapters.startup.option_values import parse_size, settings_from
+from leto_adapters.startup.options import parse_flags
 from leto_adapters.version import running_version
 
 

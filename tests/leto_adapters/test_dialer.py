@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from leto_adapters import dialer
-from leto_adapters.dialer import CannotConnect, connect, host_of
+from leto_adapters.network import dialer
+from leto_adapters.network.dialer import CannotConnect, connect, host_of
 
 AddressInfo = tuple[int, int, int, str, tuple[str, int]]
 

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from leto.server.world import FileFound
-from leto_adapters.directory import LOCK_FILE, DataDirectory, DirectoryUnusable
+from leto_adapters.runtime.directory import LOCK_FILE, DataDirectory, DirectoryUnusable
 
 
 def test_directory_and_its_parents_are_made(tmp_path):
@@ -67,7 +67,7 @@ def test_a_full_disk_has_no_room_for_the_process_and_is_locked_all_the_same(tmp_
 
 
 def test_lock_of_a_dead_process_does_not_hold(tmp_path):
-    take = "import sys, pathlib, leto_adapters.directory as d, os\n"
+    take = "import sys, pathlib, leto_adapters.runtime.directory as d, os\n"
     take += "d.DataDirectory(pathlib.Path(sys.argv[1])); os._exit(9)"
     subprocess.run([sys.executable, "-c", take, str(tmp_path)], check=False)
 

@@ -11,8 +11,8 @@ import pytest
 
 from leto.server.world import DiskJob, DiskJobDone, DiskJobFailed, DiskSpaceMeasured, FilesDeleted
 from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
-from leto_adapters.directory import sync_directory
-from leto_adapters.disk import (
+from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.disk import (
     LARGE_FILE_BYTES,
     SPACE_CHECK_INTERVAL_BUSY_S,
     SPACE_CHECK_INTERVAL_BYTES,
@@ -170,7 +170,7 @@ def test_a_write_and_its_sync_are_one_call_if_the_system_can(
             raise OSError(errno.EOPNOTSUPP, "")
         return whole(descriptor, [data[0][:takes]], offset, flags)
 
-    monkeypatch.setattr("leto_adapters.disk.WRITE_DURABLY", os.RWF_DSYNC)
+    monkeypatch.setattr("leto_adapters.runtime.disk.WRITE_DURABLY", os.RWF_DSYNC)
     monkeypatch.setattr(os, "pwritev", pwritev)
     monkeypatch.setattr(os, "fdatasync", lambda _: calls.append("sync"))
 
@@ -182,7 +182,7 @@ def test_a_write_and_its_sync_are_one_call_if_the_system_can(
 
 def test_where_there_is_no_fdatasync_the_drives_memory_is_written_too(directory, monkeypatch):
     calls = []
-    monkeypatch.setattr("leto_adapters.disk.FULL_SYNC", 51)
+    monkeypatch.setattr("leto_adapters.runtime.disk.FULL_SYNC", 51)
     monkeypatch.setattr("fcntl.fcntl", lambda _, command: calls.append(command))
     monkeypatch.delattr(os, "fdatasync")
 
@@ -199,7 +199,7 @@ def test_only_an_unsupported_full_sync_falls_back_to_fsync(
         raise OSError(error, os.strerror(error))
 
     synced = []
-    monkeypatch.setattr("leto_adapters.disk.FULL_SYNC", 51)
+    monkeypatch.setattr("leto_adapters.runtime.disk.FULL_SYNC", 51)
     monkeypatch.setattr("fcntl.fcntl", refuse)
     monkeypatch.setattr(os, "fsync", synced.append)
 
@@ -228,7 +228,7 @@ class SmallDisk:
         self._error = error
         self._pwrite = os.pwrite
         monkeypatch.setattr(os, "pwrite", self._write)
-        monkeypatch.setattr("leto_adapters.disk.RETRY_S", 0.01)
+        monkeypatch.setattr("leto_adapters.runtime.disk.RETRY_S", 0.01)
 
     def _write(self, descriptor, data, offset):
         if offset >= self.room:
@@ -297,8 +297,8 @@ def test_the_room_is_measured_again_after_some_time_and_after_some_bytes(directo
 
 
 def test_an_idle_disk_is_measured_too(directory, monkeypatch):
-    monkeypatch.setattr("leto_adapters.disk.SPACE_CHECK_INTERVAL_IDLE_S", 0.01)
-    monkeypatch.setattr("leto_adapters.disk.SPACE_CHECK_INTERVAL_BUSY_S", 0.01)
+    monkeypatch.setattr("leto_adapters.runtime.disk.SPACE_CHECK_INTERVAL_IDLE_S", 0.01)
+    monkeypatch.setattr("leto_adapters.runtime.disk.SPACE_CHECK_INTERVAL_BUSY_S", 0.01)
     told = Semaphore(0)
     disk = Disk(directory, wake=told.release)
 

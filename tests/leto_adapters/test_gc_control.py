@@ -6,7 +6,7 @@ import weakref
 
 import pytest
 
-from leto_adapters.gc_control import collect_garbage_between_turns
+from leto_adapters.runtime.gc_control import collect_garbage_between_turns
 
 
 class Loop:

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from leto.server.addresses import Address
-from leto_adapters import listening
-from leto_adapters.listening import CannotListen, listen, listen_on_unix_socket
+from leto_adapters.network import listening
+from leto_adapters.network.listening import CannotListen, listen, listen_on_unix_socket
 
 
 def free_port():

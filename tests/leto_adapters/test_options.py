@@ -5,13 +5,13 @@ from contextlib import suppress
 import pytest
 
 from leto_adapters.commands import subcommand
-from leto_adapters.option_values import (
+from leto_adapters.startup.option_values import (
     WrongOption,
     flags_with_outer_spaces,
     http_address,
     watchdog_s,
 )
-from leto_adapters.options import FLAGS, read_file, read_options, unknown_variables
+from leto_adapters.startup.options import FLAGS, read_file, read_options, unknown_variables
 
 SETTINGS = """
 id = "id1"

@@ -9,7 +9,7 @@ import pytest
 from leto.raft import Config
 from leto.resp import ReplyParser, Simple, encode_request
 from leto.server.settings import InvalidSettings
-from leto_adapters.certificates import Tls
+from leto_adapters.network.certificates import Tls
 from leto_adapters.replicated import (
     CommandFailed,
     NodeStopped,

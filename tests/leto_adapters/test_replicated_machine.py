@@ -12,7 +12,6 @@ import pytest
 
 from leto.replicated.commands import BoundCommand
 from leto.server.settings import InvalidSettings
-from leto_adapters.directory import DirectoryUnusable
 from leto_adapters.replicated import (
     Counter,
     GivenUp,
@@ -27,6 +26,7 @@ from leto_adapters.replicated import (
     command,
     replicate,
 )
+from leto_adapters.runtime.directory import DirectoryUnusable
 from tests.support.real_nodes import free_ports
 
 

@@ -8,8 +8,8 @@ import sys
 import attrs
 import pytest
 
-from leto_adapters.resources import HeapTrimmer, cgroup_limit_files, raise_file_limit
-from leto_adapters.runtime import process_use
+from leto_adapters.runtime.driver import process_use
+from leto_adapters.runtime.resources import HeapTrimmer, cgroup_limit_files, raise_file_limit
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_a_limit_of_addresses_leaves_less_for_memory():
     # In a new process: earlier tests may have reserved more addresses than the limit in this one.
     program = (
         "import resource\n"
-        "from leto_adapters.resources import memory_bytes\n"
+        "from leto_adapters.runtime.resources import memory_bytes\n"
         "resource.setrlimit(resource.RLIMIT_AS, (1 << 30, 1 << 30))\n"
         "print(memory_bytes())"
     )

@@ -45,12 +45,13 @@ from leto.server.world import (
     Transmit,
 )
 from leto.wal import ReadAt, SyncFile, WriteAt
-from leto_adapters import clock, logs
-from leto_adapters.connection import LARGE_OUTPUT_BYTES, LARGE_READ_BYTES, Connection
-from leto_adapters.dialer import CannotConnect, connect
-from leto_adapters.directory import DataDirectory
-from leto_adapters.listening import listen
-from leto_adapters.runtime import Runtime
+from leto_adapters import logs
+from leto_adapters.network.connection import LARGE_OUTPUT_BYTES, LARGE_READ_BYTES, Connection
+from leto_adapters.network.dialer import CannotConnect, connect
+from leto_adapters.network.listening import listen
+from leto_adapters.runtime import clock
+from leto_adapters.runtime.directory import DataDirectory
+from leto_adapters.runtime.driver import Runtime
 
 BYE = Stop(0, "bye")
 HOUR_US = 3_600_000_000
@@ -635,7 +636,7 @@ async def test_dial_that_fails_after_it_succeeded_is_a_closed_connection(tmp_pat
         await connect(address, lambda: connection)
         raise CannotConnect("no answer within 2 s")
 
-    monkeypatch.setattr("leto_adapters.runtime.connect", connect_and_fail)
+    monkeypatch.setattr("leto_adapters.runtime.driver.connect", connect_and_fail)
 
     script = Script(lambda event: [Dial(DialId(1), address)] if isinstance(event, Started) else [])
     with socket.create_server(("127.0.0.1", 0)) as other:
@@ -671,7 +672,7 @@ async def test_node_survives_a_dial_whose_time_is_up_as_it_succeeds(tmp_path, mo
         address = f"127.0.0.1:{other.getsockname()[1]}"
         with monkeypatch.context() as slow:
             slow.setattr(Connection, "connection_made", take_long)
-            slow.setattr("leto_adapters.dialer.DIAL_TIMEOUT_S", 0.1)
+            slow.setattr("leto_adapters.network.dialer.DIAL_TIMEOUT_S", 0.1)
             async with running(script, tmp_path) as node:
                 await script.next(ConnectionDialled)
                 await asyncio.sleep(0.01)

@@ -11,7 +11,7 @@ from leto.raft.types import EntryId
 from leto.resp import encode_request
 from leto.server.log.entries import HEADER
 from leto_adapters.commands import check, inspect
-from leto_adapters.directory import DataDirectory
+from leto_adapters.runtime.directory import DataDirectory
 
 RELEASED = sorted((Path(__file__).parents[1] / "released").glob("log-format-*"))
 

@@ -18,12 +18,12 @@ from cryptography import x509
 
 from leto.server.world import Port
 from leto_adapters import command_line, logs
-from leto_adapters.certificates import Tls
 from leto_adapters.commands import certs, status
-from leto_adapters.dialer import CannotConnect, connect
-from leto_adapters.option_values import read_cluster_secrets
-from leto_adapters.reload import Reloader
-from leto_adapters.tls import AcceptedStream, DialledStream, HandshakeQueue
+from leto_adapters.network.certificates import Tls
+from leto_adapters.network.dialer import CannotConnect, connect
+from leto_adapters.network.tls import AcceptedStream, DialledStream, HandshakeQueue
+from leto_adapters.startup.option_values import read_cluster_secrets
+from leto_adapters.startup.reload import Reloader
 from tests.support.certificates import certificates, files_in, flags_for
 
 __all__ = ["certificates"]

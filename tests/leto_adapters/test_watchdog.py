@@ -9,7 +9,7 @@ import pytest
 PROGRAM = """
 import asyncio, subprocess, time
 from contextlib import closing
-from leto_adapters.watchdog import Watchdog
+from leto_adapters.runtime.watchdog import Watchdog
 
 async def main():
     with closing(Watchdog({silence_max_s}, {form!r}, lambda: {entry})):

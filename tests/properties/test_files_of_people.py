@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto_adapters.option_values import WrongOption
-from leto_adapters.options import read_file as read_settings
+from leto_adapters.startup.option_values import WrongOption
+from leto_adapters.startup.options import read_file as read_settings
 from leto_sim.lincheck.files import read_file, read_transactions
 from leto_sim.lincheck.history import HistoryError
 from leto_sim.lincheck.search import check_history

@@ -15,7 +15,7 @@ from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.settings import ReadMode
 from leto_adapters.commands import COMMANDS as COMMANDS_BESIDE_THE_SERVER
 from leto_adapters.http.metrics import render_metrics
-from leto_adapters.options import FLAG_GROUPS, FLAGS
+from leto_adapters.startup.options import FLAG_GROUPS, FLAGS
 from tests.support.pages import assert_generated
 from tests.support.sims import Servers
 

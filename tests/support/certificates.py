@@ -2,8 +2,8 @@
 
 import pytest
 
-from leto_adapters.certificates import TlsFiles
 from leto_adapters.commands import certs
+from leto_adapters.network.certificates import TlsFiles
 
 
 @pytest.fixture(scope="session")

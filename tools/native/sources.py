@@ -93,7 +93,12 @@ _COMPILED: Final = (
     "kv/types/strings.py",
 )
 # The modules of `leto_adapters` that all traffic runs through.
-_ADAPTERS: Final = ("clock.py", "connection.py", "disk.py", "turns.py")
+_ADAPTERS: Final = (
+    "network/connection.py",
+    "runtime/clock.py",
+    "runtime/disk.py",
+    "runtime/turns.py",
+)
 # Exceptions from the patterns above.
 _INTERPRETED: Final = (
     "__init__.py",

@@ -30,8 +30,8 @@ from leto.kv import KeyValueMachine
 from leto.kv.sharding.slots import format_slot_range
 from leto.raft.types import Index
 from leto_adapters.commands.backup_file import Description
-from leto_adapters.directory import sync_directory
-from leto_adapters.disk import sync_descriptor
+from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.disk import sync_descriptor
 
 RECORD_FILE: Final = "record"
 

@@ -9,8 +9,8 @@ import attrs
 
 from leto.archive.log_files import Batch, LogEnd, encode_batch, encode_file_header
 from leto_adapters.archive.folders import Folder
-from leto_adapters.directory import sync_directory
-from leto_adapters.disk import sync_descriptor
+from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.disk import sync_descriptor
 
 FILE_BYTES: Final = 16 << 20  # the size at which a file is full; a reader loads a whole file
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from leto_adapters.option_values import WrongOption, parse_duration_us
+from leto_adapters.startup.option_values import WrongOption, parse_duration_us
 
 _RETENTION_MIN_US: Final = 60_000_000
 _RETENTION_MAX_MS: Final = 10**15  # 30,000 years, which still fits into a folder's record

@@ -27,8 +27,8 @@ from typing import BinaryIO, Final, TypeAlias
 import attrs
 
 from leto_adapters.commands.subcommand import Failed
-from leto_adapters.directory import sync_directory
-from leto_adapters.disk import sync_descriptor
+from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.disk import sync_descriptor
 
 Description: TypeAlias = Mapping[str, str | int]
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from leto_adapters.commands.subcommand import Failed, Parser, run
-from leto_adapters.directory import sync_directory
-from leto_adapters.disk import sync_descriptor
+from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.disk import sync_descriptor
 
 try:
     from cryptography import x509

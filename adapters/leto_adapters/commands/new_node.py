@@ -9,7 +9,7 @@ from typing import Final
 
 from leto.server.settings import InvalidSettings, Settings
 from leto_adapters.commands.subcommand import Failed, Parser
-from leto_adapters.directory import LOCK_FILE, DataDirectory, DirectoryUnusable
+from leto_adapters.runtime.directory import LOCK_FILE, DataDirectory, DirectoryUnusable
 
 NO_EPOCH_WARNING: Final = (
     "warning: the data has the command level of a release before 0.4, so session ids, fencing"

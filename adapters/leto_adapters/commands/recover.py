@@ -21,8 +21,6 @@ from leto_adapters.archive.folders import find_folders, format_time
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.subcommand import Credentials, Failed
 from leto_adapters.commands.typed_times import parse_time
-from leto_adapters.option_values import WrongOption, read_secret
-from leto_adapters.options import read_options
 from leto_adapters.recovery import report, swap
 from leto_adapters.recovery.directories import has_log, read_owner_name
 from leto_adapters.recovery.nodes import Network
@@ -32,6 +30,8 @@ from leto_adapters.recovery.remedies import copy_path, join_names
 from leto_adapters.recovery.runner import Observer, Outcome, Runner
 from leto_adapters.recovery.sources import read_sources
 from leto_adapters.recovery.state_file import load_state
+from leto_adapters.startup.option_values import WrongOption, read_secret
+from leto_adapters.startup.options import read_options
 
 EXIT_OPERATOR_NEEDED: Final = 3
 

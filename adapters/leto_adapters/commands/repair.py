@@ -49,7 +49,7 @@ from leto_adapters.commands.new_node import (
 )
 from leto_adapters.commands.stored_node import open_stopped_directory, read_snapshot
 from leto_adapters.commands.subcommand import Failed
-from leto_adapters.disk import Files
+from leto_adapters.runtime.disk import Files
 
 _CHUNK_BYTES: Final = 1 << 20
 _UNFINISHED_LOG_NAME: Final = "repaired-log.partial"

@@ -35,7 +35,7 @@ from leto_adapters.commands.new_node import (
 from leto_adapters.commands.point_in_time import Selection, add_cutoff_flags, open_backups
 from leto_adapters.commands.shards import ALL_SLOTS
 from leto_adapters.commands.subcommand import Failed
-from leto_adapters.disk import Files
+from leto_adapters.runtime.disk import Files
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -17,8 +17,8 @@ from leto.resp.quoting import escape_unprintable
 from leto.server.addresses import Address, parse_partial_address
 from leto.server.log.errors import LOADING_AWAITS_REPAIR, LOADING_DISK_FULL
 from leto_adapters.commands import COMMANDS
-from leto_adapters.option_values import WrongOption, read_secret, read_secret_file
-from leto_adapters.options import read_options
+from leto_adapters.startup.option_values import WrongOption, read_secret, read_secret_file
+from leto_adapters.startup.options import read_options
 
 EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2

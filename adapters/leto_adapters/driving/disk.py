@@ -31,8 +31,8 @@ from leto.wal import (
     read_chunk,
 )
 from leto.wire import ClusterId
-from leto_adapters.directory import DataDirectory
-from leto_adapters.disk import Files
+from leto_adapters.runtime.directory import DataDirectory
+from leto_adapters.runtime.disk import Files
 
 
 @attrs.frozen

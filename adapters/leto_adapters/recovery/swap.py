@@ -32,8 +32,13 @@ from leto.server.log.repair.state import (
 from leto.wal import segment_number
 from leto.wal.recovery import is_wal_or_snapshot_file
 from leto_adapters.commands.subcommand import Failed
-from leto_adapters.directory import LOCK_FILE, DataDirectory, DirectoryUnusable, sync_directory
 from leto_adapters.replicated.machine_directory import RESTORED_FILE
+from leto_adapters.runtime.directory import (
+    LOCK_FILE,
+    DataDirectory,
+    DirectoryUnusable,
+    sync_directory,
+)
 
 _NEW: Final = "new-files"
 _NEW_PARTIAL: Final = "new-files.partial"

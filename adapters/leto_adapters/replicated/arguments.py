@@ -22,7 +22,7 @@ from leto.server.settings import (
     Settings,
     is_valid_name,
 )
-from leto_adapters.certificates import Tls
+from leto_adapters.network.certificates import Tls
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject, is_replicated
 from leto_adapters.version import running_version

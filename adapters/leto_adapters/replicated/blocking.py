@@ -19,7 +19,7 @@ from leto_adapters.replicated.startup import JOIN_TIMEOUT_S, replicate
 from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
 
 if TYPE_CHECKING:
-    from leto_adapters.certificates import Tls
+    from leto_adapters.network.certificates import Tls
 
 ResultT = TypeVar("ResultT")
 SharedT = TypeVar("SharedT", bound=ReplicatedObject)

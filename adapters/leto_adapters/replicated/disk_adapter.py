@@ -38,11 +38,11 @@ from leto.server.program.notes import FIRST_LEVEL, Notes, NotesHeader, checksum_
 from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
 from leto.sessions import registered, reply_of
 from leto.wire import ClusterId
-from leto_adapters.directory import DirectoryUnusable
-from leto_adapters.disk import close_deleted_file, sync_descriptor
 from leto_adapters.replicated.background_thread import BackgroundThread
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.machine_directory import RESTORED_FILE, MachineDirectory
+from leto_adapters.runtime.directory import DirectoryUnusable
+from leto_adapters.runtime.disk import close_deleted_file, sync_descriptor
 
 ResultT = TypeVar("ResultT")
 

@@ -24,8 +24,7 @@ from leto.server.settings import Settings
 from leto.server.world import ClockTicked, LogLevel, Stop
 from leto.wal.frames import segment_number
 from leto_adapters import logs
-from leto_adapters.certificates import Tls
-from leto_adapters.directory import DataDirectory, DirectoryInUse, DirectoryUnusable
+from leto_adapters.network.certificates import Tls
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.disk_adapter import DiskAdapter
 from leto_adapters.replicated.disk_machine import DiskMachine
@@ -39,6 +38,7 @@ from leto_adapters.replicated.node import (
 )
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject
 from leto_adapters.replicated.runner import ServerRunner
+from leto_adapters.runtime.directory import DataDirectory, DirectoryInUse, DirectoryUnusable
 
 _CATCH_UP_TIMEOUT_S: Final = 5.0  # after this, the block starts with possibly stale data
 _POLL_INTERVAL_S: Final = 0.02  # how often to check whether a starting node has joined

@@ -2,7 +2,7 @@
 
 from leto.resp import Request
 from leto.server.program.session_machine import SessionMachine
-from leto_adapters.clock import monotonic_us
+from leto_adapters.runtime.clock import monotonic_us
 
 
 class LogTimeEstimator:

@@ -11,7 +11,7 @@ from typing import Final
 
 from leto.server.log.machine_files import MACHINE_DIRECTORY
 from leto.server.log.repair.state import DAMAGED_PREFIX
-from leto_adapters.directory import sync_directory
+from leto_adapters.runtime.directory import sync_directory
 
 RESTORED_FILE: Final = "restored.backup"
 """The file in which `leto restore` leaves a backup, for the first start of the node to import."""

@@ -52,11 +52,11 @@ from leto.server.program.change_log import Position
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.watchers import Watchers
 from leto.server.world import Stop
-from leto_adapters.directory import DirectoryInUse
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.machine import Machine, attach_caller
 from leto_adapters.replicated.node import RETRY_S, NodeHandle, ReplicatedNode, cancel_when_stopped
 from leto_adapters.replicated.socket_paths import socket_path
+from leto_adapters.runtime.directory import DirectoryInUse
 
 ResultT = TypeVar("ResultT")
 StartNode = Callable[[Machine], contextlib.AbstractAsyncContextManager[Machine]]

@@ -26,8 +26,8 @@ from leto.server.program.watchers import Watchers
 from leto.server.server import Server
 from leto.server.world import ClockTicked, LogLevel, Stop
 from leto_adapters import logs
-from leto_adapters.clock import monotonic_us
-from leto_adapters.runtime import Runtime
+from leto_adapters.runtime.clock import monotonic_us
+from leto_adapters.runtime.driver import Runtime
 
 _ARGUMENT_BY_FLAG: Final = {
     "-raftdir": "directory=",

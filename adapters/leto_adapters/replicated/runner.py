@@ -16,11 +16,11 @@ from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.server import Server
 from leto.server.settings import Settings
 from leto.server.world import Port, Stop
-from leto_adapters.certificates import Tls
-from leto_adapters.directory import DataDirectory
-from leto_adapters.listening import listen
+from leto_adapters.network.certificates import Tls
+from leto_adapters.network.listening import listen
 from leto_adapters.replicated.disk_adapter import DataDamaged, DiskAdapter
-from leto_adapters.runtime import Runtime
+from leto_adapters.runtime.directory import DataDirectory
+from leto_adapters.runtime.driver import Runtime
 
 
 class ServerRunner:

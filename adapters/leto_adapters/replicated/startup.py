@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from leto.raft import Config
-    from leto_adapters.certificates import Tls
+    from leto_adapters.network.certificates import Tls
     from leto_adapters.replicated.disk_node import DiskNode
     from leto_adapters.replicated.node import ReplicatedNode
 

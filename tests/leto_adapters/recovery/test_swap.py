@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from leto_adapters.commands.subcommand import Failed
-from leto_adapters.directory import DataDirectory
 from leto_adapters.recovery import swap
+from leto_adapters.runtime.directory import DataDirectory
 
 NAMES = ["snapshot-5-1.snapshot", "wal-0000000000000001.log", "wal-0000000000000002.log"]
 

@@ -13,10 +13,10 @@ import pytest
 
 from leto.server.settings import InvalidSettings
 from leto_adapters.commands import backup, restore, status
-from leto_adapters.directory import DirectoryUnusable
 from leto_adapters.replicated import Counter, NodeStopped, Refused, replicate, replicate_blocking
 from leto_adapters.replicated.sqlite import Sqlite, readers
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
+from leto_adapters.runtime.directory import DirectoryUnusable
 from tests.support.real_nodes import free_ports
 
 HOW_TO = Path(__file__).parents[3] / "docs" / "how-to"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from leto_adapters import disk
+from leto_adapters.runtime import disk
 from leto_sim.hosts import HostWorld
 from leto_sim.hosts.raft import NEW_INCARNATION, WRITTEN_IS_RESTORED
 from leto_sim.programs import world

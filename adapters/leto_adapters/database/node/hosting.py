@@ -18,8 +18,8 @@ from leto_adapters.database.node.protocol import SOCKET_NAME
 from leto_adapters.database.node.service import Service
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.database.storage.machine import PageMachine
-from leto_adapters.directory import DirectoryInUse
 from leto_adapters.replicated.socket_paths import socket_path
+from leto_adapters.runtime.directory import DirectoryInUse
 
 _POLL_INTERVAL_S: Final = 0.05
 _RESTART_DELAY_S: Final = 1.0

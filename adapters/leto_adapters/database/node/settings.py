@@ -14,12 +14,12 @@ import attrs
 
 from leto.raft import Config
 from leto.server.settings import InvalidSettings
-from leto_adapters.certificates import Tls
 from leto_adapters.database.storage.machine import PageMachine
-from leto_adapters.directory import sync_directory
-from leto_adapters.disk import sync_descriptor
+from leto_adapters.network.certificates import Tls
 from leto_adapters.replicated import replicate
 from leto_adapters.replicated.disk_node import DiskNode
+from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.disk import sync_descriptor
 
 _RECORD_FILE: Final = "node.json"
 

@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from leto_adapters.disk import sync_descriptor
+from leto_adapters.runtime.disk import sync_descriptor
 
 PAGES_PER_SYNC: Final = 4096
 """A copy is synced in pieces, because one large sync would delay those of the log for seconds."""

@@ -4,7 +4,7 @@ import attrs
 import pytest
 
 from leto.resp import OK
-from leto_adapters.options import read_options
+from leto_adapters.startup.options import read_options
 from tests.leto.server.conftest import QUICK, Machine
 from tests.support.deployments import environments
 

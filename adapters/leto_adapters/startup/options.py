@@ -22,8 +22,8 @@ from typing import Final, TypeVar
 import attrs
 
 from leto.server import Settings
-from leto_adapters.certificates import TlsFiles
-from leto_adapters.option_values import WrongOption, settings_from, tls_files_from
+from leto_adapters.network.certificates import TlsFiles
+from leto_adapters.startup.option_values import WrongOption, settings_from, tls_files_from
 
 VARIABLE_PREFIX: Final = "LETO_"
 SOURCE_FLAG: Final = "flag"

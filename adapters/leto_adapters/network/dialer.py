@@ -11,8 +11,8 @@ import socket
 from collections.abc import Callable
 
 from leto.server.addresses import parse_address
-from leto_adapters.certificates import Tls
-from leto_adapters.tls import DialledStream, HandshakeFailed
+from leto_adapters.network.certificates import Tls
+from leto_adapters.network.tls import DialledStream, HandshakeFailed
 
 DIAL_TIMEOUT_S = 2.0
 

@@ -18,9 +18,9 @@ from leto.raft import Config
 from leto.server import InvalidSettings, Limits, OverloadPolicy, ReadMode, Settings, WriteMode
 from leto.server.addresses import Address, parse_partial_address
 from leto.server.settings import CLIENT_PORT, DEFAULT_RAFT_CONFIG, PEER_PORT
-from leto_adapters.certificates import AuthClients, TlsFiles
 from leto_adapters.logs import FORMATS, LEVELS
-from leto_adapters.resources import memory_bytes
+from leto_adapters.network.certificates import AuthClients, TlsFiles
+from leto_adapters.runtime.resources import memory_bytes
 from leto_adapters.version import running_version
 
 HTTP_PORT: Final = 9379

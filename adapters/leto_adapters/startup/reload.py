@@ -10,8 +10,8 @@ from typing import Final
 
 from leto.server.world import FilesRead, LogLevel
 from leto_adapters import logs
-from leto_adapters.certificates import Tls
-from leto_adapters.option_values import WrongOption
+from leto_adapters.network.certificates import Tls
+from leto_adapters.startup.option_values import WrongOption
 
 POLL_INTERVAL_S: Final = 60
 

@@ -1,6 +1,6 @@
 """A TLS layer between an asyncio transport and a protocol, transparent to both.
 
-`leto_adapters.certificates` provides the SSL contexts.
+`leto_adapters.network.certificates` provides the SSL contexts.
 
 asyncio and uvloop have their own TLS layers. Unlike those, this one detects unencrypted connections
 by their first byte, needs no 256 KiB buffer per connection, and reports the size of pending output
@@ -19,7 +19,7 @@ from leto.resp import encode_reply
 from leto.server.log.errors import TLS_REQUIRED
 from leto.server.world import LogLevel, LogLine, Port
 from leto_adapters import logs
-from leto_adapters.certificates import Tls, describe_ssl_error, is_client_only_certificate
+from leto_adapters.network.certificates import Tls, describe_ssl_error, is_client_only_certificate
 
 _TLS_FIRST_BYTES: Final = (0x15, 0x16)  # TLS alert and handshake; never RESP or a peer frame
 _RECORD_BYTES_MAX: Final = 16_384

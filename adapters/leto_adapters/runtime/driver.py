@@ -2,7 +2,8 @@
 
 It implements the contract in the docstring of `leto.server.world`. The hot path, which delivers
 events, sends data and sets the timer, is in `turns`. This module handles the rarer work: opening
-and closing connections, and shutdown. `connection` wraps sockets, and `disk` performs file I/O.
+and closing connections, and shutdown. `leto_adapters.network` wraps sockets, and `disk` performs
+file I/O.
 """
 
 import asyncio
@@ -42,15 +43,15 @@ from leto.server.world import (
     StopRequested,
 )
 from leto_adapters import logs
-from leto_adapters.certificates import Tls
-from leto_adapters.connection import READ_BYTES_MAX, Connection, OpenedCallback, ReadLimiter
-from leto_adapters.dialer import CannotConnect, connect
-from leto_adapters.directory import DataDirectory
-from leto_adapters.listening import BACKLOG
-from leto_adapters.program import DrivenProgram
-from leto_adapters.resources import memory_bytes
-from leto_adapters.tls import AcceptedStream, HandshakeQueue
-from leto_adapters.turns import InfrequentAction, TurnRunner
+from leto_adapters.network.certificates import Tls
+from leto_adapters.network.connection import READ_BYTES_MAX, Connection, OpenedCallback, ReadLimiter
+from leto_adapters.network.dialer import CannotConnect, connect
+from leto_adapters.network.listening import BACKLOG
+from leto_adapters.network.tls import AcceptedStream, HandshakeQueue
+from leto_adapters.runtime.directory import DataDirectory
+from leto_adapters.runtime.program import DrivenProgram
+from leto_adapters.runtime.resources import memory_bytes
+from leto_adapters.runtime.turns import InfrequentAction, TurnRunner
 
 _ITERATIONS_TO_CLOSE = 4  # loop iterations to accept, create, report and close a connection
 LINGERING_MAX = 64  # the most connections in a lingering close at one time

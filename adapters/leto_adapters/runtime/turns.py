@@ -32,10 +32,11 @@ from leto.server.world import (
     Stop,
     Transmit,
 )
-from leto_adapters import clock, logs
-from leto_adapters.connection import Connection
-from leto_adapters.disk import Disk
-from leto_adapters.program import BatchingProgram, DrivenProgram
+from leto_adapters import logs
+from leto_adapters.network.connection import Connection
+from leto_adapters.runtime import clock
+from leto_adapters.runtime.disk import Disk
+from leto_adapters.runtime.program import BatchingProgram, DrivenProgram
 
 LONG_TURN_US: Final = 500_000  # log a warning for longer turns, which risk an election
 
