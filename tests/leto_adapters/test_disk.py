@@ -302,10 +302,13 @@ def test_an_idle_disk_is_measured_too(directory, monkeypatch):
     told = Semaphore(0)
     disk = Disk(directory, wake=told.release)
 
-    for _ in range(3):
+    outcomes = []
+    while len(outcomes) < 3:
         assert told.acquire(timeout=10)
-        assert isinstance(disk.pop_outcome(), DiskSpaceMeasured)
+        outcomes += iter(disk.pop_outcome, None)  # one wake-up may stand for several
     disk.close()
+
+    assert {DiskSpaceMeasured} == set(map(type, outcomes))
 
 
 def test_too_many_open_files_are_no_failure_of_the_disk(directory, monkeypatch):
