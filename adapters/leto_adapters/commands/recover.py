@@ -26,7 +26,7 @@ from leto_adapters.recovery.directories import has_log, read_owner_name
 from leto_adapters.recovery.nodes import Network
 from leto_adapters.recovery.observations import Request, Shard
 from leto_adapters.recovery.plan import Copy, Plan, Start, Step, Stop
-from leto_adapters.recovery.remedies import copy_path, join_names
+from leto_adapters.recovery.remedies import join_names
 from leto_adapters.recovery.runner import Observer, Outcome, Runner
 from leto_adapters.recovery.sources import read_sources
 from leto_adapters.recovery.state_file import load_state
@@ -137,7 +137,7 @@ def _set_aside(options: Namespace) -> int:
     elif replacement.resolve().parent != path.resolve() or not any(replacement.iterdir()):
         raise Failed(f"{replacement} must be a subdirectory of {path}, with the new files")
     else:
-        set_aside = swap.swap(path, replacement.replace)
+        set_aside = swap.install(path, replacement)
     print(
         f"{path} had no files of a node"
         if set_aside is None
@@ -200,7 +200,7 @@ def _build_next_command(
             next(words)
         elif word != "--yes" and not word.startswith("--stopped="):
             command.append(word)
-    command += [copy_path(step.place) for step in manual_steps if isinstance(step, Copy)]
+    command += [step.target for step in manual_steps if isinstance(step, Copy)]
     names = {step.place.name for step in manual_steps if isinstance(step, Stop)}
     names |= runner.request.stopped_names
     names -= {step.place.name for step in manual_steps if isinstance(step, Start)}

@@ -11,6 +11,7 @@ from leto.raft.types import EntryId
 
 EVERY_SLOT: Final = range(SLOT_COUNT)
 VOTER: Final = "voter"
+COPY_PREFIX: Final = "copy-of-"  # begins the name of a remote data directory's copy on this host
 
 
 @attrs.frozen(kw_only=True)
@@ -233,6 +234,7 @@ class Observations:
         sources: What the archives and backups contain.
         local_directories: The data directories on this host that may be changed, by node name.
         interrupted_directories: Those in which an earlier run was moving files when it ended.
+        existing_copies: The names in the working directory that a new copy must not get.
         remembered: The shards as an earlier round has left them.
     """
 
@@ -242,6 +244,7 @@ class Observations:
     sources: tuple[Source, ...] = ()
     local_directories: Mapping[str, str] = attrs.field(factory=dict[str, str])
     interrupted_directories: tuple[str, ...] = ()
+    existing_copies: frozenset[str] = frozenset()
     remembered: tuple[Shard, ...] = ()
 
     def running_named(self, name: str) -> RunningNode | None:

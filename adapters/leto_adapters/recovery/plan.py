@@ -70,10 +70,11 @@ class Stop:
 
 @attrs.frozen
 class Copy:
-    """Have the operator copy a stopped node's data directory to this host."""
+    """Have the operator copy a stopped node's data directory to the path `target` on this host."""
 
     phase: ClassVar = Phase.COPY
     place: Place
+    target: str
 
 
 @attrs.frozen

@@ -20,6 +20,7 @@ from leto.kv.sharding.slots import format_slot_range
 from leto.raft.types import EntryId
 from leto_adapters.archive.folders import format_time
 from leto_adapters.recovery.observations import (
+    COPY_PREFIX,
     EVERY_SLOT,
     Merge,
     Node,
@@ -30,6 +31,7 @@ from leto_adapters.recovery.observations import (
     RunningNode,
     Shard,
     Source,
+    StoredNode,
 )
 from leto_adapters.recovery.plan import Copy, Force, Phase, Place, Plan, Rebuild, Start, Stop, Wait
 
@@ -133,14 +135,11 @@ class Remedies:
             if running is not None and running.state is NodeState.STARTING:
                 return self._keep(Wait(f"{node.name} has loaded its data", Phase.ELECT))
         running_ids = {node.node_id for node in self._survivors}
-        stored_ids = {
-            node.node_id
-            for node in self._observations.stored_nodes_of(self._shard.shard_id)
-            if not (node.is_damaged or node.is_set_aside or node.name in stopped_names)
-        }
         running_voters = [node for node in voters if node.node_id in running_ids]
         startable = [
-            node for node in self._silent_nodes if node in voters and node.node_id in stored_ids
+            node
+            for _, node in self._startable_nodes
+            if node in voters and node.name not in stopped_names
         ]
         if 2 * len(running_voters) > len(voters):
             names = join_names([node.name for node in running_voters])
@@ -166,7 +165,9 @@ class Remedies:
         survivor = next(iter(self._survivors), None)
         survivor_id = (survivor and survivor.last_id) or _NO_ENTRY
         repair_id, source = self._best_repair_result, self._find_source()
-        stopped_id, stopped_node = self._best_stopped_node
+        stopped_id, stopped_node = max(
+            self._startable_nodes, key=lambda item: item[0], default=(_NO_ENTRY, None)
+        )
         best_id = max(survivor_id, repair_id, stopped_id)
         if source is not None and self._is_newer(source, best_id):
             return self._restore(source)
@@ -209,17 +210,27 @@ class Remedies:
             if node.role and self._observations.running_named(node.name) is None
         ]
 
+    def _find_log(self, node: Node) -> StoredNode | None:
+        """Return a node's present log, if that has been read.
+
+        Older logs may have the same name: a copy, or the files that an earlier recovery set aside.
+        """
+        for stored in self._observations.stored_nodes_of(self._shard.shard_id):
+            has_same_id = node.node_id in {0, stored.node_id}
+            is_current = stored.is_damaged or stored.last_id >= (node.last_id or _NO_ENTRY)
+            if stored.name == node.name and has_same_id and is_current:
+                return stored
+        return None
+
     @property
     def _unread_nodes(self) -> list[Node]:
         """The nodes that have a log which a repair needs, and which has not been read yet."""
-        read_names = {
-            node.name for node in self._observations.stored_nodes_of(self._shard.shard_id)
-        }
         return [
             node
             for node in self._shard.nodes
             if node.has_log
-            and node.name not in read_names | self._request.unreadable_names
+            and node.name not in self._request.unreadable_names
+            and self._find_log(node) is None
             # A local directory is read as soon as its node has stopped.
             and not (node in self._silent_nodes and self._place(node).is_local)
         ]
@@ -243,13 +254,13 @@ class Remedies:
         return min(best_id, self._shard.repair_limit or _ANY_ENTRY)
 
     @property
-    def _best_stopped_node(self) -> tuple[EntryId, Node | None]:
-        """The last entry and the node of the best intact directory whose node can be started."""
-        for stored in self._observations.stored_nodes_of(self._shard.shard_id):
-            node = next((n for n in self._silent_nodes if n.node_id == stored.node_id), None)
-            if node is not None and not (stored.is_damaged or stored.is_set_aside):
-                return stored.last_id, node
-        return _NO_ENTRY, None
+    def _startable_nodes(self) -> list[tuple[EntryId, Node]]:
+        """The stopped members whose directories are intact, each with its last entry."""
+        return [
+            (log.last_id, node)
+            for node in self._silent_nodes
+            if (log := self._find_log(node)) and not (log.is_damaged or log.is_set_aside)
+        ]
 
     def _find_source(self) -> Source | None:
         """Return the archive folder or backup with the newest wanted state of the shard's slots."""
@@ -313,15 +324,14 @@ class Remedies:
         """Return the plan to merge the logs of all nodes, after those have been stopped."""
         shard, merge, unread = self._shard, self._merge, self._unread_nodes
         stored = self._observations.stored_nodes_of(shard.shard_id)
-        copies = [Copy(place) for node in unread if not (place := self._place(node)).is_local]
+        copies = [self._plan_copy(node) for node in unread if not self._place(node).is_local]
         paths = [node.path for node in stored]
         paths += [place.directory for node in unread if (place := self._place(node)).is_local]
-        paths += [copy_path(copy.place) for copy in copies]
-        complete_ids = {node.node_id for node in stored if node.has_complete_end}
+        paths += [copy.target for copy in copies]
         unknown = [
             node.name
             for node in shard.voters
-            if node.node_id not in complete_ids and node not in unread
+            if node not in unread and not ((log := self._find_log(node)) and log.has_complete_end)
         ]
         losses: list[str] = []
         if merge.lost_up_to and not unread:
@@ -341,7 +351,21 @@ class Remedies:
             )
         index = 0 if unread else merge.last_id.index
         plan = self._rebuild("repair", (*paths, "--accept-loss"), index, losses)
-        return plan + Plan(steps=tuple(copies))
+        notes = [
+            f"{log.path} does not have the present log of {log.name}. If you cannot get that, add"
+            f" --unreadable {log.name}"
+            for log in stored
+            if not log.is_set_aside and any(node.name == log.name for node in unread)
+        ]
+        return plan + Plan(steps=tuple(copies), notes=tuple(notes))
+
+    def _plan_copy(self, node: Node) -> Copy:
+        """Return the step that copies a node's files to a directory that does not exist yet."""
+        target, number = f"{COPY_PREFIX}{node.name}", 1
+        while target in self._observations.existing_copies:
+            number += 1
+            target = f"{COPY_PREFIX}{node.name}-{number}"
+        return Copy(self._place(node), target)
 
     def _restore(self, source: Source) -> Plan:
         """Return the plan to restore the shard from an archive folder or a backup."""
@@ -453,12 +477,9 @@ class Remedies:
 
     def _describe_nodes(self) -> list[str]:
         """Return a line about each member of the shard."""
-        stored = {
-            node.name: node for node in self._observations.stored_nodes_of(self._shard.shard_id)
-        }
         lines: list[str] = []
         for node in self._shard.nodes:
-            running, files = self._observations.running_named(node.name), stored.get(node.name)
+            running, files = self._observations.running_named(node.name), self._find_log(node)
             if running is not None:
                 has_end = running.last_id is not None and running.state is not NodeState.EMPTY
                 end = (
@@ -479,13 +500,10 @@ class Remedies:
 
     def _describe_silent_nodes(self) -> tuple[str, ...]:
         """Return a note about the members of which nothing is known, if there are any."""
-        read_names = {
-            node.name for node in self._observations.stored_nodes_of(self._shard.shard_id)
-        }
         names = [
             node.name
             for node in self._silent_nodes
-            if node.name not in read_names and node not in self._unread_nodes
+            if self._find_log(node) is None and node not in self._unread_nodes
         ]
         if not names:
             return ()
@@ -512,8 +530,3 @@ class Remedies:
                 f" --empty --slots {format_slot_range(shard.slots)}, and start it"
             )
         return text
-
-
-def copy_path(place: Place) -> str:
-    """Return the directory on this host to which a remote node's files are to be copied."""
-    return f"copy-of-{place.name}"

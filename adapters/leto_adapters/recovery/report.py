@@ -20,7 +20,7 @@ from leto_adapters.recovery.plan import (
     Wait,
     is_manual,
 )
-from leto_adapters.recovery.remedies import copy_path, join_names
+from leto_adapters.recovery.remedies import join_names
 
 
 def describe_step(step: Step) -> str:
@@ -63,7 +63,7 @@ def shell_commands(step: Step) -> list[list[str]]:
         case Start():
             return [["systemctl", "start", "leto"]]
         case Copy(place=place):
-            return [["scp", "-rp", f"{_host_of(place)}:{place.directory}", copy_path(place)]]
+            return [["scp", "-rp", f"{_host_of(place)}:{place.directory}", step.target]]
         case SetAside(place=place):
             return [["leto", "recover", "--set-aside", place.directory]]
         case Rebuild(place=place):

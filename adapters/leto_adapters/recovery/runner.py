@@ -21,7 +21,7 @@ from leto_adapters.commands.subcommand import Failed, Unreachable
 from leto_adapters.recovery import swap
 from leto_adapters.recovery.directories import DirectoryReader, read_owner_name
 from leto_adapters.recovery.nodes import Network, find_running_nodes
-from leto_adapters.recovery.observations import Observations, Request, Shard, Source
+from leto_adapters.recovery.observations import COPY_PREFIX, Observations, Request, Shard, Source
 from leto_adapters.recovery.plan import (
     Connect,
     Force,
@@ -113,6 +113,7 @@ class Observer:
             sources=self.sources,
             local_directories={name: str(path) for name, path in local_directories.items()},
             interrupted_directories=tuple(map(str, interrupted)),
+            existing_copies=frozenset(map(str, Path().glob(f"{COPY_PREFIX}*"))),
             remembered=remembered,
         )
 

@@ -79,17 +79,25 @@ def swap(path: Path, create: Callable[[Path], object] | None = None) -> Path | N
         pass  # fail before the work; `create` may need the lock to read the old files
     staging = path / _NEW_PARTIAL
     shutil.rmtree(staging, ignore_errors=True)
-    if create is not None:
-        _make_subdirectory(staging)
-        try:
-            create(staging)
-        except BaseException:
-            shutil.rmtree(staging, ignore_errors=True)
-            raise
+    if create is None:
+        return install(path, None)
+    _make_subdirectory(staging)
+    try:
+        create(staging)
+    except BaseException:
+        shutil.rmtree(staging, ignore_errors=True)
+        raise
+    return install(path, staging)
+
+
+def install(path: Path, new_files: Path | None) -> Path | None:
+    """Like `swap`, but take the new files from a subdirectory that already has them."""
     with closing(_lock(path)):
+        if is_interrupted(path):
+            _move_files(path)
         _make_subdirectory(path / _SET_ASIDE_PARTIAL)
-        if create is not None:
-            staging.rename(path / _NEW)
+        if new_files is not None:
+            new_files.rename(path / _NEW)
             sync_directory(path)
         return _move_files(path)
 

@@ -326,3 +326,41 @@ def test_wrong_paths_are_explained_in_one_line(new_site, capsys, flags, message)
 
     assert 1 == site.run(*[flag.format(root=site.root) for flag in flags])[0]
     assert message in capsys.readouterr().err
+
+
+def test_files_from_an_earlier_recovery_do_not_stand_in_for_a_nodes_log(new_site):
+    site = new_site(3, key_count=0)
+    for machine in site.machines[:2]:
+        site.stop(machine)
+        assert 0 == recover.main(["--set-aside", str(site.directory(machine))])
+    site.world.run(1_000)
+    assert OK == site.execute(site.machines[2], "RAFT RECOVER LOST id1 id2")
+    for machine in site.machines[:2]:
+        site.start(machine)
+    site.world.run(3_000)
+    assert OK == site.execute(site.world.leader(), "RAFT TRANSFER id1")
+    for number in range(3):
+        site.write(0, number)
+    damage_two(site)
+
+    assert "recovered" == site.recover()["result"]
+
+    assert ([0, 1, 2, 3, 4], []) == (site.read(0, 5), site.losses)
+
+
+@pytest.mark.parametrize("is_passed", [True, False])
+def test_old_copies_do_not_stand_in_for_the_present_directories(new_site, monkeypatch, is_passed):
+    site = new_site(3)
+    site.local_names = {"id3"}
+    monkeypatch.chdir(site.root)
+    for machine in site.machines[:2]:
+        site.stop(machine)
+        copy = shutil.copytree(site.directory(machine), site.root / f"copy-of-{machine.name}")
+        site.paths += [str(copy)] if is_passed else []
+        site.start(machine)
+        site.world.run(2_000)
+    damage_two(site)
+
+    assert "recovered" == site.recover()["result"]
+
+    assert [0, 1, 2, 3, 4] == site.read(0, 5)

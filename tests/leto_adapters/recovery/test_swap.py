@@ -75,3 +75,25 @@ def test_a_swap_can_be_finished_after_each_of_its_moves(tmp_path, monkeypatch):
 
         assert ["new"] * 3 == contents(directory)
         assert [["old"] * 3] == [contents(path) for path in swap.find_set_aside(directory)]
+
+
+def test_files_that_were_set_aside_survive_an_interrupted_attempt_to_put_them_back(
+    tmp_path, monkeypatch
+):
+    rename = Path.rename
+    for limit in range(8):
+        fill(directory := tmp_path / str(limit), "old")
+        old = swap.swap(directory, lambda staging: fill(staging, "new"))
+        calls = count()
+
+        def interrupted_rename(path, target, calls=calls, limit=limit):
+            if next(calls) == limit:
+                raise KeyboardInterrupt
+            return rename(path, target)
+
+        with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
+            patch.setattr(Path, "rename", interrupted_rename)
+            swap.install(directory, old)
+        swap.swap(directory)
+
+        assert ["new", "old"] == sorted(contents(p)[0] for p in swap.find_set_aside(directory))
