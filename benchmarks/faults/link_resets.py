@@ -14,11 +14,11 @@ import attrs
 
 from benchmarks.support.report import parser, run, table
 from leto.raft.types import Micros
-from leto_sim.server_level.cluster import ServerCluster
-from leto_sim.server_level.key_value_run import KeyValueRun
-from leto_sim.server_level.redis_client import ClientBehaviour
-from leto_sim.server_level.scenario import ServerScenario
-from leto_sim.server_level.workloads import Workload
+from leto_sim.levels import level_named
+from leto_sim.systems.servers.clients.redis_client import ClientBehaviour
+from leto_sim.systems.servers.clients.workloads import RedisWorkload
+from leto_sim.systems.servers.cluster import ServerCluster
+from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import RunResult
 from leto_sim.world.time import SECOND
@@ -105,14 +105,15 @@ def course(
         seed=seed,
         events_max=_EVENTS_MAX,
         duration_us=duration_us,
-        workload=Workload(keys=50, expiring=0.0),
+        workload=RedisWorkload(keys=50, expiring=0.0),
         manners=ClientBehaviour(think_us=500_000, leave_chance=0.2),
     )
-    world = KeyValueRun(scenario)
+    simulation = level_named("server").create_run(scenario)
+    system = simulation.system
     for at_us in resets:
-        world.cluster.scheduler.at(at_us, reset_links_of_leader, world.cluster)
-    result = world.run()
-    acknowledged = sum(o.returned is not None for o in world.key_history.operations)
+        system.scheduler.at(at_us, reset_links_of_leader, system.cluster)
+    result = simulation.run()
+    acknowledged = sum(o.returned is not None for o in system.key_history.operations)
     done = Course(
         what=what,
         resets=len(resets),

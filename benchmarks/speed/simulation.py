@@ -22,8 +22,8 @@ import attrs
 from benchmarks.speed import detangle_peer
 from benchmarks.support.report import parser, run, table
 from leto_sim.levels import WALKS, level_named, run_scenario
-from leto_sim.node_level.scenario import Scenario
 from leto_sim.search.process_pool import collect_garbage_rarely
+from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.workloads.profile import ClientProfile
 
 WITHIN_S = 900

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from leto_sim.api.stateful import ClusterStateMachine
     from leto_sim.api.walks import walk_machine
     from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
-    from leto_sim.node_level.scenario import Scenario, draw_scenario
     from leto_sim.reports.text import render
     from leto_sim.runs.answers import MaybeApplied, NotApplied
     from leto_sim.runs.invariants import CustomFault, Invariant, ScheduledFault, Strike
+    from leto_sim.systems.cores.scenario import Scenario, draw_scenario
     from leto_sim.workloads import CommandWorkload, HistoryEntry, Propose, Query, Seen, Workload
     from leto_sim.workloads.classes import encoded_calls
     from leto_sim.workloads.profile import ClientProfile, Habits
@@ -36,7 +36,7 @@ _MODULES = {
     "runs.invariants": "CustomFault Invariant ScheduledFault Strike",
     "api.machine_check.check": "MachineBroken MachineReport check_machine",
     "api.machine_check.trial": "Finding",
-    "node_level.scenario": "Scenario draw_scenario",
+    "systems.cores.scenario": "Scenario draw_scenario",
     "world.result": "PropertyViolated RunResult SimulationFailed Violation",
     "reports.text": "render",
     "api.simulated_cluster": "Attempt DidNotHappen Pending SimulatedCluster",

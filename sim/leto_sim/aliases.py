@@ -1,7 +1,9 @@
 """Support for names from earlier releases, where a plain assignment is not enough."""
 
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Mapping
 from functools import wraps
+from importlib import import_module
 from operator import attrgetter
 from typing import Any, Final, TypeVar, cast
 
@@ -9,6 +11,19 @@ import attrs
 
 _OLD_NAME: Final = "old name"
 ClassT = TypeVar("ClassT", bound=type)
+
+
+def alias_submodules(old_package: str, new_names: Mapping[str, str]) -> None:
+    """Make the submodules of a former package importable again, as `os` does for `os.path`.
+
+    Args:
+        old_package: The name of the module that stands in for the package.
+        new_names: The current name of each submodule within `leto_sim`, by its old relative name.
+    """
+    for old_name, new_name in new_names.items():
+        module = sys.modules[f"{old_package}.{old_name}"] = import_module(f"leto_sim.{new_name}")
+        if "." not in old_name:
+            setattr(sys.modules[old_package], old_name, module)
 
 
 def find_method(instance: object, name: str, old_name: str) -> Callable[..., Any]:

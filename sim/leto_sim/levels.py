@@ -1,7 +1,7 @@
 """The table of all simulation levels.
 
 `node` simulates the Raft core and `server` whole servers, both with faults at planned times. The
-others are random walks: see `leto_sim.walks`.
+others are random walks: see `leto_sim.runs.walk`.
 
 Levels are imported lazily and separately, so that each one works even if another's code cannot be
 imported.
@@ -12,24 +12,24 @@ from pkgutil import resolve_name
 from typing import Any, Final
 
 from leto_sim.runs.level import Level
-from leto_sim.walks.scenario import WalkScenario
+from leto_sim.runs.walk_scenario import WalkScenario
 from leto_sim.world.result import RunResult
 from leto_sim.world.scenario import AnyScenario
 
 ALL_LEVELS: Final[Mapping[str, str]] = {
-    "node": "leto_sim.node_level.level:LEVEL",
-    "server": "leto_sim.walks.server.timed_level:LEVEL",
-    "raft-walk": "leto_sim.walks.raft.walk:RaftWalk",
-    "cost-walk": "leto_sim.walks.cost.walk:CostWalk",
-    "wal-walk": "leto_sim.walks.wal.walk:WalWalk",
-    "kv-walk": "leto_sim.walks.kv.walk:KeyValueWalk",
-    "session-walk": "leto_sim.walks.sessions.walk:SessionWalk",
-    "object-walk": "leto_sim.walks.sessions.objects:ObjectWalk",
-    "server-walk": "leto_sim.walks.server.walk:ServerWalk",
-    "connection-walk": "leto_sim.walks.connections.walk:ConnectionWalk",
-    "shard-walk": "leto_sim.walks.server.walk:ShardWalk",
-    "disaster-walk": "leto_sim.walks.disaster.walk:DisasterWalk",
-    "program-walk": "leto_sim.walks.server.walk:ProgramWalk",
+    "node": "leto_sim.systems.cores.level:LEVEL",
+    "server": "leto_sim.systems.servers.level:LEVEL",
+    "raft-walk": "leto_sim.systems.cores.raft_walk.walk:RaftWalk",
+    "cost-walk": "leto_sim.systems.cores.cost_walk.walk:CostWalk",
+    "wal-walk": "leto_sim.systems.layers.wal.walk:WalWalk",
+    "kv-walk": "leto_sim.systems.layers.kv.walk:KeyValueWalk",
+    "session-walk": "leto_sim.systems.layers.sessions.walk:SessionWalk",
+    "object-walk": "leto_sim.systems.layers.sessions.objects:ObjectWalk",
+    "server-walk": "leto_sim.systems.servers.server_walk.walk:ServerWalk",
+    "connection-walk": "leto_sim.systems.servers.connection_walk.walk:ConnectionWalk",
+    "shard-walk": "leto_sim.systems.servers.server_walk.walk:ShardWalk",
+    "disaster-walk": "leto_sim.systems.servers.disaster_walk.walk:DisasterWalk",
+    "program-walk": "leto_sim.systems.servers.server_walk.walk:ProgramWalk",
 }
 """The `Level`, or the subclass of `Walk`, that defines each level."""
 

@@ -27,8 +27,8 @@ from leto_sim.levels import ALL_LEVELS, level_named, level_of
 from leto_sim.runs.invariants import Invariant
 from leto_sim.runs.level import Level
 from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.walks.scenario import WalkScenario
-from leto_sim.walks.walk import InvalidWalk
+from leto_sim.runs.walk import InvalidWalk
+from leto_sim.runs.walk_scenario import WalkScenario
 from leto_sim.workloads import CommandWorkload, Workload
 from leto_sim.world.scenario import AnyScenario
 

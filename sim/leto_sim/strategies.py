@@ -24,9 +24,9 @@ from leto.raft.config import MIB
 from leto.raft.messages import Message
 from leto.raft.types import Micros
 from leto_sim.faults import LEADER, Fault, PlannedFault
-from leto_sim.node_level.disk import DiskSpeed
-from leto_sim.node_level.network import NetworkConditions
-from leto_sim.node_level.scenario import Scenario
+from leto_sim.systems.cores.disk import DiskSpeed
+from leto_sim.systems.cores.network import NetworkConditions
+from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS
 

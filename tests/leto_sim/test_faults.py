@@ -1,5 +1,6 @@
 """Faults as values: in scenario files, in words, and at the paths where programs find them."""
 
+from importlib import import_module
 from typing import get_args
 
 import attrs
@@ -35,6 +36,23 @@ def test_every_fault_can_be_written_in_a_scenario_file_and_strikes(level, faults
 
     assert None is result.violation
     assert all(f'fault = "{f.stored_fault_name(kind)}"' in text for kind in get_args(faults))
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "node_level.scenario.Scenario",
+        "server_level.scenario.ServerScenario",
+        "server_level.sharding.splits.PlannedSplit",
+        "server_level.workloads.Workload",
+        "walks.walk.Walk",
+        "walks.scenario.WalkScenario",
+    ],
+)
+def test_classes_can_be_imported_from_their_released_paths(name):
+    module, _, class_name = f"leto_sim.{name}".rpartition(".")
+
+    assert isinstance(getattr(import_module(module), class_name), type)
 
 
 def test_faults_are_found_where_they_were():

@@ -196,7 +196,7 @@ NEVER = [Invariant("never", lambda _: "it is so")]
 PASSING = """
     from leto_sim import Scenario
     from leto_sim.faults import Crash, TakeSnapshotNow
-    from leto_sim.node_level.faults import PlannedFault
+    from leto_sim.faults import PlannedFault
 
     RESTARTS = (PlannedFault(2_000_000, TakeSnapshotNow(1)), PlannedFault(2_100_000, Crash(1, 9)))
 

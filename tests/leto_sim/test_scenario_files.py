@@ -6,11 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from leto_sim import CommandWorkload, Invariant, Query, ScheduledFault
-from leto_sim.faults import Direction, Isolate
+from leto_sim.faults import CrashNewLeaders, Direction, Isolate, PlannedFault
 from leto_sim.levels import LEVELS, level_named
 from leto_sim.lincheck import Register
-from leto_sim.node_level.faults import CrashNewLeaders, PlannedFault
-from leto_sim.node_level.scenario import Scenario
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.scenario_files import (
     InvalidScenarioFile,
@@ -20,6 +18,7 @@ from leto_sim.scenario_files import (
     read_scenario,
     write_scenario,
 )
+from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.workloads import RegisterWorkload
 from tests.support.machines import Adder
 

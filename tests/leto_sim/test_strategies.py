@@ -4,10 +4,9 @@ import pytest
 from hypothesis import HealthCheck, Phase, example, find, given, settings
 
 from leto_sim.api.simulation import simulate
-from leto_sim.faults import FailDisk, Kill, SetLease, TakeSnapshotNow
-from leto_sim.node_level.faults import PlannedFault
-from leto_sim.node_level.scenario import Scenario
+from leto_sim.faults import FailDisk, Kill, PlannedFault, SetLease, TakeSnapshotNow
 from leto_sim.strategies import FAULT_KINDS, faults, plans, scenarios
+from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.workloads import CommandWorkload
 from tests.support.machines import Adder
 

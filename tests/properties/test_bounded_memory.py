@@ -9,7 +9,7 @@ import attrs
 from leto.raft import write_queue
 from leto.raft.write_queue import WriteQueue
 from leto_sim import draw_scenario
-from leto_sim.node_level.level import LEVEL
+from leto_sim.systems.cores.level import LEVEL
 
 HELD_MAX = 4  # to each of the others one: who asks only the same few for votes is never elected
 SEEDS = range(3)

@@ -11,10 +11,10 @@ import pytest
 from hypothesis import HealthCheck, find, given, note, settings
 
 from leto.raft import Config
-from leto_sim.node_level.level import LEVEL
-from leto_sim.node_level.scenario import Scenario
 from leto_sim.reports.text import render
 from leto_sim.strategies import DURATION_US, plans, scenarios
+from leto_sim.systems.cores.level import LEVEL
+from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS
 

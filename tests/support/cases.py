@@ -20,9 +20,9 @@ import leto.kv
 from leto.kv import Command, command_for, find_command
 from leto.kv.lua import Sandbox
 from leto.resp import RESP2, RESP3, ErrorReply, ReplySplitter, encode_reply, encode_request
-from leto_sim.walks.kv import cases
-from leto_sim.walks.kv.case_replay import CaseMachine
-from leto_sim.walks.kv.cases import ANY_REST, Case, Outcome
+from leto_sim.systems.layers.kv import cases
+from leto_sim.systems.layers.kv.case_replay import CaseMachine
+from leto_sim.systems.layers.kv.cases import ANY_REST, Case, CaseOutcome
 from leto_sim.workloads.redis_grammar import RequestGenerator, load_syntaxes
 from tests.support import conditions, conversations
 from tests.support.redis_agreement import Redis, serving
@@ -171,7 +171,7 @@ class Recorder:
         self.redis.call(b"MULTI")
         watch = "*" if self.redis.call(b"EXEC") is None else "-"
         keys = case.checksum_of_keys(self.send)
-        return Outcome(case.format_reply(reply), watch, case.format_events(events), keys)
+        return CaseOutcome(case.format_reply(reply), watch, case.format_events(events), keys)
 
 
 def set_clock(path, now_ms):

@@ -21,8 +21,8 @@ from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, may_block
 from leto.kv.commands.key_specs import keys_with_access
 from leto.levels import COMMAND_LEVEL
 from leto.resp import RESP2, ErrorReply, Simple, decode_reply, encode_reply
-from leto_sim.walks.kv import transcripts
-from leto_sim.walks.kv.transcripts import ANY, KEY_PREFIX, Step
+from leto_sim.systems.layers.kv import transcripts
+from leto_sim.systems.layers.kv.transcripts import ANY, KEY_PREFIX, TranscriptStep
 from leto_sim.workloads.redis_grammar import RequestGenerator, load_syntaxes
 from tests.support.redis_agreement import Redis, execute, serving
 from tests.support.redis_source import program_of
@@ -220,17 +220,20 @@ def ask_all(redis, requests, rng):
         )
         touches = held(redis, keys) != before and not is_tidied
         if touches or reply not in NOTHING or rng.random() < NOTHING_KEPT:
-            steps.append(Step(request, reply, touches))
-        is_write = not Step(request, reply).is_read and (touches or reply not in NOTHING)
+            steps.append(TranscriptStep(request, reply, touches))
+        is_write = not TranscriptStep(request, reply).is_read and (touches or reply not in NOTHING)
         for was, key in zip(before, keys, strict=True):
             if is_write and key in request and not isinstance(reply, ErrorReply):
-                steps += [Step(look, redis.call(*look)) for look in _looks_after(redis, key, *was)]
+                steps += [
+                    TranscriptStep(look, redis.call(*look))
+                    for look in _looks_after(redis, key, *was)
+                ]
     looks = [(b"EXISTS", *keys)]
     for key in keys:
         if (kind := redis.call(b"TYPE", key).text) in LOOKS:
             look, *words = LOOKS[kind]
             looks += [(look, key, *words), (b"TTL", key)]
-    return steps + [Step(look, redis.call(*look)) for look in looks]
+    return steps + [TranscriptStep(look, redis.call(*look)) for look in looks]
 
 
 def _looks_after(redis, key, due, content):

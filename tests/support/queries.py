@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory
 
 from leto.kv import Kind, find_command
 from leto.resp import RESP2, ErrorReply
-from leto_sim.walks.kv.replay import QUERIES_FILE
-from leto_sim.walks.kv.transcripts import KEY_PREFIX, Step
+from leto_sim.systems.layers.kv.replay import QUERIES_FILE
+from leto_sim.systems.layers.kv.transcripts import KEY_PREFIX, TranscriptStep
 from leto_sim.workloads.redis_grammar import load_syntaxes
 from tests.support import conversations
 from tests.support.redis_agreement import Redis, serving
@@ -31,14 +31,14 @@ def record(redis, syntax, group, rng):
     key = KEY_PREFIX + name.encode()
     filling = (b"EVAL", f"for i = 1, {size} do redis.call({call}) end".encode(), b"1", key)
     redis.call(b"FLUSHALL")
-    first_step = Step(filling, redis.call(*filling), modifies_key=True)
+    first_step = TranscriptStep(filling, redis.call(*filling), modifies_key=True)
     generator, steps_by_reply = conversations.LastingWords(rng, [b""]), {}
     for _ in range(DRAWS_PER_COMMAND):
         request = generator.draw_request(syntax)
         if conversations.has_own_keys(request) and key in request:
             reply = redis.call(*request)
             if not isinstance(reply, ErrorReply) and len(repr(reply)) < REPLY_CHARACTERS_MAX:
-                steps_by_reply.setdefault(repr(reply), Step(request, reply))
+                steps_by_reply.setdefault(repr(reply), TranscriptStep(request, reply))
     return [first_step, *list(steps_by_reply.values())[:REPLIES_MAX]]
 
 

@@ -2,13 +2,13 @@
 
 import attrs
 
-from leto_sim.node_level.level import LEVEL
-from leto_sim.node_level.scenario import draw_scenario
-from leto_sim.node_level.system import CoreSystem
 from leto_sim.reports.view.document import build_document
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.invariants import Invariant
 from leto_sim.runs.system_under_test import REGISTERS
+from leto_sim.systems.cores.level import LEVEL
+from leto_sim.systems.cores.scenario import draw_scenario
+from leto_sim.systems.cores.system import CoreSystem
 from leto_sim.world.result import RunResult
 
 SUNSET = Invariant("the sun shines", lambda cluster: cluster.events < 900 or "it has set")

@@ -3,13 +3,13 @@
 import attrs
 
 from leto.raft import Config
-from leto_sim.node_level.cluster import Cluster
-from leto_sim.node_level.disk import DiskSpeed
-from leto_sim.node_level.network import NetworkConditions
-from leto_sim.node_level.scenario import Scenario
-from leto_sim.server_level.cluster import ServerCluster
-from leto_sim.server_level.operator import ServerOperator, is_acknowledged
-from leto_sim.server_level.scenario import ServerScenario
+from leto_sim.systems.cores.cluster import CoreCluster
+from leto_sim.systems.cores.disk import DiskSpeed
+from leto_sim.systems.cores.network import NetworkConditions
+from leto_sim.systems.cores.scenario import Scenario
+from leto_sim.systems.servers.cluster import ServerCluster
+from leto_sim.systems.servers.operator import ServerOperator, is_acknowledged
+from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS
 
@@ -29,7 +29,7 @@ PATIENCE_US = 5_000 * MS
 
 
 def cluster_of(nodes, *, tells_deaths=False):
-    return Cluster(attrs.evolve(QUIET, nodes=nodes, tells_deaths=tells_deaths))
+    return CoreCluster(attrs.evolve(QUIET, nodes=nodes, tells_deaths=tells_deaths))
 
 
 def pass_time(cluster, for_us):

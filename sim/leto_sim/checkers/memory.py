@@ -1,7 +1,8 @@
 """Leak detection: walk a node's object graph, and check the size of every container in it.
 
 New containers are discovered automatically. Each must be empty while its owner is idle, unless a
-bound is declared: here for `leto.raft`, and in `leto_sim.server_level.bounds` for servers.
+bound is declared: here for `leto.raft`, and in `leto_sim.systems.servers.checks.bounds` for
+servers.
 """
 
 from collections import deque

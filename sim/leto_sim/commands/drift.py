@@ -10,10 +10,10 @@ from leto.raft import Config
 from leto.raft.leases import DRIFT_TOLERANCE
 from leto_sim.commands.arguments import add_count_flag
 from leto_sim.faults import LEADER, Direction, DriftClock, Isolate, PlannedFault
-from leto_sim.node_level.disk import DiskSpeed
-from leto_sim.node_level.level import LEVEL
-from leto_sim.node_level.network import NetworkConditions
-from leto_sim.node_level.scenario import Scenario
+from leto_sim.systems.cores.disk import DiskSpeed
+from leto_sim.systems.cores.level import LEVEL
+from leto_sim.systems.cores.network import NetworkConditions
+from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS, TRUE_RATE
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from leto_sim.reports.text import format_labelled_list
 from leto_sim.runs.level import Level
-from leto_sim.walks.scenario import WalkScenario
+from leto_sim.runs.walk_scenario import WalkScenario
 from leto_sim.workloads import LINEARIZABILITY, CommandWorkload
 from leto_sim.world.scenario import AnyScenario
 

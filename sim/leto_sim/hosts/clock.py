@@ -3,7 +3,7 @@
 import attrs
 
 from leto.raft.types import Micros
-from leto_sim.server_level.process import FIRST_UNIX_MS
+from leto_sim.systems.servers.process import FIRST_UNIX_MS
 from leto_sim.world.time import Clock, Scheduler
 
 

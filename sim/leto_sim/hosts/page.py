@@ -16,7 +16,7 @@ from leto_sim.reports.text import ClientOperation, NodeSummary, term_runs
 from leto_sim.reports.trace import describe_event
 from leto_sim.reports.view.document import build_document, render_page
 from leto_sim.reports.view.recording import Arrival, MessageFlight, Recording
-from leto_sim.server_level.network import ConnectionEnd, Pipe, StreamNetwork
+from leto_sim.systems.servers.network import ConnectionEnd, Pipe, StreamNetwork
 from leto_sim.world.result import Evidence, PropertyViolated, RunResult, TraceLine, Violation
 from leto_sim.world.time import Scheduler
 

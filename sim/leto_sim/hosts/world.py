@@ -36,7 +36,7 @@ from leto_sim.hosts.report import Totals, describe_causes, describe_events
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.stalls import StallPlan, Stalls
 from leto_sim.hosts.storm import FAULTS, Storms
-from leto_sim.server_level.network import StreamConditions, StreamNetwork
+from leto_sim.systems.servers.network import StreamConditions, StreamNetwork
 from leto_sim.world.time import SECOND, Scheduler
 
 TIME_LIMIT_S: Final = 600.0

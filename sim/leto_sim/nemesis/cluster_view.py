@@ -15,7 +15,7 @@ from leto.raft.status import Status
 from leto.raft.types import Index, Micros, Term
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.faults import JumpClock
-from leto_sim.nemesis.operator import Cluster, Machine, Operator
+from leto_sim.nemesis.operator import OperatedCluster, OperatedMachine, Operator
 from leto_sim.workloads.classes import unwrap_machine
 
 MachineT = TypeVar("MachineT")
@@ -137,12 +137,12 @@ class NodeView:
 class FaultInjector(Protocol):
     """The operations of a `ClusterView` that each simulation level implements in its nemesis."""
 
-    cluster: Cluster
+    cluster: OperatedCluster
     operator: Operator[Any]
     link_healers: list[Callable[[], None]]
 
     @property
-    def machines(self) -> Sequence[Machine]: ...
+    def machines(self) -> Sequence[OperatedMachine]: ...
     @property
     def process(self) -> Callable[[str], Any]: ...
     @property

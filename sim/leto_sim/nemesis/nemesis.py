@@ -19,7 +19,7 @@ from leto.raft.types import Micros
 from leto_sim import faults as f
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.nemesis.cluster_view import ClusterView, Link, NodeView
-from leto_sim.nemesis.operator import Cluster, MachineT, Operator
+from leto_sim.nemesis.operator import MachineT, OperatedCluster, Operator
 from leto_sim.world.randomness import Draws, exponential_us
 from leto_sim.world.time import MS, TRUE_RATE
 
@@ -34,7 +34,7 @@ _FULL_LEADER_PROBABILITY: Final = 0.5  # probability that an unhealed leader get
 class Nemesis(ClusterView, ABC, Generic[MachineT]):
     """The base class for injecting faults into a simulated cluster and healing them."""
 
-    cluster: Cluster
+    cluster: OperatedCluster
     operator: Operator[Any]
 
     def __init__(self) -> None:

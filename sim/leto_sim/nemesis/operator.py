@@ -40,7 +40,7 @@ _MISTAKES_MAX: Final = 10  # per operator
 _WAIT_ROUNDS_MAX: Final = 30  # rounds to wait for a chance to lose a committed entry
 
 
-class World(Protocol):
+class OperatedWorld(Protocol):
     """The interface that the operator needs from a simulated cluster of either level."""
 
     scheduler: Scheduler
@@ -57,7 +57,7 @@ class World(Protocol):
     def record(self, recording: Recording) -> None: ...
 
 
-class Machine(Protocol):
+class OperatedMachine(Protocol):
     """A simulated machine of either level."""
 
     @property
@@ -66,16 +66,16 @@ class Machine(Protocol):
     def node_id(self) -> NodeId | None: ...
 
 
-MachineT = TypeVar("MachineT", bound=Machine)
+MachineT = TypeVar("MachineT", bound=OperatedMachine)
 
 
-class Cluster(World, Protocol):
+class OperatedCluster(OperatedWorld, Protocol):
     """The interface that the nemesis needs from a simulated cluster."""
 
     network: Any  # its links connect the endpoints that `Nemesis.endpoints_of` returns
 
     @property
-    def leader(self) -> Machine | None: ...
+    def leader(self) -> OperatedMachine | None: ...
 
     @property
     def start(self) -> Callable[[Any], None]: ...
@@ -102,7 +102,7 @@ class Operator(ABC, Generic[MachineT]):
     A machine here is the simulated computer on which a node runs, not a state machine.
     """
 
-    def __init__(self, world: World, *, round_us: Micros) -> None:
+    def __init__(self, world: OperatedWorld, *, round_us: Micros) -> None:
         """Create an operator that advances a quorum loss or recovery once every `round_us`.
 
         It sometimes makes a deliberate mistake in a recovery request, and counts these mistakes.

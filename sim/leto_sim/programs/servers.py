@@ -19,12 +19,12 @@ from leto_sim.nemesis.cluster_view import ClusterView
 from leto_sim.programs.calls import Call
 from leto_sim.reports.text import ClientOperation
 from leto_sim.reports.view.document import build_document, render_page
-from leto_sim.server_level.cluster import ServerMachine
-from leto_sim.server_level.key_value_run import KeyValueSystem
-from leto_sim.server_level.reply_checker import ReplyChecker
-from leto_sim.server_level.scenario import ServerScenario
-from leto_sim.server_level.server_log import DurableLog
-from leto_sim.server_level.workloads import Workload
+from leto_sim.systems.servers.checks.reply_checker import ReplyChecker
+from leto_sim.systems.servers.checks.server_log import DurableLog
+from leto_sim.systems.servers.clients.workloads import RedisWorkload
+from leto_sim.systems.servers.cluster import ServerMachine
+from leto_sim.systems.servers.key_value_system import KeyValueSystem
+from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.world.result import PropertyViolated, SimulationFailed, Violation
 from leto_sim.world.time import MS, SECOND
 
@@ -83,7 +83,7 @@ class Servers(ClusterView):
             writes=WriteMode.FORWARD,
             config=_CONFIG,
             limits=_LIMITS,
-            workload=Workload(clients=0),
+            workload=RedisWorkload(clients=0),
         )
         self._run = run = _Run(scenario, traced=recorded)
         self._cluster = run.cluster

@@ -19,7 +19,7 @@ from leto_sim.hosts.world import HostWorld
 from leto_sim.programs.calls import CallFault, CallPhase, CallTracker, ConnectionState
 from leto_sim.programs.report import format_call_table
 from leto_sim.programs.servers import Servers
-from leto_sim.server_level.network import ConnectionEnd, StreamNetwork
+from leto_sim.systems.servers.network import ConnectionEnd, StreamNetwork
 from leto_sim.world.time import SECOND, Scheduler
 
 if TYPE_CHECKING:

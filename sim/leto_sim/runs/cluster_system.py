@@ -32,7 +32,7 @@ from leto_sim.checkers.memory import IdleMemoryCheck
 from leto_sim.checkers.state_machine import content_of, format_bytes
 from leto_sim.nemesis.cluster_view import NodeView
 from leto_sim.nemesis.nemesis import Nemesis
-from leto_sim.nemesis.operator import Operator, World, can_lead
+from leto_sim.nemesis.operator import OperatedWorld, Operator, can_lead
 from leto_sim.reports.text import (
     ClientOperation,
     NodeSummary,
@@ -97,7 +97,7 @@ class ClusterSystem(System, ABC):
 
     def __init__(
         self,
-        world: World,
+        world: OperatedWorld,
         under_test: SystemUnderTest,
         nemesis: Nemesis[Any],
         slow_checks: SlowChecks,

@@ -11,7 +11,7 @@ import attrs
 from leto.raft.types import Micros
 from leto_sim.aliases import find_method
 from leto_sim.nemesis.cluster_view import ClusterView
-from leto_sim.nemesis.operator import World
+from leto_sim.nemesis.operator import OperatedWorld
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 
@@ -104,7 +104,7 @@ class CustomFaultRunner:
     """A scheduler that injects each of the user's faults on time, and undoes it afterwards."""
 
     def __init__(
-        self, scheduled_faults: Sequence[ScheduledFault], cluster: World, view: ClusterView
+        self, scheduled_faults: Sequence[ScheduledFault], cluster: OperatedWorld, view: ClusterView
     ) -> None:
         """Schedule every injection of the user's faults, at its given time or at random times."""
         self._cluster = cluster

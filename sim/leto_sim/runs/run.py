@@ -1,7 +1,7 @@
 """The runner, which executes a scenario on a system.
 
 Every run has the same phases: `start`, `execute` the plan, `finish`, and check the history. There
-are two kinds of plan: faults at given times (`TimedRun`), and steps (`leto_sim.walks.walk.Walk`).
+are two kinds of plan: faults at given times (`TimedRun`), and steps (`leto_sim.runs.walk.Walk`).
 """
 
 from abc import ABC, abstractmethod

@@ -1,6 +1,6 @@
 """The base class of scenarios, and helpers that draw random settings.
 
-Each level has its own scenario class (`node_level.scenario`, `server_level.scenario`). Both use
+Each level has its own scenario class (see `scenario` in each package of `systems`). Both use
 swarm testing: each seed sets some settings to extremes, and enables only some features.
 """
 

@@ -17,9 +17,9 @@ from leto.replicated.copiers import copier_of
 from leto.replicated.state import StateReader
 from leto.replicated.values import codec_of
 from leto_adapters.replicated import ReplicatedDict
-from leto_sim.walks.sessions import sample
-from leto_sim.walks.sessions.object_operations import describe
-from leto_sim.walks.sessions.object_types import draw_value
+from leto_sim.systems.layers.sessions import sample
+from leto_sim.systems.layers.sessions.object_operations import describe
+from leto_sim.systems.layers.sessions.object_types import draw_value
 from tests.support.commands import Scripted, call, run
 
 

@@ -5,11 +5,10 @@ import pytest
 from leto.resp import ErrorReply, Simple
 from leto_sim import Query
 from leto_sim.api.simulated_cluster import DidNotHappen, SimulatedCluster
+from leto_sim.faults import CrashWhileWriting, StopServer
 from leto_sim.levels import LEVELS, UnknownLevel, level_named
-from leto_sim.node_level.faults import CrashWhileWriting
 from leto_sim.runs.answers import MaybeApplied, NotApplied
 from leto_sim.runs.invariants import Invariant
-from leto_sim.server_level.faults import StopServer
 from leto_sim.world.result import SimulationFailed
 from leto_sim.world.time import MS
 from tests.support.machines import Adder
@@ -214,7 +213,7 @@ def test_who_asks_the_wrong_way_is_told_the_right_one():
     with pytest.raises(TypeError, match='StopServer is not available for level="node"'):
         cores.inject(StopServer(0, 1))
     with pytest.raises(
-        TypeError, match='level="server" does not support the fault CrashWhileWriting'
+        TypeError, match='the fault CrashWhileWriting is not available for level="server"'
     ):
         keys.inject(CrashWhileWriting(0, 1))
     with pytest.raises(UnknownLevel, match="unknown level 'moon'; the levels are \"node\" and"):

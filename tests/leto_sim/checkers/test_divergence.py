@@ -2,8 +2,7 @@
 
 from leto_sim import CommandWorkload, Scenario, simulate
 from leto_sim.checkers.divergence import Replica, describe_divergence
-from leto_sim.faults import Crash, TakeSnapshotNow
-from leto_sim.node_level.faults import PlannedFault
+from leto_sim.faults import Crash, PlannedFault, TakeSnapshotNow
 from leto_sim.reports.text import render
 from tests.support.machines import Adder
 

@@ -6,8 +6,8 @@ import attrs
 import pytest
 
 from leto_sim.checkers.memory import ObjectWalker, check_busy_memory, make_idle_check
-from leto_sim.node_level.cluster import Cluster
-from leto_sim.node_level.scenario import Scenario
+from leto_sim.systems.cores.cluster import CoreCluster
+from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.world.result import PropertyViolated
 
 
@@ -59,7 +59,7 @@ def test_every_container_is_found_by_the_way_that_leads_to_it():
 
 @pytest.fixture
 def process():
-    return Cluster(Scenario(seed=1, nodes=3)).live_processes[0]
+    return CoreCluster(Scenario(seed=1, nodes=3)).live_processes[0]
 
 
 def leak(process, count):

@@ -1,6 +1,6 @@
 import pytest
 
-from leto_sim.node_level.system import CoreSystem
+from leto_sim.systems.cores.system import CoreSystem
 from leto_sim.world.result import PropertyViolated
 
 

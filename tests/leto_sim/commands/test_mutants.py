@@ -9,10 +9,10 @@ import pytest
 
 from leto_sim import command_line
 from leto_sim.commands.mutants import MATRIX_BEGIN, MATRIX_END
-from leto_sim.node_level.process import CORE_ASSERTIONS_HOLD
 from leto_sim.search.mutants import runner
 from leto_sim.search.mutants.catalog import LevelSettings, MutantError, read_catalog
 from leto_sim.search.mutants.runner import CORE_ASSERTION_PROPERTY, run_mutant
+from leto_sim.systems.cores.process import CORE_ASSERTIONS_HOLD
 from leto_sim.world.result import RunResult, Violation
 from tests.support.counting import write_bug, write_bugs, write_source
 

@@ -13,10 +13,10 @@ from leto_sim.commands import arguments, drift
 from leto_sim.commands.drift import DriftResult
 from leto_sim.faults import Crash, PlannedFault
 from leto_sim.levels import ALL_LEVELS, level_named
-from leto_sim.node_level.scenario import Scenario
-from leto_sim.node_level.system import CoreSystem
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.scenario_files import SavedScenario, make_saved_scenario, write_scenario
+from leto_sim.systems.cores.scenario import Scenario
+from leto_sim.systems.cores.system import CoreSystem
 from tests.support.machines import Adder
 
 SHORT = ("--nodes", "3", "--events", "600")

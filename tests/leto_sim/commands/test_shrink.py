@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from leto_sim.command_line import main
-from leto_sim.node_level.system import CoreSystem
 from leto_sim.scenario_files import read_scenario
+from leto_sim.systems.cores.system import CoreSystem
 from leto_sim.world.result import SimulationFailed
 
 SMALL = ("shrink", "5", "--events", "300", "--nodes", "3")

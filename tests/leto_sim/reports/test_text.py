@@ -2,8 +2,8 @@
 
 import attrs
 
-from leto_sim.node_level.system import CoreSystem
 from leto_sim.reports.text import COLUMNS, render
+from leto_sim.systems.cores.system import CoreSystem
 from leto_sim.world.result import Evidence, RunResult, TraceLine, Violation
 from tests.support.sims import QUIET, elect, pass_time
 

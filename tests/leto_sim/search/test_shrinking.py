@@ -6,9 +6,9 @@ import attrs
 
 from leto_sim.faults import Crash, Pause
 from leto_sim.levels import level_named
-from leto_sim.node_level.scenario import Scenario, draw_scenario
 from leto_sim.search.scenarios import ScenarioTest
 from leto_sim.search.shrinking import Budget, shrink
+from leto_sim.systems.cores.scenario import Scenario, draw_scenario
 from leto_sim.world.result import RunResult, Violation
 
 SUNSHINE = "the sun shines"

@@ -2,10 +2,9 @@
 
 import pytest
 
-from leto_sim.faults import DriftClock
+from leto_sim.faults import AdvanceClock, DriftClock, StopClock
 from leto_sim.levels import LEVELS, level_named
-from leto_sim.node_level.faults import AdvanceClock, StopClock
-from leto_sim.node_level.scenario import CLOCK_FAULT_MAX, LEASE_DRIFT_MAX, draw_scenario
+from leto_sim.systems.cores.scenario import CLOCK_FAULT_MAX, LEASE_DRIFT_MAX, draw_scenario
 
 
 @pytest.mark.parametrize("name", LEVELS)

@@ -19,16 +19,16 @@ from leto_sim.api.playground.planted_bug import votes_ignore_logs
 from leto_sim.api.playground.terminal import Terminal
 from leto_sim.api.simulated_cluster import SimulatedCluster
 from leto_sim.reports.text import NodeSummary
-from leto_sim.server_level.redis_client import ClientBehaviour
-from leto_sim.server_level.scenario import ServerScenario
-from leto_sim.server_level.workloads import Workload
+from leto_sim.systems.servers.clients.redis_client import ClientBehaviour
+from leto_sim.systems.servers.clients.workloads import RedisWorkload
+from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.world.result import RunResult, SimulationFailed
 from leto_sim.world.time import MS, SECOND
 
 if TYPE_CHECKING:
     from leto_sim.lincheck.history import Json
     from leto_sim.reports.view.recording import MessageFlight, Recording
-    from leto_sim.server_level.cluster import ServerCluster
+    from leto_sim.systems.servers.cluster import ServerCluster
 
 _CONFIG: Final = Config(  # slow elections to watch, and a short log to force snapshots
     heartbeat_interval_us=250 * MS,
@@ -63,7 +63,9 @@ class Playground(SimulatedCluster):
 
     def __init__(self, seed: int = 1) -> None:
         """Start a recorded cluster of three servers, and open a terminal for each."""
-        scenario = ServerScenario(seed=seed, nodes=3, config=_CONFIG, workload=Workload(clients=0))
+        scenario = ServerScenario(
+            seed=seed, nodes=3, config=_CONFIG, workload=RedisWorkload(clients=0)
+        )
         super().__init__(scenario=scenario, recorded=True)
         assert self._recording is not None, "the playground is always recorded"
         self._history: Recording = self._recording

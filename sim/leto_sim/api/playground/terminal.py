@@ -18,7 +18,7 @@ from leto.resp import (
     encode_request,
 )
 from leto_sim.lincheck.history import Json
-from leto_sim.server_level.redis_client import CONNECTION_LOST, ClientRequest
+from leto_sim.systems.servers.clients.redis_client import CONNECTION_LOST, ClientRequest
 from leto_sim.world.time import MS
 
 _SLOW_MOTION_US: Final = 50 * MS  # how long a command is shown in slow motion

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 from leto.server import world
 from leto_sim.hosts.errors import os_error
 from leto_sim.hosts.threads import BaseProcess, WaitQueue, wake_all
-from leto_sim.server_level.network import ConnectionEnd, Pipe, Sockets, StreamNetwork
+from leto_sim.systems.servers.network import ConnectionEnd, Pipe, Sockets, StreamNetwork
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
 

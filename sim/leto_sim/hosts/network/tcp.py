@@ -31,7 +31,7 @@ from leto_sim.world.time import MS, SECOND
 
 if TYPE_CHECKING:
     from leto.raft.types import Micros
-    from leto_sim.server_level.network import ConnectionEnd
+    from leto_sim.systems.servers.network import ConnectionEnd
 
 _LOOPBACK_SUFFIX: Final = "/lo"  # appended to a host's address, it names its loopback interface
 _FIN: Final = b"\0"

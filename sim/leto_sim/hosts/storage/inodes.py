@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import attrs
 
-from leto_sim.server_level.disk import SECTOR_BYTES
+from leto_sim.systems.servers.disk import SECTOR_BYTES
 
 _UNDO_RECORDS_MAX: Final = 16
 

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from leto_sim.hosts.storage.inodes import Inode
-from leto_sim.server_level.disk import SECTOR_BYTES
+from leto_sim.systems.servers.disk import SECTOR_BYTES
 from leto_sim.world.randomness import stream
 
 _NAMES_SHOWN_MAX: Final = 4

@@ -1,7 +1,7 @@
 """The catalog of mutants: small bugs planted in real code, and the properties that catch them.
 
-The mutants' folder is kept with the code under test. Its `settings.toml` holds a `Settings`, and
-every other TOML file a `MutantSpec`.
+The mutants' folder is kept with the code under test. Its `settings.toml` holds a `HuntSettings`,
+and every other TOML file a `MutantSpec`.
 """
 
 import shutil
@@ -36,7 +36,7 @@ class LevelSettings:
 
 
 @attrs.frozen(kw_only=True)
-class Settings:
+class HuntSettings:
     """The settings that all mutants of a folder share. `root` is relative to that folder."""
 
     root: str
@@ -45,7 +45,7 @@ class Settings:
 
 
 @attrs.frozen(kw_only=True)
-class Replacement:
+class SourceEdit:
     """An edit of a source file. `old` must occur in it exactly once."""
 
     file: str
@@ -62,7 +62,7 @@ class MutantSpec:
     origin: str  # the real bug that it imitates, with a reference
     level: str
     caught_by: tuple[str, ...]  # the properties expected to catch it; any one suffices
-    replacements: tuple[Replacement, ...]
+    replacements: tuple[SourceEdit, ...]
     nodes: tuple[int, ...] | None = None
     events: int | None = None
 
@@ -116,7 +116,7 @@ def read_catalog(folder: Path) -> MutantCatalog:
     path = folder / SETTINGS
     if not path.is_file():
         raise MutantError(f"{folder} has no {SETTINGS}: it is not a folder of planted bugs")
-    settings = _read_toml(path, Settings)
+    settings = _read_toml(path, HuntSettings)
     levels = {name: attrs.evolve(level, name=name) for name, level in settings.levels.items()}
     mutants: list[Mutant] = []
     for file in sorted(file for file in folder.rglob("*.toml") if file.name != SETTINGS):

@@ -7,9 +7,8 @@ import attrs
 import pytest
 
 from leto_sim import CommandWorkload, Invariant
-from leto_sim.faults import Crash, TakeSnapshotNow
+from leto_sim.faults import Crash, PlannedFault, TakeSnapshotNow
 from leto_sim.levels import level_named
-from leto_sim.node_level.faults import PlannedFault
 from leto_sim.reports.text import NodeSummary
 from leto_sim.reports.view.document import build_document
 from leto_sim.reports.view.recording import Recording, SummaryChange

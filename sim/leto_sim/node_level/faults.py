@@ -1,3 +1,0 @@
-"""The faults of node-level runs, re-exported from `leto_sim.faults`."""
-
-from leto_sim.faults import *  # noqa: F403

@@ -1,0 +1,16 @@
+"""Clusters of complete `leto.server.Server` instances, which exchange bytes over TCP-like streams.
+
+- `system`: what a run simulates. `key_value_system`, `program_systems` and `sharding` extend it.
+- `scenario`: the settings of the servers and their environment.
+- `cluster`: the machines. `process`, `disk` and `network` simulate their I/O.
+- `nemesis`: injects faults. `damage` corrupts files, and `old_versions` simulates an upgrade.
+- `operator`: administers the cluster.
+- `observer`: connects each server to the checkers, and a user's machine through `user_machine`.
+  `trace` records the events.
+- `checks`: the checks that need no model of the data.
+- `clients`: the clients that need no such model either.
+- `model`: the reference model of the data, and the clients whose replies it predicts.
+
+`level` is the level `server`. The walks are in `server_walk`, `connection_walk` and
+`disaster_walk`.
+"""

@@ -1,0 +1,219 @@
+"""Simulated programs that call the commands of a replicated object through their embedded servers.
+Each call appends a unique string (its token) to the object, which must contain each acknowledged
+call exactly once, and no failed call.
+
+Some commands are deliberately faulty, as a user's may be. Each program also watches for changes, as
+`until()` does.
+"""
+
+from collections import Counter
+from functools import partial
+from random import Random
+from typing import ClassVar, Final, cast
+
+from leto.levels import TAGGED_VALUES_LEVEL
+from leto.replicated import Machine, ReadOnly, command, decode_response
+from leto.server.program import NodeStopped, NotDone
+from leto.server.program.calls import CallSubmitter
+from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.server.world import ClockTicked, Stop
+from leto.steps import run_to_end
+from leto_sim.checkers.observed_node import node_violation
+from leto_sim.systems.servers.checks.key_comparison import client_requests_in
+from leto_sim.systems.servers.checks.reply_checker import RequestOutcome
+from leto_sim.systems.servers.checks.server_log import timestamp_of
+from leto_sim.systems.servers.clients.program_clients import outcome_of_result
+from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
+from leto_sim.systems.servers.observer import ServerIncarnation
+from leto_sim.world.result import PropertyViolated
+from leto_sim.world.time import MS
+
+CALLED_ONCE: Final = "acknowledged calls take effect once, and failed calls never"
+WATCHERS_NOTIFIED: Final = "a waiting program wakes when its object changes or its node stops"
+
+_COMMANDS: Final = ("add", "add", "add", "add_and_raise", "add_outside")
+_IDEMPOTENT_CALL_PROBABILITY: Final = 0.3  # probability that a call has an idempotency key
+_THINK_US: Final = 40 * MS  # the maximum time between calls
+
+
+def new_object() -> ReplicatedMachine:
+    """Create a replicated object of a new class, so that class variables are per process."""
+
+    class Ledger(Machine):
+        tokens: list[str]
+        outside: ClassVar[list[str]] = []  # not replicated
+
+        @command
+        def add(self, token: str) -> None:
+            self.tokens.append(token)
+
+        @command
+        def add_and_raise(self, token: str) -> None:
+            """Append the token and then fail, so that the change must be rolled back."""
+            self.tokens.append(token)
+            raise ValueError(token)
+
+        @command
+        def add_outside(self, token: str) -> None:
+            """Append the token to a class variable, which is wrong because it is not replicated."""
+            self.outside.append(token)
+
+    return ReplicatedMachine(Ledger())
+
+
+class ReferenceObject:
+    """The reference model: a replicated object that applies the committed log directly."""
+
+    def __init__(self) -> None:
+        self._replicated_object = new_object()
+
+    def apply(self, command: bytes) -> bytes:
+        """Advance the object's time to the entry's timestamp, and apply each call in the entry."""
+        self._replicated_object.advance_time(timestamp_of(command))
+        for request in client_requests_in(command):
+            run_to_end(self._replicated_object.begin(request, timestamp_of(command)))
+        return b""
+
+    def snapshot(self) -> bytes:
+        return b"".join(self._replicated_object.snapshot(1 << 20))
+
+
+class Callers:
+    """The programs of all nodes, which make random calls and record their outcomes."""
+
+    def __init__(self, cluster: ServerCluster, rng: Random) -> None:
+        """Start making calls, and intercept the cluster's handler for servers that stop."""
+        self.is_over = False
+        self.result_count = 0  # results that came from applied entries
+        self._cluster = cluster
+        self._rng = rng
+        self._submitters: dict[ServerIncarnation, CallSubmitter] = {}
+        self._outcomes: dict[
+            str, tuple[RequestOutcome, str]
+        ] = {}  # by token, with the result as text
+        self._pending_calls: dict[str, ServerIncarnation] = {}  # calls without a result, by token
+        self._watching: dict[
+            str, tuple[ServerIncarnation, int]
+        ] = {}  # by node: the watching incarnation, and how many calls it has seen
+        self._previous_on_stop, cluster.on_stop = cluster.on_stop, self._on_stop
+        self._make_call()
+
+    @property
+    def is_idle(self) -> bool:
+        """True if no running server has an unanswered call."""
+        return all(
+            self._cluster.machine_of(incarnation).incarnation is not incarnation
+            for incarnation in self._pending_calls.values()
+        )
+
+    def _make_call(self) -> None:
+        """Call a random command at a random active node, and schedule the next call.
+
+        The deliberately faulty commands are used only once the object supports the current command
+        level. `call_by_name` uses the call's token as an idempotency key. Setting `is_over` stops
+        the calls.
+        """
+        rng, active_machines = (
+            self._rng,
+            [machine for machine in self._cluster.machines if machine.is_active],
+        )
+        if not self.is_over:
+            self._cluster.scheduler.after(rng.randrange(_THINK_US), self._make_call)
+        target = rng.choice(active_machines) if active_machines and not self.is_over else None
+        if target is None or target.process is None or (incarnation := target.incarnation) is None:
+            return
+        replicated = cast("ReplicatedMachine", incarnation.server.status.machine)
+        if incarnation not in self._submitters:
+            self._watch(incarnation)
+        submitter = self._submitters.setdefault(
+            incarnation, CallSubmitter(incarnation.server.program, replicated)
+        )
+        for _ in range(rng.choice((1, 1, 1, 3))):  # calls between two turns form a group
+            self._submit_call(incarnation, replicated, submitter)
+        target.process.deliver(ClockTicked())  # wake the server, so that it sends the calls
+
+    def _submit_call(
+        self,
+        incarnation: ServerIncarnation,
+        replicated: ReplicatedMachine,
+        submitter: CallSubmitter,
+    ) -> None:
+        """Call a random command, in the session or with an idempotency key."""
+        rng = self._rng
+        command_name = (
+            rng.choice(_COMMANDS) if replicated.command_level >= TAGGED_VALUES_LEVEL else "add"
+        )
+        token = f"{command_name} {len(self._outcomes)} at {incarnation.name}"
+        call, on_result = (
+            replicated.commands.build_call(command_name, (token,), {}),
+            partial(self._on_result, token),
+        )
+        self._outcomes[token], self._pending_calls[token] = (
+            (RequestOutcome.UNKNOWN, "nothing"),
+            incarnation,
+        )
+        if rng.random() < _IDEMPOTENT_CALL_PROBABILITY:
+            submitter.call_by_name(token, call, on_result)
+        else:
+            submitter.call(call, on_result)
+
+    def _on_result(self, token: str, result: bytes | NotDone) -> None:
+        """Record a call's outcome. A command that raised an exception counts as rejected."""
+        del self._pending_calls[token]
+        self._outcomes[token] = outcome_of_result(result), repr(result)
+        if isinstance(result, bytes):
+            self.result_count += 1
+            try:
+                decode_response(result)
+            except (ValueError, ReadOnly):
+                self._outcomes[token] = RequestOutcome.REJECTED, repr(result)
+
+    def _watch(self, incarnation: ServerIncarnation) -> None:
+        """Record how many calls the node's object has now, and watch for its next change."""
+        self._watching[incarnation.name] = incarnation, len(_applied_call_tokens(incarnation))
+        try:
+            incarnation.server.program.watchers.add(partial(self._watch, incarnation))
+        except NodeStopped:
+            del self._watching[incarnation.name]
+
+    def _on_stop(self, machine: ServerMachine, stop: Stop) -> None:
+        """Check that stopping a node wakes its waiting program, then have it restarted.
+
+        A woken program tries to watch again, which fails on a stopped node and removes it from
+        `_watching`.
+        """
+        if watching := self._watching.get(machine.name):
+            watching[0].server.program.watchers.on_node_stopped(stop.message)
+        if machine.name in self._watching:
+            message = f"{machine.name} has stopped, and its program still waits for a change"
+            raise PropertyViolated(WATCHERS_NOTIFIED, message, node=machine.name)
+        self._previous_on_stop(machine, stop)
+
+    def check(self, incarnation: ServerIncarnation) -> None:
+        """Check the node's object against the call outcomes, and that its watcher is up to date.
+
+        An acknowledged call must appear once, a rejected one never, and an unknown one at most
+        once.
+        """
+        counts = Counter(_applied_call_tokens(incarnation))
+        for token, (outcome, result_text) in self._outcomes.items():
+            if (
+                not (outcome is RequestOutcome.ACKNOWLEDGED)
+                <= counts[token]
+                <= (outcome is not RequestOutcome.REJECTED)
+            ):
+                message = f"{incarnation.name} has applied the call {token!r} {counts[token]} times"
+                raise PropertyViolated(CALLED_ONCE, f"{message}; its caller got {result_text}")
+        watching_incarnation, seen_count = self._watching.get(incarnation.name, (None, 0))
+        if watching_incarnation is incarnation and seen_count != counts.total():
+            raise node_violation(
+                WATCHERS_NOTIFIED,
+                incarnation,
+                f"has applied {counts.total()} calls, but its waiting program has seen {seen_count}",
+            )
+
+
+def _applied_call_tokens(incarnation: ServerIncarnation) -> list[str]:
+    """Return the tokens of all calls that have left a trace in this node's object."""
+    ledger = cast("ReplicatedMachine", incarnation.server.status.machine).machine
+    return [*vars(ledger)["tokens"], *vars(type(ledger))["outside"]]

@@ -1,0 +1,62 @@
+"""A client that takes a backup as `leto backup` does, while other clients write.
+
+Invariants:
+    1. A backup is the state after the log entry that it names.
+    2. That entry is no older than what was committed when the backup was requested.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+import attrs
+
+from leto.raft.types import Index
+from leto.resp import Reply
+from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
+from leto_sim.systems.servers.model.reference import LogReplay
+from leto_sim.world.result import PropertyViolated
+
+BACKUP_IS_COMPLETE: Final = "a backup contains all that was committed before it began"
+
+
+@attrs.define(eq=False)
+class Backup:
+    """One backup of a cluster with a single shard. It is abandoned after any error."""
+
+    _connection: Connection
+    _log: LogReplay
+    _index_min: Index
+    _index: Index = 0
+    _content: bytes = b""
+
+    def begin(self) -> None:
+        """Request the backup, and then its chunks, one after the other."""
+        self._connection.queue(ClientCall([words("RAFT BACKUP BEGIN")], self._on_begun))
+        self._connection.flush()
+
+    def _on_begun(self, replies: Sequence[Reply]) -> None:
+        """Check the index of the backup, and request the first chunk."""
+        fields = replies[0]
+        if isinstance(fields, tuple):
+            index = fields[fields.index(b"index") + 1]
+            if not isinstance(index, int) or index < self._index_min:
+                raise self._violation(f"backs up entry {index!r}, not {self._index_min} or later")
+            self._index = index
+            self._on_chunk([b""])
+
+    def _on_chunk(self, replies: Sequence[Reply]) -> None:
+        """Collect a chunk and request the next one, or check the content after the last one."""
+        chunk = replies[0]
+        if isinstance(chunk, bytes):
+            self._content += chunk
+            self._connection.queue(ClientCall([words("RAFT BACKUP NEXT")], self._on_chunk))
+            self._connection.flush()
+        elif chunk is None:
+            expected = LogReplay(self._log.entries[: self._index]).state_machine
+            if self._content != b"".join(expected.snapshot()):
+                raise self._violation(f"sends a backup that differs from entry {self._index}")
+
+    def _violation(self, explanation: str) -> PropertyViolated:
+        """Return the error for a wrong backup."""
+        name = self._connection.machine.name
+        return PropertyViolated(BACKUP_IS_COMPLETE, f"{name} {explanation}", node=name)

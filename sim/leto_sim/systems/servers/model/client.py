@@ -1,0 +1,486 @@
+"""A simulated Redis client that checks all that it receives against a reference model.
+The model records a new state after each committed change. A position is an index
+into that list of states. A failed check raises `PropertyViolated`, which fails the test run.
+
+Invariants:
+    1. The reply to a write is the model's reply at the write's position.
+    2. The reply to a read is the model's reply in some state that is no older than what was
+       committed when the read was sent.
+    3. A connection's operations take effect in the order in which they were sent, also across
+       shards.
+    4. A transaction is executed only if the key that it watches has the same value as at WATCH.
+    5. The guest user is served only if it had access while its operation was under way.
+    6. A subscriber receives the channel's messages in order, without gaps.
+    7. A read does not see a key that had expired when the read was sent.
+    8. A cached value that its node has changed is invalidated before any later request is answered.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from enum import Enum
+from functools import partial
+from typing import Final
+
+import attrs
+
+from leto.kv.storage.databases import ENTRY_FULL_REASON
+from leto.raft.entries import Command
+from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request
+from leto.server import Limits
+from leto_sim.systems.servers.checks.reply_checker import (
+    ACKNOWLEDGED_SURVIVES,
+    IN_CLIENT_ORDER,
+    REFUSED_NEVER_APPLIED,
+    RequestOutcome,
+)
+from leto_sim.systems.servers.clients.redis_client import request_outcome_of
+from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
+from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
+from leto_sim.systems.servers.model.operations import CHANNEL, ClientOperation, Wrapping
+from leto_sim.systems.servers.model.reference import GRANT, ReferenceModel
+from leto_sim.systems.servers.model.true_clock import EXPIRES_IN_TIME
+from leto_sim.world.result import PropertyViolated
+
+REPLY_MATCHES_REFERENCE: Final = "each reply matches a reference model at its log index"
+READS_ARE_CURRENT: Final = "a read sees all writes committed before it was sent"
+WATCH_ISOLATES: Final = "a transaction is not executed after its watched key has changed"
+ACCESS_CONTROLLED: Final = "commands are allowed only by the user's current ACL rules"
+PUSHES_ARRIVE: Final = "client caches are invalidated, and subscribers miss no message"
+MESSAGES_IN_ORDER: Final = "a subscriber receives every message once, in order"
+_PENDING_MAX: Final = 12  # unanswered calls
+# Errors that a correct server may give, although the cluster is healthy. They have no effect.
+_EXPECTED_ERRORS: Final = (
+    "NOSCRIPT",
+    "NOPERM",
+    "ACL failure in script",
+    "user executing the script",
+    "UNBLOCKED",
+    "needs every node to support command level",
+    "RAFT UPGRADE",
+)
+# Errors for a write, or a script's effects and reply, that exceed `Limits.write_bytes_max`.
+_SIZE_ERRORS: Final = ("bytes, but the limit is", ENTRY_FULL_REASON)
+
+
+class Feature(Enum):
+    """A mode of a connection, with the command that enables it."""
+
+    CACHE = "CLIENT TRACKING ON"
+    BROADCAST_CACHE = "CLIENT TRACKING ON BCAST"
+    SUBSCRIPTION = f"SUBSCRIBE {CHANNEL.decode()}"
+    STALE_READS = "READONLY"
+    GUEST = "AUTH guest password"
+    RESP3 = "HELLO 3"
+
+
+def outcome_of(reply: Reply) -> RequestOutcome:
+    """Classify a reply as acknowledged, rejected (without effect) or of unknown outcome.
+
+    An unexpected error counts as acknowledged, so that it is compared with the reference model's
+    reply, and fails the test.
+    """
+    if type(reply) is tuple and reply and isinstance(reply[0], ErrorReply):
+        reply = reply[0]  # EXEC denies each command if the user has lost access since MULTI
+    is_expected_error = isinstance(reply, ErrorReply) and any(
+        fragment in reply.message for fragment in _EXPECTED_ERRORS
+    )
+    return RequestOutcome.REJECTED if is_expected_error else request_outcome_of(reply)
+
+
+@attrs.define
+class _Attempt:
+    """One sending of an operation, with what was known at that moment."""
+
+    operation: ClientOperation
+    is_retry: bool = False
+    is_watched: bool = False
+    is_logged_script: bool = False  # it goes through the log, even if it only reads
+    committed_position: int = 0
+    node_applied_position: int = 0  # what the client's node had applied
+    # The node's log had an unapplied grant of access. Only recorded for stale reads.
+    has_unapplied_grant: bool = False
+    # Cached reads whose results had changed at that node.
+    outdated: Sequence[tuple[Request, Reply]] = ()
+
+
+class ModelClient:
+    """A connection that sends operations, and checks their replies against the reference model."""
+
+    def __init__(
+        self,
+        cluster: ServerCluster,
+        machine: ServerMachine,
+        model: ReferenceModel,
+        db_index: int,
+        features: Sequence[Feature],
+    ) -> None:
+        """Connect to the server on `machine`, and send the commands that set up the connection.
+
+        Args:
+            cluster: The simulated cluster.
+            machine: The simulated host of the server.
+            model: The reference model. A position is an index into its list of states.
+            db_index: The database to select.
+            features: The modes to enable, such as client-side caching or a subscription.
+        """
+        self.connection = Connection(cluster, machine, self._on_push)
+        self._machine = machine
+        self.db_index = db_index
+        self.features = features
+        self.result_count = 0
+        self._model = model
+        write_bytes_max = cluster.scenario.limits.write_bytes_max
+        self._has_low_write_limit = write_bytes_max < Limits().write_bytes_max
+        self._position = 0  # the reference model's position that the last operation read or wrote
+        # A read of the watched key, and the replies that it may have had at the time of WATCH.
+        self._watched: tuple[Request, Sequence[Reply]] | None = None
+        self._cache: dict[Request, Reply] = {}
+        self._next_message: int | None = None  # the index of the next expected channel message
+        self._subscribed_at: int | None = None  # how many were published before SUBSCRIBE's reply
+        needs_pushes = set(features) - {Feature.STALE_READS, Feature.GUEST}
+        setup = [*([Feature.RESP3] if needs_pushes else []), *features]
+        requests = [words(f"SELECT {db_index}")] if db_index else []
+        requests += [words(feature.value) for feature in setup]
+        self.is_ready = not requests  # its features are enabled, so it may send operations
+        if requests:
+            self.connection.queue(ClientCall(requests, self._on_setup_replies))
+            self.connection.flush()
+
+    @property
+    def can_send_more(self) -> bool:
+        """True if the connection is open, is not about to end, and has few unanswered calls."""
+        connection = self.connection
+        has_space = connection.pending_count < _PENDING_MAX
+        return connection.is_open and not connection.is_leaving and has_space
+
+    def _on_setup_replies(self, replies: Sequence[Reply]) -> None:
+        """Handle the replies to the setup commands: start sending, or close after an error.
+
+        For a subscriber, note how many messages were published so far: it must get all later ones.
+        """
+        if any(isinstance(reply, ErrorReply) for reply in replies):
+            self.connection.close()
+            return
+        self.is_ready = True
+        self.connection.flush()
+        if Feature.SUBSCRIPTION in self.features:
+            self._subscribed_at = len(self._model.messages)
+
+    # --- Sending ---
+
+    def queue(
+        self,
+        operation: ClientOperation,
+        requests: Sequence[Request],
+        *,
+        is_retry: bool = False,
+        is_watched: bool = False,
+        is_excused: Callable[[Reply], bool] = lambda _: False,
+    ) -> None:
+        """Queue the requests of an operation, and arrange for their replies to be checked.
+
+        Args:
+            operation: The operation that the requests perform.
+            requests: Its commands, wrapped in a transaction, script or session if it has one.
+            is_retry: It may repeat an earlier attempt, so its order is not checked.
+            is_watched: It is a transaction that follows `queue_watch`.
+            is_excused: Returns whether a reply is an error that needs no further check.
+        """
+        is_logged_script = requests[0][0] in (b"EVAL", b"EVALSHA")
+        attempt = _Attempt(operation, is_retry, is_watched, is_logged_script)
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            if not is_excused(replies[-1]):
+                self._on_replies(attempt, replies)
+
+        self.connection.queue(ClientCall(requests, on_replies, partial(self._on_sent, attempt)))
+
+    def flush(self, *, keep: int = 0) -> None:
+        """Send the queued requests except for the last `keep`, once the features are enabled."""
+        if self.is_ready:
+            self.connection.flush(keep=keep)
+
+    def queue_watch(self, read: ClientOperation) -> None:
+        """Queue WATCH and a read of the same key. A transaction must follow.
+
+        The read shows which value was watched, so that `_check_watch` can later verify that the
+        transaction did not execute after that value had changed.
+        """
+        attempt, command = _Attempt(read), read.commands[0]
+
+        def on_replies(replies: Sequence[Reply]) -> None:
+            """Record the replies that the read may have had when WATCH took effect."""
+            states = self._model.states[attempt.committed_position :]
+            possible_replies = [state.replies[self.db_index, command] for state in states]
+            while possible_replies and possible_replies[-1] != replies[0]:
+                possible_replies.pop()  # WATCH took effect no later than the read
+            is_checkable = watch.replies == [OK] and Feature.STALE_READS not in self.features
+            self._watched = (
+                (command, possible_replies) if is_checkable and possible_replies else None
+            )
+
+        watch = ClientCall([(b"WATCH", *read.keys)], on_sent=partial(self._on_sent, attempt))
+        self.connection.queue(watch)
+        self.connection.queue(ClientCall(read.commands, on_replies))
+
+    def _on_sent(self, attempt: _Attempt) -> None:
+        """Record in `attempt` the state at the time of sending, for checking the reply later.
+
+        A position is an index into the reference model's list of states. Record the newest
+        committed position, the position that the connected server has applied, and the cached
+        replies that are already outdated there, which the server must invalidate before it answers.
+        """
+        incarnation = self._machine.incarnation
+        applied_index = (
+            incarnation.status.last_applied if incarnation and incarnation.has_started else 0
+        )
+        attempt.committed_position = self._model.position
+        attempt.node_applied_position = self._model.position_at(applied_index)
+        attempt.outdated = self._outdated_since(attempt.node_applied_position)
+        if Feature.GUEST in self.features and Feature.STALE_READS in self.features:
+            attempt.has_unapplied_grant = any(
+                entry.id.index > applied_index
+                and isinstance(entry.payload, Command)
+                and GRANT in entry.payload.data
+                for entry in self._machine.disk.durable_state.log.entries
+            )
+        if self._model.true_clock is not None:
+            attempt.operation.sent_at_ms = self._model.true_clock.unix_ms
+
+    def _outdated_since(self, position: int) -> Sequence[tuple[Request, Reply]]:
+        """Return the cached reads and replies that match no state from `position` onwards."""
+        later_states = self._model.states[position:]
+        return [
+            (read, cached_reply)
+            for read, cached_reply in self._cache.items()
+            if all(state.replies[self.db_index, read] != cached_reply for state in later_states)
+        ]
+
+    # --- Judging replies ---
+
+    def _on_replies(self, attempt: _Attempt, replies: Sequence[Reply]) -> None:
+        """Check the replies to an attempt against the model, and cache the results of reads.
+
+        A rejected operation must never be applied. An unknown outcome, such as a timeout, permits
+        anything.
+
+        An operation's `position` is set once the reference model has found it in the committed log.
+        A write in a session is exempt from the rule on rejections, because another attempt may
+        succeed.
+        """
+        operation, reply = attempt.operation, replies[-1]
+        for read, cached_reply in attempt.outdated:
+            # Check again that the cached reply is out of date. Since this request was sent, the key
+            # may have changed back to its old value, and an earlier read may have cached it again.
+            if (read, cached_reply) in self._outdated_since(attempt.node_applied_position):
+                raise self._violation(
+                    PUSHES_ARRIVE, operation, f"a result, but has not invalidated the cached {read}"
+                )
+        is_aborted = attempt.is_watched and (reply is None or reply is NULL_ARRAY)
+        is_rejected = is_aborted or self._is_expected_size_error(reply)
+        outcome = RequestOutcome.REJECTED if is_rejected else outcome_of(reply)
+        if outcome is RequestOutcome.REJECTED and operation.wrapping is not Wrapping.SESSION:
+            if operation.position is not None:
+                raise self._violation(
+                    REFUSED_NEVER_APPLIED, operation, f"{reply!r}, although the write was applied"
+                )
+            operation.rejection = NULL_ARRAY if reply is None else reply
+        if outcome is RequestOutcome.UNKNOWN and self._model.true_clock is not None:
+            operation.given_up_at_ms = self._model.true_clock.unix_ms
+        if outcome is not RequestOutcome.ACKNOWLEDGED:
+            return
+        results = operation.results_in(reply)
+        if type(results) is not tuple or len(results) != len(operation.commands):
+            raise self._violation(REPLY_MATCHES_REFERENCE, operation, repr(reply))
+        start_position = (self._check_write if operation.writes else self._check_read)(
+            attempt, results
+        )
+        self._check_watch(attempt, start_position)
+        self._check_access(attempt, start_position)
+        self.result_count += 1
+        if Feature.CACHE in self.features or Feature.BROADCAST_CACHE in self.features:
+            self._cache_results(operation, results)
+
+    def _is_expected_size_error(self, reply: Reply) -> bool:
+        """Return whether a reply rejects a write as too large, in a walk with a lowered limit."""
+        return (
+            self._has_low_write_limit
+            and isinstance(reply, ErrorReply)
+            and any(fragment in reply.message for fragment in _SIZE_ERRORS)
+        )
+
+    def _check_write(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
+        """Check that a write is committed, has the expected results, and keeps the client's order.
+
+        `operation.position` is the index of the reference model's state that the write produced, or
+        None if it is not in the committed log. Return the index of the state just before the write.
+        """
+        operation, position = attempt.operation, attempt.operation.position
+        if position is None:
+            raise self._violation(
+                ACKNOWLEDGED_SURVIVES, operation, f"{results}, although the write is not committed"
+            )
+        for command, result, expected in zip(
+            operation.commands, results, operation.results, strict=True
+        ):
+            # PUBLISH counts the subscribers of one node.
+            if result != expected and not (command[0] == b"PUBLISH" and type(result) is int):
+                raise self._violation(
+                    REPLY_MATCHES_REFERENCE, operation, f"{result!r}, not {expected!r}"
+                )
+        if position <= self._position and not attempt.is_retry:
+            explanation = (
+                f"{results}, but applied it before an earlier command of the same connection"
+            )
+            raise self._violation(IN_CLIENT_ORDER, operation, explanation)
+        self._position = max(self._position, position)
+        return position - 1
+
+    def _check_read(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
+        """Check that a read's results match a recent enough state of the reference model.
+
+        The state must be no older than what the client has seen before and, unless it allows stale
+        reads, than what was committed at the time of sending. Return the position (the index in the
+        model's list of states) of the oldest such state.
+        """
+        operation, states = attempt.operation, self._model.states
+        reads_and_results = [*zip(operation.commands, results, strict=True)]
+
+        def matches_results(position: int) -> bool:
+            """Return whether all of the reads' results match the model's state at `position`."""
+            replies = states[position].replies
+            return all(
+                replies[operation.db_index, read] == result for read, result in reads_and_results
+            )
+
+        committed_min = 0 if Feature.STALE_READS in self.features else attempt.committed_position
+        oldest_allowed = max(committed_min, self._position)
+        position = next(filter(matches_results, range(oldest_allowed, len(states))), None)
+        if position is not None:
+            self._check_expiry(attempt, filter(matches_results, range(position, len(states))))
+            self._position = position
+            return position
+        newest_match = next(filter(matches_results, reversed(range(len(states)))), None)
+        if newest_match is None:
+            raise self._violation(
+                REPLY_MATCHES_REFERENCE,
+                operation,
+                f"{results}, which matches no state of the reference model",
+            )
+        rule = READS_ARE_CURRENT if newest_match < committed_min else IN_CLIENT_ORDER
+        explanation = (
+            f"{results}, which has been stale since entry {states[newest_match + 1].index}"
+        )
+        raise self._violation(rule, operation, explanation)
+
+    def _check_expiry(self, attempt: _Attempt, positions: Iterable[int]) -> None:
+        """Check that a read has not returned a key that had expired when the read was sent.
+
+        `positions` are the indexes of the reference model's states that match the read's results.
+        The check passes if, in at least one of these states, none of the keys had expired.
+        """
+        operation, true_clock = attempt.operation, self._model.true_clock
+        if true_clock is None or (lag_max_ms := true_clock.lag_max_ms) is None:
+            return
+        log_time_min_ms = operation.sent_at_ms - lag_max_ms
+        keys = [(operation.db_index, key) for key in operation.keys]
+        for position in positions:
+            expiries_ms = self._model.states[position].expiries_ms
+            if all(expiries_ms[key] > log_time_min_ms for key in keys if key in expiries_ms):
+                return
+        raise self._violation(EXPIRES_IN_TIME, operation, "a value that has expired")
+
+    def _check_watch(self, attempt: _Attempt, position: int) -> None:
+        """Check that a transaction did not execute after its watched key had changed.
+
+        `position` is the index of the reference model's state just before the transaction. A key
+        that has its old value again counts as unchanged.
+        """
+        if attempt.is_watched and attempt.operation.writes and self._watched is not None:
+            read, replies_at_watch = self._watched
+            current_reply = self._model.states[position].replies[self.db_index, read]
+            if current_reply not in replies_at_watch:
+                explanation = f"success, although the watched value changed from {replies_at_watch[-1]!r} to {current_reply!r}"
+                raise self._violation(WATCH_ISOLATES, attempt.operation, explanation)
+
+    def _check_access(self, attempt: _Attempt, position: int) -> None:
+        """Fail if an operation succeeded although the client's ACL user had no permission.
+
+        This concerns only clients that log in as `guest`, a user whose access to all keys the test
+        grants and revokes at random. A server may lag behind, so the check passes if the user had
+        access in any state of the reference model that the server can have used.
+
+        Args:
+            attempt: The successful request. Its `node_applied_position` is the index of the model
+                state that the server had reached when the request was sent; older states do not
+                count.
+            position: The index of the model state that a read returned; older states do not count
+                either. It is ignored for a request that goes through the log, because its
+                permissions are checked before it is appended.
+        """
+        operation = attempt.operation
+        if Feature.GUEST not in self.features:
+            return
+        is_logged = operation.writes or attempt.is_logged_script
+        if attempt.has_unapplied_grant and not is_logged:
+            return  # as the manual says, a restarted node uses the users in its own log at first
+        oldest_state_index = (
+            attempt.node_applied_position
+            if is_logged
+            else max(attempt.node_applied_position, position)
+        )
+        if not any(state.admits_guest for state in self._model.states[oldest_state_index:]):
+            raise self._violation(
+                ACCESS_CONTROLLED, operation, "success, although the guest user has no permission"
+            )
+
+    def _violation(self, rule: str, operation: ClientOperation, outcome: str) -> PropertyViolated:
+        """Return the error for an operation whose reply, described by `outcome`, breaks `rule`."""
+        name = self._machine.name
+        return PropertyViolated(rule, f"{name} answers {operation} with {outcome:.400}", node=name)
+
+    # --- Caches and subscriptions ---
+
+    def _cache_results(self, operation: ClientOperation, results: Sequence[Reply]) -> None:
+        """Add the results of a read-only operation to the client-side cache."""
+        if not operation.writes:
+            self._cache.update(zip(operation.commands, results, strict=True))
+
+    def _on_push(self, push: Sequence[Reply]) -> None:
+        """Handle a RESP3 push: apply a cache invalidation, or check a Pub/Sub message's order.
+
+        `push` is `(b"invalidate", keys)`, where null means all keys, or `(b"message", channel,
+        payload)`. The key of a cached read is `read[1]`.
+        """
+        if push[0] == b"invalidate":
+            keys = push[1] if isinstance(push[1], tuple) else [read[1] for read in self._cache]
+            self._cache = {
+                read: cached_reply
+                for read, cached_reply in self._cache.items()
+                if read[1] not in keys
+            }
+            return
+        messages, index = self._model.messages, self._next_message
+        if index is None:  # the first message may be any up to the first after SUBSCRIBE's reply
+            latest = len(messages) if self._subscribed_at is None else self._subscribed_at
+            earlier = messages[: latest + 1]
+            index = earlier.index(push[2]) if push[2] in earlier else latest
+        if messages[index : index + 1] != [push[2]]:
+            name = self._machine.name
+            explanation = f"{name} sends {push[2]!r} instead of {messages[index : index + 1]}"
+            raise PropertyViolated(MESSAGES_IN_ORDER, explanation, node=name)
+        self._next_message = index + 1
+
+    def missing_pushes(self) -> Sequence[str]:
+        """Describe the invalidations and messages that the client has yet to receive."""
+        current_replies, name = self._model.states[-1].replies, self._machine.name
+        missing = [
+            f"a client of {name} still caches the stale {cached_reply!r} for {b' '.join(read)!r}"
+            for read, cached_reply in self._cache.items()
+            if cached_reply != current_replies[self.db_index, read]
+        ]
+        if self._subscribed_at is not None:
+            undelivered = self._model.messages[self._next_message or self._subscribed_at :]
+            missing += [
+                f"a subscriber at {name} never received {message!r}" for message in undelivered[:1]
+            ]
+        return missing if self.connection.is_open and not self.connection.is_leaving else ()

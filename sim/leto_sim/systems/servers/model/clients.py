@@ -1,0 +1,529 @@
+"""The Redis clients whose replies are compared with a reference model of the committed log."""
+
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto.kv import KeyValueMachine
+from leto.raft.entries import Entry
+from leto.raft.types import Index, Micros
+from leto.resp import ErrorReply, Reply
+from leto.server import WriteMode
+from leto.sessions import SESSION_TTL_MS
+from leto_sim.checkers import Checkers
+from leto_sim.runs.clients import ClientGroup
+from leto_sim.systems.servers.cluster import ServerMachine
+from leto_sim.systems.servers.key_value_system import KeyValueSystem, store_of
+from leto_sim.systems.servers.model import queue
+from leto_sim.systems.servers.model.backup import Backup
+from leto_sim.systems.servers.model.client import PUSHES_ARRIVE, Feature, ModelClient
+from leto_sim.systems.servers.model.connection import ClientCall, words
+from leto_sim.systems.servers.model.one_store import create_key_listing
+from leto_sim.systems.servers.model.operations import ClientOperation, OperationGenerator, Wrapping
+from leto_sim.systems.servers.model.reference import LogReplay, ReferenceModel
+from leto_sim.systems.servers.model.true_clock import TrueClock
+from leto_sim.workloads import EXACTLY_ONCE
+from leto_sim.world.randomness import stream
+from leto_sim.world.result import PropertyViolated
+from leto_sim.world.time import MS
+
+SESSION_IDS_UNIQUE: Final = "session ids are unique"
+EXPIRED_IS_GONE: Final = "expired keys are deleted even in an idle cluster"
+_EXPIRY_SLACK_US: Final = 1_000 * MS
+_SESSION_OPERATIONS_MAX: Final = 30  # the server keeps all their replies
+_STALE_READS_PER_PIPELINE: Final = 3
+_RETRY_US: Final = 50 * MS
+_STEADY_OPERATION_COUNT: Final = 10
+_PUSH_DELAY_MAX_US: Final = 5_000 * MS  # a client may stop reading for 1.5 s
+
+
+@attrs.define
+class _Session:
+    """A registered client session, in which the server deduplicates writes by sequence number."""
+
+    id: int
+    opened_ms: int  # at most the log's time at its registration
+    operations: list[ClientOperation] = attrs.field(
+        factory=list[ClientOperation]
+    )  # numbered from 1
+
+
+class ModelClients(ClientGroup):
+    """The clients, their operations, and the reference model that follows the committed log.
+
+    Attributes:
+        may_lose_pops: Whether faults can make a pop whose outcome is unknown lose its job.
+    """
+
+    def __init__(
+        self, system: KeyValueSystem, *, trusts_clocks: bool, key_types: Sequence[str] = ()
+    ) -> None:
+        """Draw the workload and the connection features from the seed, and observe the cluster.
+
+        With `trusts_clocks`, all simulated clocks are right, so expiry is checked against the true
+        time. `key_types` replaces the random choice of the workload's keys.
+        """
+        self._true_clock = TrueClock(system) if trusts_clocks else None
+        self._system, self._cluster = system, system.cluster
+        self._rng = rng = stream(system.scenario.seed, "clients")
+        self._is_sharded = bool(system.cluster.scenario.planned_splits)
+        self._workload = OperationGenerator(rng, is_sharded=self._is_sharded, key_types=key_types)
+        self._operations: dict[bytes, ClientOperation] = {}  # by token
+        self._all_clients: list[ModelClient] = []
+        self._suspended_clients: list[ModelClient] = []
+        self._sending_until: Micros = 0  # when the last client of `keep_sending` is done
+        self._active_clients: list[ModelClient | None] = [None] * rng.choice((1, 2, 2, 3, 4))
+        features = [Feature.RESP3] if self._is_sharded else [*Feature]  # others are per shard
+        self._features = [feature for feature in features if not rng.randrange(3)]
+        if self._workload.expiring_keys and Feature.STALE_READS in self._features:
+            self._features.remove(Feature.STALE_READS)  # stale reads hide expired keys too early
+        self.may_lose_pops = True
+        self._earlier_evictions: set[bytes] = set()  # before the last forced recovery
+        self._reset_model(())
+        system.add_change_listener(self._update_reference_model)
+        self._cluster.on_reply = lambda reply: self._queue.on_server_reply(reply)  # noqa: PLW0108
+
+    @property
+    def has_guests(self) -> bool:
+        """True if some clients log in as the ACL user `guest`, whose permissions change."""
+        return Feature.GUEST in self._features
+
+    def was_evicted(self, key: Hashable) -> bool:
+        """Return whether the log has ever evicted a key, of these clients or of others."""
+        return key in self._model.evicted_keys or key in self._earlier_evictions
+
+    # --- Following the log ---
+
+    def _reset_model(self, entries: Sequence[Entry]) -> None:
+        """Start a new reference model, and replay the committed `entries` into it.
+
+        Also forget the record of the job queue's pushes and pops, and the clients' shared session.
+        """
+        self._model = ReferenceModel(self._workload, self._operations.get, self._true_clock)
+        self._logs = [LogReplay()]  # one for each shard, in the order of their creation
+        self._queue = queue.JobQueue()
+        self._session: _Session | None = None
+        self._session_ids: set[int] = set()
+        for entry in entries:
+            self._model.apply(entry, self._logs[0])
+
+    def _update_reference_model(self) -> None:
+        """Pass the newly committed entries of all shards to the reference model.
+
+        The log of a new shard starts as a copy of its parent's log up to the split. The last item
+        of `last_shared_indexes` is that parent, with the index of the split.
+        """
+        shards = self._system.shards
+        for shard in shards[len(self._logs) :]:
+            parent, split_index = [*shard.last_shared_indexes.items()][-1]
+            self._logs.append(LogReplay(self._logs[shards.index(parent)].entries[:split_index]))
+        for shard, log in zip(shards, self._logs, strict=True):
+            self._feed_shard_log_to_model(shard.checker_set, log)
+
+    def _feed_shard_log_to_model(self, checkers: Checkers, log: LogReplay) -> None:
+        """Pass one shard's newly committed entries to the reference model.
+
+        `checkers` identifies the shard, and knows its last committed entry. `log` holds the entries
+        that were passed so far. The rest is copied from any node of the shard that has it in
+        memory; if there is no such node, nothing happens.
+        """
+        last_committed = checkers.committed_log.last
+        if last_committed.index <= len(log.entries):
+            return
+        nodes = filter(None, (machine.incarnation for machine in self._cluster.machines))
+        for node in nodes:
+            node_log = node.memory_log
+            has_last_committed = node.connection_checker.checkers is checkers and node_log.contains(
+                last_committed
+            )
+            if has_last_committed and node_log.before_log.index <= len(log.entries):
+                for entry in node_log.entries_between(len(log.entries), last_committed.index):
+                    self._model.apply(entry, log)
+                return
+
+    def on_forced_recovery(self, last_kept_index: Index) -> None:
+        """Disconnect all clients and roll the reference model back, after RAFT RECOVER.
+
+        The recovery discards the entries after `last_kept_index`. Every operation is marked as not
+        executed (no `position`), and replaying the kept entries marks the surviving ones again.
+        """
+        self._earlier_evictions |= self._model.evicted_keys
+        for client in self._all_clients:
+            client.connection.close(abort=True)
+        for operation in self._operations.values():
+            operation.position = None
+        self._reset_model(self._logs[0].entries[:last_kept_index])
+
+    # --- Requests ---
+
+    def choose(self, rng: Random, machine: ServerMachine) -> ModelClient:
+        """Choose a client, and replace it with one at `machine` if it cannot be used any more."""
+        client_index = rng.randrange(len(self._active_clients))
+        client = self._active_clients[client_index]
+        if client is None or not client.can_send_more:
+            features = self._draw_features(rng)
+            db_index = rng.choice(self._workload.db_indexes)
+            client = self._active_clients[client_index] = self._connect(machine, db_index, features)
+        return client
+
+    def _draw_features(self, rng: Random) -> Sequence[Feature]:
+        """Draw the modes of a new connection from those that this seed uses."""
+        features = [feature for feature in self._features if rng.randrange(3)]
+        if Feature.CACHE in features and Feature.BROADCAST_CACHE in features:
+            features.remove(Feature.BROADCAST_CACHE)
+        return features
+
+    def suspend(self, client: ModelClient) -> None:
+        """Stop choosing a client. It sends its queued requests when resumed, or in the end."""
+        self._active_clients[self._active_clients.index(client)] = None
+        self._suspended_clients.append(client)
+
+    def resume_any(self, rng: Random) -> None:
+        """Let one of the suspended clients, if there are any, send its queued requests."""
+        if self._suspended_clients:
+            self._suspended_clients.pop(rng.randrange(len(self._suspended_clients))).flush()
+
+    def _connect(
+        self, machine: ServerMachine, db_index: int = 0, features: Sequence[Feature] = ()
+    ) -> ModelClient:
+        """Create a client that connects to `machine`, and register it for the final checks."""
+        self._all_clients.append(
+            ModelClient(self._cluster, machine, self._model, db_index, features)
+        )
+        return self._all_clients[-1]
+
+    def _draw_operation(
+        self, rng: Random, client: ModelClient, wrapping: Wrapping, *, writes: bool | None = None
+    ) -> ClientOperation:
+        """Draw a random operation for `client`, and register it under its unique token.
+
+        The reference model uses the token to recognize the operation in the log. `wrapping` says
+        whether it is sent bare, or in a transaction, script or session. `writes` forces writes
+        (True) or reads (False); None allows both.
+        """
+        # The ACL user `guest` could be allowed to publish, but denied the rest of the operation.
+        may_publish = wrapping is not Wrapping.SESSION and Feature.GUEST not in client.features
+        operation = self._workload.draw(
+            rng, client.db_index, wrapping, writes=writes, may_publish=may_publish
+        )
+        self._operations[operation.token] = operation
+        return operation
+
+    def queue_operation(
+        self, rng: Random, client: ModelClient, wrapping: Wrapping, *, writes: bool | None = None
+    ) -> None:
+        """Queue a random operation. `writes` forces writes or reads; None allows both."""
+        operation = self._draw_operation(rng, client, wrapping, writes=writes)
+        client.queue(operation, operation.requests(rng))
+
+    def queue_stale_reads(self, rng: Random, client: ModelClient) -> None:
+        """Queue a few reads, each after a command whose long reply fills the output buffer.
+
+        Reads of expiring keys are left out, because a stale read hides them too early.
+        """
+        for _ in range(_STALE_READS_PER_PIPELINE):
+            read = self._draw_operation(rng, client, Wrapping.PLAIN, writes=False)
+            if read.keys[0] not in self._workload.expiring_keys:
+                client.connection.queue(ClientCall([words("HELLO")]))
+                client.queue(read, read.requests(rng))
+
+    def keep_sending(self, rng: Random, machine: ServerMachine) -> None:
+        """Start a client at `machine` that sends operations at short intervals for a while."""
+        client = self._connect(machine, self._workload.db_indexes[0], self._draw_features(rng))
+        interval_us, scheduler = rng.choice((MS, 3 * MS, 10 * MS)), self._cluster.scheduler
+
+        def send() -> None:
+            """Send the next operation, unless too many are unanswered."""
+            if client.can_send_more:
+                self.queue_operation(rng, client, Wrapping.PLAIN)
+                client.flush()
+
+        for number in range(_STEADY_OPERATION_COUNT):
+            scheduler.after(number * interval_us, send)
+        self._sending_until = max(
+            self._sending_until, scheduler.now + _STEADY_OPERATION_COUNT * interval_us
+        )
+
+    def queue_watched_transaction(self, rng: Random, client: ModelClient) -> None:
+        """Queue WATCH, a read of the watched key, and a random MULTI/EXEC transaction.
+
+        With shards, the read is drawn again until it has the transaction's key.
+        """
+        read = self._draw_operation(rng, client, Wrapping.PLAIN, writes=False)
+        transaction = self._draw_operation(rng, client, Wrapping.TRANSACTION)
+        while self._is_sharded and read.keys[0] != transaction.keys[0]:
+            read = self._draw_operation(rng, client, Wrapping.PLAIN, writes=False)
+        client.queue_watch(read)
+        client.queue(transaction, transaction.requests(rng), is_watched=True)
+
+    def queue_in_session(self, rng: Random, client: ModelClient) -> None:
+        """Queue a new or a repeated write in the shared session, which deduplicates writes.
+
+        If there is no session yet, queue its registration instead.
+
+        The last argument of the `SESSION PERFORM` prefix is the oldest unacknowledged sequence
+        number. It stays 1, so that the server keeps every reply.
+        """
+        session = self._session
+        if Feature.GUEST in client.features:
+            return  # a session belongs to one user
+        if session is None or len(session.operations) >= _SESSION_OPERATIONS_MAX:
+            on_registered = partial(self._on_registered, self._log_time_ms)
+            routing_args = (b"FOR", self._workload.keys[0]) if self._is_sharded else ()
+            client.connection.queue(
+                ClientCall([(b"SESSION", b"REGISTER", *routing_args)], on_registered)
+            )
+            return
+        recent = [
+            earlier for earlier in session.operations[-3:] if earlier.db_index == client.db_index
+        ]
+        is_retry = bool(recent) and bool(rng.randrange(2))
+        if is_retry:
+            operation = rng.choice(recent)
+        else:
+            operation = self._draw_operation(rng, client, Wrapping.SESSION, writes=True)
+            session.operations.append(operation)
+        sequence_number = session.operations.index(operation) + 1
+        prefix = (b"SESSION", b"PERFORM", b"%d" % session.id, b"%d" % sequence_number, b"1")
+        # Whichever attempt comes first in the log, the others get its reply.
+        client.queue(
+            operation,
+            [(*prefix, *operation.commands[0])],
+            is_retry=True,
+            is_excused=partial(self._has_expired, session),
+        )
+
+    @property
+    def _log_time_ms(self) -> int:
+        return self._cluster.reply_checker.latest_timestamp_ms
+
+    def _on_registered(self, sent_ms: int, replies: Sequence[Reply]) -> None:
+        """Store the new session if SESSION REGISTER has returned an id, which must be new."""
+        if isinstance(session_id := replies[0], int):
+            if session_id in self._session_ids:
+                raise PropertyViolated(SESSION_IDS_UNIQUE, f"session {session_id} is opened twice")
+            self._session_ids.add(session_id)
+            self._session = _Session(session_id, sent_ms)
+
+    def _has_expired(self, session: _Session, reply: Reply) -> bool:
+        """Return whether a reply says that a session has ended. It must be old enough for that."""
+        if not isinstance(reply, ErrorReply) or not reply.message.startswith("NOSESSION "):
+            return False
+        if self._log_time_ms - session.opened_ms <= SESSION_TTL_MS:
+            explanation = f"a client gets {reply.message!r} although its session has not expired"
+            raise PropertyViolated(EXACTLY_ONCE, explanation)
+        self._session = None
+        return True
+
+    def queue_push_or_pop(self, rng: Random, client: ModelClient) -> None:
+        """Queue a push to a job list or a blocking pop. The lists are in database 0."""
+        if client.db_index != 0:
+            return
+        if rng.randrange(4):
+            call = self._queue.create_push() if rng.randrange(2) else self._queue.create_pop(rng)
+            client.connection.queue(call)
+            return
+        # A producer pushes two jobs in turn, and then a worker elsewhere asks for the next one.
+        ordinary, urgent = self._queue.create_push(), partial(self._push_urgent_job, client)
+        client.connection.queue(ordinary.followed_by(urgent))
+
+    def _push_urgent_job(self, client: ModelClient) -> None:
+        """Push an urgent job, and start a pop at any node as soon as that has its reply."""
+        pop = partial(self.pop_job, self._rng, self._rng.choice(self._cluster.machines))
+        if not client.connection.is_leaving:
+            client.connection.queue(self._queue.create_push(is_urgent=True).followed_by(pop))
+            client.connection.flush()
+
+    def queue_failing_push(self, rng: Random, client: ModelClient) -> None:
+        """Queue a script that pushes a job, and then returns an error."""
+        client.connection.queue(self._queue.create_failing_push(rng))
+
+    def queue_key_listing(self, rng: Random, client: ModelClient) -> None:
+        """Queue KEYS or SCAN, which must cover all shards."""
+        client.connection.queue(create_key_listing(rng, self._model))
+
+    def back_up(self, machine: ServerMachine) -> None:
+        """Take a backup from `machine`, on a new connection, unless there may be several shards."""
+        if not self._is_sharded:
+            connection = self._connect(machine).connection
+            Backup(connection, self._logs[0], self._model.states[-1].index).begin()
+
+    def push_job(self, machine: ServerMachine) -> None:
+        """Push a job to the list, on a new connection to `machine`."""
+        self.send_call(self._queue.create_push(), machine)
+
+    def pop_job(self, rng: Random, machine: ServerMachine) -> None:
+        """Start a blocking pop from the job list, on a new connection to `machine`."""
+        self.send_call(self._queue.create_pop(rng), machine)
+
+    def send_call(self, call: ClientCall, machine: ServerMachine) -> None:
+        """Send a call on a new connection to `machine`."""
+        connection = self._connect(machine).connection
+        connection.queue(call)
+        connection.flush()
+
+    @property
+    def committed_states(self) -> Sequence[KeyValueMachine]:
+        """The state of each shard according to its committed log."""
+        return [log.state_machine for log in self._logs]
+
+    # --- The end ---
+
+    def await_success(self, machines: Sequence[ServerMachine], *, writes: bool = True) -> None:
+        """Run the simulation until a write succeeds, or a read if `writes` is false.
+
+        Operations are sent repeatedly to the leaders among `machines`, or to all if none leads.
+        Fail the run on a timeout.
+        """
+        clients: dict[str, ModelClient] = {}
+        rng, db_index = self._rng, self._workload.db_indexes[0]
+
+        def send() -> None:
+            """Send an operation to each target server that has none pending, reconnecting if
+            needed.
+            """
+            for machine in [candidate for candidate in machines if candidate.is_leader] or machines:
+                client = clients.get(machine.name)
+                if client is None or not (client.connection.is_open or client.result_count):
+                    client = clients[machine.name] = self._connect(machine, db_index)
+                if client.is_ready and not client.connection.pending_count:
+                    self.queue_operation(rng, client, Wrapping.PLAIN, writes=writes)
+                    client.connection.flush()
+
+        names = ", ".join(machine.name for machine in machines)
+        self._repeat_until(
+            lambda: any(client.result_count for client in clients.values()),
+            send,
+            f"no {'write' if writes else 'read'} succeeds at {names}",
+        )
+
+    def _repeat_until(
+        self, is_done: Callable[[], bool], action: Callable[[], None], failure_message: str
+    ) -> None:
+        """Run the simulation until `is_done()`, and call `action` at regular intervals.
+
+        On a timeout, fail the run with `failure_message`.
+        """
+        scheduler, next_action_at = self._cluster.scheduler, 0
+
+        def poll() -> bool:
+            """Call `action` if its interval has passed, and return whether the wait is over."""
+            nonlocal next_action_at
+            if not is_done() and scheduler.now >= next_action_at:
+                next_action_at = scheduler.now + _RETRY_US
+                action()
+            return is_done()
+
+        self._system.run_until(poll, failure_message)
+
+    def await_answers(self) -> None:
+        """Run the simulation until every request is answered; fail the run on a timeout.
+
+        Meanwhile push jobs to the shared list, so that clients in blocking pops get their replies.
+        """
+        pushers: list[ModelClient] = []
+
+        def unblock_pops() -> None:
+            """Push one element through a leader if pops are waiting and the list is empty."""
+            has_push_in_flight = pushers and pushers[-1].connection.pending_count
+            leaders = self._system.leaders()
+            if (
+                self._queue.unresolved_pops
+                and leaders
+                and not has_push_in_flight
+                and not self._remaining_jobs(queue.KEY)
+            ):
+                pushers.append(self._connect(self._rng.choice(leaders)))
+                pushers[-1].connection.queue(self._queue.create_push())
+                pushers[-1].connection.flush()
+
+        scheduler = self._cluster.scheduler
+        self._system.run_until(lambda: scheduler.now >= self._sending_until, "time stands still")
+        for client in self._all_clients:
+            client.flush()
+        self._repeat_until(
+            lambda: not any(client.connection.pending_count for client in self._all_clients),
+            unblock_pops,
+            "requests are not answered",
+        )
+
+    def _remaining_jobs(self, key: bytes) -> Sequence[bytes]:
+        """Return the elements that are in a job list according to the committed logs."""
+        return [job for log in self._logs for job in queue.remaining_in(log.state_machine, key)]
+
+    def check(self) -> None:
+        """Check that all nodes serve, that keys expire, and that nothing is left to arrive."""
+        self.await_success(self._cluster.machines)
+        self._check_all_nodes_serve()
+        self._system.settle()
+        self._check_idle_expiry()
+        self._check_settled()
+
+    def _check_idle_expiry(self) -> None:
+        """Check that the nodes delete the keys that expire while no client sends anything."""
+        expiries_ms, true_clock = self._model.states[-1].expiries_ms, self._true_clock
+        if true_clock is None or true_clock.lag_max_ms is None or not expiries_ms:
+            return
+
+        def find_holders() -> list[str]:
+            return [
+                machine.name
+                for machine in self._cluster.machines
+                for db_index, key in expiries_ms
+                if machine.incarnation is not None
+                and store_of(machine.incarnation).key_expires_at_ms(db_index, key)
+                == expiries_ms[db_index, key]
+            ]
+
+        wait_ms = max(expiries_ms.values()) + true_clock.lag_max_ms - true_clock.unix_ms
+        scheduler = self._cluster.scheduler
+        deadline = scheduler.now + max(0, wait_ms) * MS + _EXPIRY_SLACK_US
+        self._system.run_until(
+            lambda: not find_holders() or scheduler.now > deadline, "time stands still"
+        )
+        for name in find_holders():
+            explanation = f"{name} still stores one of {[key for _, key in expiries_ms]}"
+            raise PropertyViolated(EXPIRED_IS_GONE, explanation, node=name)
+
+    def _check_all_nodes_serve(self) -> None:
+        """Check that every node serves reads, and writes too if nodes forward them."""
+        mode = self._cluster.scenario.writes
+        if self._is_sharded and mode is not WriteMode.FORWARD:
+            return  # a node redirects the clients of other shards
+        for machine in self._cluster.machines:
+            self.await_success(
+                [machine], writes=mode is WriteMode.FORWARD and bool(self._rng.randrange(2))
+            )
+
+    def _check_settled(self) -> None:
+        """Wait for all invalidations and Pub/Sub messages, check the job list, and disconnect.
+
+        Fail the run if one of them does not arrive, or if a job was lost or duplicated.
+
+        With `may_lose_pops`, a pop whose outcome is unknown may have lost a job. A node that
+        installs a snapshot counts as a fault. The job list is not checked after a forced recovery,
+        which discards entries.
+        """
+
+        def missing_pushes() -> Sequence[str]:
+            """Describe the invalidations and messages that any client has yet to receive."""
+            return [text for client in self._all_clients for text in client.missing_pushes()]
+
+        scheduler = self._cluster.scheduler
+        deadline = scheduler.now + _PUSH_DELAY_MAX_US
+        self._system.run_until(
+            lambda: not missing_pushes() or scheduler.now > deadline,
+            "the cluster's time does not advance",
+        )
+        if missing_pushes():
+            raise PropertyViolated(PUSHES_ARRIVE, missing_pushes()[0])
+        if not self._cluster.reply_checker.has_forced_recovery:
+            remaining = [*self._remaining_jobs(queue.KEY), *self._remaining_jobs(queue.URGENT_KEY)]
+            self._queue.check(
+                remaining, had_faults=self.may_lose_pops or self._system.has_installed_snapshot
+            )
+        for client in self._all_clients:
+            client.connection.close()

@@ -1,0 +1,38 @@
+"""The true time of a walk whose wall clocks are all right, and how far the log may be from it."""
+
+from typing import Final
+
+import attrs
+
+from leto_sim.systems.servers.key_value_system import KeyValueSystem
+from leto_sim.systems.servers.process import MachineClock
+from leto_sim.world.time import MS
+
+EXPIRES_IN_TIME: Final = "keys expire neither early nor late"
+TIME_SLACK_MS: Final = 10  # for rounding, and for the slew of the log's time
+_HANDLING_MS: Final = 20  # how long a message may wait at its sender and its receiver
+
+
+@attrs.frozen
+class TrueClock:
+    """The bounds of the log's time, by which keys expire."""
+
+    _system: KeyValueSystem
+
+    @property
+    def unix_ms(self) -> int:
+        return MachineClock().unix_ms(self._system.scheduler.now)
+
+    @property
+    def lag_max_ms(self) -> int | None:
+        """How far the log's time may be behind; None if a new leader's may have been far off.
+
+        Each new leader loses the delay of the message that told it its predecessor's time. So does
+        the first leader of a new shard.
+        """
+        elections = sum([shard.checker_set.elections for shard in self._system.shards])
+        leader_changes = max(elections - 1, 0)
+        if leader_changes and self._system.has_delayed_messages:
+            return None
+        delay_ms = self._system.cluster.network.longest_delay_us // MS + _HANDLING_MS
+        return TIME_SLACK_MS + leader_changes * delay_ms

@@ -1,0 +1,10 @@
+"""The walks over key-value servers, shards and embedded servers.
+
+- `walk`: the three walks, with the actions of the clients.
+- `faults`: their base class, with the faults and the actions of the operator.
+- `limits`: the limits and options that a seed may choose.
+- `operator`: the operator who changes the membership at any time.
+- `bootstrap`: the bootstrap of a cluster of which one node is down.
+- `stray_server`: a server that is started by mistake at a member's address.
+- `turns`: the kinds of event loop iteration at which a fault can be aimed.
+"""

@@ -1,0 +1,393 @@
+"""The walks over key-value servers, shards and embedded servers, with their clients' steps."""
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Final
+
+import attrs
+
+from leto.server.clients.client_modes import ClientMode
+from leto_sim import faults
+from leto_sim.runs.level import CLUSTER_CHECKS
+from leto_sim.runs.system_under_test import (
+    SystemUnderTest,
+    keys_and_values,
+    replicated_object,
+)
+from leto_sim.runs.walk import action
+from leto_sim.runs.walk_scenario import WalkScenario
+from leto_sim.systems.servers.checks.eviction import draw_eviction_command
+from leto_sim.systems.servers.clients.groups import Fuzzers, KeyClients
+from leto_sim.systems.servers.cluster import ServerMachine
+from leto_sim.systems.servers.key_value_system import KeyValueSystem
+from leto_sim.systems.servers.model.client import ModelClient
+from leto_sim.systems.servers.model.clients import ModelClients
+from leto_sim.systems.servers.model.connection import ClientCall, words
+from leto_sim.systems.servers.model.one_store import SharedLibraries, SharedUsers
+from leto_sim.systems.servers.model.operations import Wrapping
+from leto_sim.systems.servers.model.reference import GRANT
+from leto_sim.systems.servers.program_systems import MachineSystem, ObjectSystem
+from leto_sim.systems.servers.server_walk.faults import ServerClusterWalk, create_servers
+from leto_sim.systems.servers.server_walk.limits import (
+    PROGRAM_LIMITS,
+    SERVER_LIMITS,
+    SHARD_LIMITS,
+    server_scenario,
+    sharded_scenario,
+)
+from leto_sim.systems.servers.sharding.system import ShardedSystem
+from leto_sim.systems.servers.system import NODES_TO_OUTVOTE_ONE, ServerSystem
+from leto_sim.world.time import MS
+
+# Commands whose replies only the general rules judge: there is one, and it comes in time.
+_OTHER_COMMANDS: Final = (
+    *("INFO", "CLIENT LIST", "DBSIZE", "SCAN 0", "KEYS *", "ROLE", "PING", "TIME", "WAIT 1 10"),
+    *("SCRIPT FLUSH", "BGSAVE", "RAFT BACKUP BEGIN", "RAFT BACKUP NEXT", "SLOWLOG GET"),
+    *("CONFIG SET notify-keyspace-events KEA", "SET other value PX 30", "GET other", "NOSUCH"),
+    *("INFO everything", "RAFT STATUS", "CLUSTER SHARDS", "CLUSTER NODES", "PUBSUB NUMPAT"),
+    *("WAITAOF 1 1 10", "MEMORY STATS", "CONFIG GET *max*", "CLIENT PAUSE 20 WRITE", "RANDOMKEY"),
+)
+_KEY_PIPELINE_COUNT: Final = 4
+_FUZZER_BURST_SIZE: Final = 2
+_ALL_REQUESTS: Final = 100
+_PIPELINED_SCRIPT_COUNT: Final = 6
+_SPLIT_WAIT_TURNS_MAX: Final = 60
+
+
+class ServerWalk(ServerClusterWalk):
+    """A walk over a few key-value servers, whose steps also send the clients' requests."""
+
+    level = "server-walk"
+    main_checks = (*CLUSTER_CHECKS, "replies match a reference model")
+    limit_choices = SERVER_LIMITS
+    system: KeyValueSystem
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        self._clients = ModelClients(
+            self.system, trusts_clocks=not scenario.option("has_bad_clocks")
+        )
+        self._clients.may_lose_pops = not self._is_fault_free
+        self._key_clients, self._fuzzers = KeyClients(self.system), Fuzzers(self.system)
+        self._key_clients.was_evicted = self._clients.was_evicted
+        self.system.clients += (self._key_clients, self._fuzzers, self._clients)
+        # The rules for clients that hang up are strictest if nothing else goes wrong.
+        self._hang_up_percent = scenario.option("hang_up_percent", 25 * self._is_fault_free)
+
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> KeyValueSystem:
+        """Create the simulated servers for the scenario."""
+        under_test = attrs.evolve(self.under_test, machine=keys_and_values)
+        return create_servers(
+            KeyValueSystem, server_scenario(scenario), scenario, under_test, traced=traced
+        )
+
+    def start(self) -> None:
+        """Form the cluster, and create the ACL user `guest` if some clients log in as it."""
+        super().start()
+        for leader in self.system.leaders() if self._clients.has_guests else ():
+            rules = f"on >password +@all allchannels {GRANT.decode()}"
+            self._operator.send(leader, f"ACL SETUSER guest {rules}")
+
+    def finish(self) -> None:
+        """Heal all faults, and run the final checks. Some damage shows only after a restart."""
+        system = self.system
+        system.recover()
+        system.quiesce()
+        if self.scenario.option("restarts_in_the_end"):
+            # With full memory, a node may still have to put a pop back.
+            self._clients.may_lose_pops |= system.may_limit_memory
+            self._nemesis.log_and_inject(faults.CutAllPower(1))
+            system.await_progress()
+            system.settle()
+        system.check()
+
+    # --- Clients ---
+
+    def _send(self, rng: Random, queue_requests: Callable[[Random, ModelClient], None]) -> None:
+        """Choose a client, call `queue_requests` for it a few times, and send the requests.
+
+        The client may hold some back until it is chosen again, or for much longer. It may also
+        disconnect while they are being served.
+        """
+        client = self._clients.choose(rng, self._choose_server(rng))
+        for _ in range(rng.choice((1, 1, 2, 3, 6))):
+            queue_requests(rng, client)
+        held_back_count = rng.choice((0, 0, 0, 1, 1, _ALL_REQUESTS))
+        client.flush(keep=held_back_count)
+        if rng.randrange(100) < self._hang_up_percent:
+            close = partial(client.connection.close, abort=bool(rng.randrange(3)))
+            self.scheduler.after(rng.randrange(rng.choice((1, MS, 5 * MS))), close)
+        elif held_back_count == 1 and not rng.randrange(3):
+            self._clients.suspend(client)
+
+    def _keep_busy(self, rng: Random, machine: ServerMachine) -> None:
+        """Start a client that sends steadily to `machine`."""
+        self._clients.keep_sending(rng, machine)
+
+    @action(share=0.5)
+    def resume_client(self, rng: Random) -> None:
+        """Let a client that was suspended, for example before EXEC, send its last request."""
+        self._clients.resume_any(rng)
+
+    @action(share=0.9, weight=12)
+    def send_commands(self, rng: Random) -> None:
+        """Let a random client send plain commands."""
+        self._send(rng, partial(self._clients.queue_operation, wrapping=Wrapping.PLAIN))
+
+    @action(share=0.3, weight=1.5)
+    def keep_sending(self, rng: Random) -> None:
+        """Start a client that sends steadily, so that requests are under way at each moment."""
+        self._keep_busy(rng, self._choose_server(rng))
+
+    @action(share=0.35, weight=6)
+    def send_transactions(self, rng: Random) -> None:
+        """Let a random client send MULTI/EXEC transactions."""
+        self._send(rng, partial(self._clients.queue_operation, wrapping=Wrapping.TRANSACTION))
+
+    @action(share=0.2, weight=6)
+    def send_watched_transactions(self, rng: Random) -> None:
+        """Let a random client send transactions that depend on a WATCH."""
+        self._send(rng, self._clients.queue_watched_transaction)
+
+    @action(share=0.35, weight=6)
+    def send_scripts(self, rng: Random) -> None:
+        """Let a random client send Lua scripts."""
+        self._send(rng, partial(self._clients.queue_operation, wrapping=Wrapping.SCRIPT))
+
+    @action(share=0.8, weight=2)
+    def send_script_pipeline(self, rng: Random) -> None:
+        """Pipeline more writing scripts than fit into one log entry, if entries are small."""
+        if self.scenario.option("server.write_bytes_max"):
+            client = self._clients.choose(rng, self._choose_server(rng))
+            for _ in range(_PIPELINED_SCRIPT_COUNT):
+                self._clients.queue_operation(rng, client, Wrapping.SCRIPT, writes=True)
+            client.flush()
+
+    @action(share=0.3, weight=6)
+    def send_in_session(self, rng: Random) -> None:
+        """Send writes in a client session, some of them retries that must be deduplicated."""
+        self._send(rng, self._clients.queue_in_session)
+
+    @action(share=0.4, weight=8)
+    def push_or_pop(self, rng: Random) -> None:
+        """Send pushes to the shared job list, and blocking pops from it."""
+        self._send(rng, self._clients.queue_push_or_pop)
+
+    @action(share=0.2, weight=3)
+    def send_other_commands(self, rng: Random) -> None:
+        """Send miscellaneous commands, such as INFO, whose replies' content is not checked."""
+
+        def queue(rng: Random, client: ModelClient) -> None:
+            """Queue one random miscellaneous command on the client's connection."""
+            client.connection.queue(ClientCall([words(rng.choice(_OTHER_COMMANDS))]))
+
+        self._send(rng, queue)
+
+    @action(share=0.6)
+    def send_key_commands(self, _rng: Random) -> None:
+        """Start a client whose history is checked by a model that shares no code with Leto."""
+        self._key_clients.add_client(_KEY_PIPELINE_COUNT)
+
+    @action(share=0.15)
+    def fuzz(self, rng: Random) -> None:
+        """Send a few random commands of any kind to one node of a cluster without shards."""
+        if not self.system.scenario.planned_splits:
+            self._fuzzers.send_burst(self._choose_server(rng), _FUZZER_BURST_SIZE)
+
+    @action(share=0.4, weight=2)
+    def hang_up(self, rng: Random) -> None:
+        """Close or reset a random client's connection, without waiting for its replies."""
+        client = self._clients.choose(rng, self._choose_server(rng))
+        client.connection.close(abort=bool(rng.randrange(2)))
+
+    @action(share=0.2)
+    def stop_reading(self, rng: Random) -> None:
+        """Let a random client stop reading its replies for a while."""
+        client = self._clients.choose(rng, self._choose_server(rng))
+        client.connection.stop_reading(self._draw_duration_us(rng))
+
+    @action(share=0.3)
+    def leave(self, rng: Random) -> None:
+        """Let a random client end its connection gracefully, with QUIT or a half-close."""
+        client = self._clients.choose(rng, self._choose_server(rng))
+        if client.is_ready:
+            client.connection.leave(quits=bool(rng.randrange(2)))
+
+    @action(share=0.1, weight=0.3)
+    def corrupt_key(self, rng: Random) -> None:
+        """Change a key on one node, once. The others must outvote it when they compare."""
+        settings, is_first = self.system.scenario, "CorruptKey" not in self.journal.fault_counts
+        can_compare = not (settings.planned_splits or settings.older_level)
+        if can_compare and is_first and len(self._cluster.machines) >= NODES_TO_OUTVOTE_ONE:
+            self._turn_recorder.expected_errors += ("nodes have different data",)
+            self._inject_at_victim(rng, faults.CorruptKey)
+
+    # --- The operator ---
+
+    @action(share=0.3)
+    def back_up(self, rng: Random) -> None:
+        """Take a backup from a random server, and check its content."""
+        self._clients.back_up(self._choose_server(rng))
+
+    @action(share=0.15)
+    def compare(self, rng: Random) -> None:
+        """Send RAFT COMPARE, which makes the nodes compare their data."""
+        self._operator.send(self._choose_server(rng), "RAFT COMPARE")
+
+    @action(share=1, weight=3)
+    def change_user(self, rng: Random) -> None:
+        """Grant or revoke the `guest` user's access to all keys, if some clients log in as it."""
+        if self._clients.has_guests:
+            rule = rng.choice((GRANT.decode(), "resetkeys"))
+            self._operator.send(self._choose_server(rng), f"ACL SETUSER guest {rule}")
+
+    @action(share=0.1)
+    def limit_memory(self, rng: Random) -> None:
+        """Set `maxmemory` to a tiny value or to 0 (no limit)."""
+        self.system.may_limit_memory = True
+        self._operator.send(
+            self._choose_server(rng), f"CONFIG SET maxmemory {rng.choice((0, 1, 600))}"
+        )
+
+    @action(share=0.2, weight=4)
+    def configure_eviction(self, rng: Random) -> None:
+        """Set a tiny `maxmemory`, an eviction policy, and the keys and databases to evict from."""
+        self.system.may_limit_memory = True
+        self._operator.send(self._choose_server(rng), draw_eviction_command(rng))
+
+    @action(share=0.6, weight=0.5)
+    def upgrade(self, rng: Random) -> None:
+        """Send RAFT UPGRADE, which enables the new commands, if a node started on an older release.
+
+        Half of the time, restart that node with the current release first.
+        """
+        if self._cluster.scenario.older_level:
+            if rng.randrange(2):
+                self._cluster.upgrade()
+            self._operator.send(self._choose_server(rng), "RAFT UPGRADE")
+
+
+class ShardWalk(ServerWalk):
+    """A walk in which the cluster splits. The clients reach all shards through any node."""
+
+    level = "shard-walk"
+    node_counts = (1, 1, 2, 3)  # of the first shard
+    limit_choices = SHARD_LIMITS
+    system: ShardedSystem
+
+    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
+        super().__init__(scenario, system, traced=traced)
+        self._shared_users = SharedUsers()
+        self._shared_libraries = SharedLibraries()
+
+    def finish(self) -> None:
+        """Run the final checks. All shards must also have the acknowledged users and functions."""
+        super().finish()
+        self.system.run_until(
+            lambda: self._shared_users.are_settled(self._clients.committed_states),
+            "the shards do not agree on the acknowledged users",
+        )
+        self.system.run_until(
+            lambda: self._shared_libraries.are_settled(self._clients.committed_states),
+            "the shards do not agree on the acknowledged functions",
+        )
+
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> KeyValueSystem:
+        """Create simulated servers that will be split into shards."""
+        under_test = attrs.evolve(self.under_test, machine=keys_and_values)
+        return create_servers(
+            ShardedSystem, sharded_scenario(scenario), scenario, under_test, traced=traced
+        )
+
+    @action(share=1, weight=4)
+    def split(self, rng: Random) -> None:
+        """Start the planned shard splits, and run the cluster until some nodes are splitting off.
+
+        That phase is short, and would otherwise mostly come after the last step. A client of
+        one of those nodes keeps sending meanwhile.
+        """
+        self.system.begin_splitting()
+        if self.system.is_waiting_for_split:
+            self._clients.keep_sending(rng, rng.choice(self.system.cluster.extra_machines))
+        for _ in range(_SPLIT_WAIT_TURNS_MAX):
+            if not self.system.is_waiting_for_split:
+                return
+            self._run_next_turn()
+
+    @action(share=0.3, weight=3)
+    def change_shared_user(self, rng: Random) -> None:
+        """Create or delete a user through any node."""
+        command, on_replies = self._shared_users.draw_change(rng)
+        self._operator.send(self._choose_server(rng), command, on_replies=on_replies)
+
+    @action(share=0.3, weight=4)
+    def change_shared_library(self, rng: Random) -> None:
+        """Load or delete a library through any node, in a transaction."""
+        self._clients.send_call(self._shared_libraries.draw_change(rng), self._choose_server(rng))
+
+    @action(share=0.5, weight=3)
+    def list_keys(self, rng: Random) -> None:
+        """Send KEYS or SCAN, if the nodes answer for all shards."""
+        if self._cluster.scenario.standalone:
+            self._send(rng, self._clients.queue_key_listing)
+
+    @action(share=0.4, weight=3)
+    def send_failing_scripts(self, rng: Random) -> None:
+        """Send scripts that write and then return an error that looks like a rejection."""
+        self._send(rng, self._clients.queue_failing_push)
+
+    @action(share=0.5, weight=6)
+    def push_and_unblock(self, rng: Random) -> None:
+        """Push a job, and at about the same time send CLIENT UNBLOCK for each blocked client.
+
+        A new client starts a blocking pop, so that the next call has one to unblock.
+        """
+        for machine in self._cluster.machines:
+            node = machine.incarnation
+            for client in list(node.server.status.clients.connected.values()) if node else ():
+                if client.blocked is not None and client.client_mode is ClientMode.PLAIN:
+                    self._clients.push_job(self._choose_server(rng))
+                    unblock = partial(self._operator.send, machine, f"CLIENT UNBLOCK {client.id}")
+                    self._cluster.scheduler.after(rng.randrange(4 * MS), unblock)
+        self._clients.pop_job(rng, self._choose_server(rng))
+
+    @action(share=0.3)
+    def change_splitting_node(self, rng: Random) -> None:
+        """Try to promote or remove a node that is meant for a new shard, to disturb the split."""
+        name = rng.choice(self.system.cluster.extra_machines).name
+        command = rng.choice((("RAFT", "ROLE", name, "VOTER"), ("LEAVE", name)))
+        self._inject_fault(faults.SendCommand(command))
+
+
+class ProgramWalk(ServerClusterWalk):
+    """A walk over servers that replicate the state machine or the object of their programs."""
+
+    level = "program-walk"
+    main_checks = CLUSTER_CHECKS
+    runs_user_machines = True
+    step_counts = (20, 40, 60)
+    limit_choices = PROGRAM_LIMITS
+
+    def _create_system(self, scenario: WalkScenario, *, traced: bool) -> ServerSystem:
+        """Create a cluster that replicates an object or a state machine, as the seed chooses."""
+        settings = server_scenario(scenario)
+        if scenario.option("replicates_object") and not self.under_test.has_user_machine:
+            under_test = attrs.evolve(self.under_test, machine=replicated_object)
+            return create_servers(ObjectSystem, settings, scenario, under_test, traced=traced)
+        return create_servers(MachineSystem, settings, scenario, self.under_test, traced=traced)
+
+    def start(self) -> None:
+        """Form the cluster before the programs start: with tiny limits, none joins under load."""
+        super().start()
+        self.system.start_clients()
+
+    def finish(self) -> None:
+        """Heal the cluster, and run the final checks. In some walks, one program then diverges."""
+        system = self.system
+        system.recover()
+        if isinstance(system, MachineSystem) and self.scenario.option("diverges_in_the_end"):
+            self._turn_recorder.expected_errors += ("",)
+            system.check_divergence_stops_node()
+        system.quiesce()
+        system.check()

@@ -1,0 +1,38 @@
+"""The rules of the Raft walk accept what an operator may do."""
+
+import attrs
+
+from leto.raft import Config
+from leto.raft.configuration import AddMember, ChangeRole, MemberRole
+from leto.raft.events import ChangeRequested
+from leto_sim.runs.system_under_test import REGISTERS
+from leto_sim.systems.cores.cluster import make_member
+from leto_sim.systems.cores.process import ignore_outcome
+from leto_sim.systems.cores.raft_walk.walk import RaftWalk
+from leto_sim.systems.cores.scenario import Scenario
+from leto_sim.systems.cores.system import CoreSystem
+from leto_sim.workloads.profile import ClientProfile
+
+
+def test_an_operator_may_promote_a_joining_member_that_lags():
+    scenario = Scenario(seed=0, nodes=1, habits=ClientProfile(clients=0))
+    run = CoreSystem(scenario, REGISTERS, traced=False)
+    cluster = run.cluster
+    run.run_until(lambda: cluster.leader and cluster.leader.status.is_ready, "no leader")
+    leader, joiner = cluster.leader, cluster.add_blank_host()
+    cluster.crash(joiner)
+    addition = AddMember(make_member(joiner.node_id, joiner.name, MemberRole.JOINING))
+    outcomes = []
+    leader.request(ChangeRequested(1, (addition,)), {1: outcomes.append})
+    run.run_until(lambda: outcomes, "the member is not added")
+
+    promotion = ChangeRole(joiner.node_id, MemberRole.VOTER)
+    leader.request(ChangeRequested(2, (promotion,)), {2: ignore_outcome})
+
+    assert leader.status.configuration.is_voter(joiner.node_id)
+
+
+def test_the_walk_draws_every_field_of_the_config():
+    drawn = {name for name, choices in RaftWalk.limit_choices.items() if len(set(choices)) > 1}
+
+    assert set() == {f"raft.{field.name}" for field in attrs.fields(Config)} - drawn
