@@ -10,6 +10,7 @@ The memory limit is one on the address space (`prlimit --as`), which needs no pr
 """
 
 import contextlib
+import math
 import sys
 import time
 from collections import Counter, deque
@@ -77,10 +78,11 @@ class Soak:
 
 
 class _Filler:
-    """A client that writes batches of new keys."""
+    """A client that writes batches of new keys, at no more than `bytes_per_s`."""
 
-    def __init__(self, cluster: Cluster, *, evicts: bool) -> None:
+    def __init__(self, cluster: Cluster, bytes_per_s: float, *, evicts: bool) -> None:
         self._cluster = cluster
+        self._bytes_per_s = bytes_per_s
         self._evicts = evicts
         self._key_numbers = count()
         self._batches = deque[range]()  # the key numbers, oldest first
@@ -89,9 +91,10 @@ class _Filler:
         """Write about `total_bytes` in values of this size, unless the deadline comes first."""
         started_s, errors = time.monotonic(), Counter[str]()
         key_count = min(_BATCH_KEYS_MAX, max(1, _BATCH_BYTES // value_bytes))
-        for _ in range(total_bytes // (key_count * (value_bytes + _KEY_OVERHEAD_BYTES))):
+        for written_bytes in range(0, total_bytes, key_count * (value_bytes + _KEY_OVERHEAD_BYTES)):
             if time.monotonic() > deadline_s:
                 break
+            time.sleep(max(0.0, started_s + written_bytes / self._bytes_per_s - time.monotonic()))
             try:
                 self._write(key_count, "v" * value_bytes)
             except (NotSent, Refused, Unknown) as error:
@@ -154,12 +157,15 @@ def _memory_limit(memory_mb: int, cgroup: Path | None) -> Generator[list[str]]:
         yield ["sh", "-c", _ENTER_CGROUP, str(cgroup)]
 
 
-def _soak(cluster: Cluster, policy: str, seconds: float, memory_mb: int) -> Iterator[Phase]:
+def _soak(
+    cluster: Cluster, policy: str, seconds: float, memory_mb: int, rate_mb: float
+) -> Iterator[Phase]:
     """Fill the cluster again and again, and then check that it restarts and accepts writes."""
     with cluster.leader.client() as client:
         settings = ("maxmemory-eviction-keys", "cache:*", "maxmemory-policy", policy)
         client.call("CONFIG", "SET", *settings)
-    filler, deadline_s = _Filler(cluster, evicts=policy != "noeviction"), time.monotonic() + seconds
+    filler = _Filler(cluster, rate_mb * (1 << 20), evicts=policy != "noeviction")
+    deadline_s = time.monotonic() + seconds
     for value_bytes in cycle(_VALUE_SIZES):
         if time.monotonic() > deadline_s:
             break
@@ -182,6 +188,8 @@ def measure(
     seconds: float,
     memory_mb: int,
     cgroup: Path | None,
+    *,
+    rate_mb: float = math.inf,
 ) -> Soak:
     """Run the load for `seconds` on a new cluster for each policy."""
     phases: dict[str, list[Phase]] = {policy: [] for policy in policies}
@@ -193,7 +201,7 @@ def measure(
             three_nodes(scratch, "-writes", "forward", launcher=launcher) as cluster,
         ):
             try:
-                phases[policy] += _soak(cluster, policy, seconds, memory_mb)
+                phases[policy] += _soak(cluster, policy, seconds, memory_mb, rate_mb)
             except Failure as failure:
                 violations.append(f"{policy}: {failure}")
     return Soak(phases=phases, violations=violations)
@@ -205,6 +213,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     flags = parser(__doc__)
     flags.add_argument("--minutes", type=float, default=10.0, help="for each policy (default: 10)")
     flags.add_argument("--memory-mb", type=int, default=512, help="of each node (default: 512)")
+    flags.add_argument(
+        "--rate-mb", type=float, default=math.inf, help="to write per second (default: no limit)"
+    )
     flags.add_argument("--policy", choices=policies, help="run only with this maxmemory-policy")
     flags.add_argument(
         "--cgroup",
@@ -215,7 +226,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     given = flags.parse_args(arguments)
     chosen, seconds = [given.policy] if given.policy else policies, 60 * given.minutes
     return run(
-        lambda: measure(given.directory, chosen, seconds, given.memory_mb, given.cgroup),
+        lambda: measure(
+            given.directory, chosen, seconds, given.memory_mb, given.cgroup, rate_mb=given.rate_mb
+        ),
         as_json=given.json,
         within_s=int(2 * seconds + 900),
     )
