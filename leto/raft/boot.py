@@ -39,6 +39,7 @@ def initial_state(config: Config, restored: Restored, rng: Rng) -> State:
         role=Follower(leader=None, deadline=0),
         commit_index=max(snapshot_index, restored.applied.index),
         last_applied=0 if needs_restore else restored.applied.index,
+        last_index_at_start=log.last.index,
         snapshots=SnapshotState(
             to_restore=snapshot if needs_restore else None,
             partial=restored.part,

@@ -72,6 +72,9 @@ class Config:
             each follower (§10.2.2).
         bytes_in_flight_max: The limit on the total size of the entries in those messages.
         uncommitted_bytes_max: The size of uncommitted entries above which proposals are rejected.
+        unapplied_bytes_max: The size of committed entries that may wait for a follower's state
+            machine. Above it, the follower delays its acknowledgements, so that the leader stops
+            sending and the follower's memory stays bounded.
         apply_bytes_max: The maximum size of the entries in one `Apply`. A single larger entry is
             still applied.
         log_memory_bytes: How many bytes of applied entries stay in memory. Older entries are
@@ -124,6 +127,7 @@ class Config:
     appends_in_flight_max: int = 64
     bytes_in_flight_max: int = 8 * MIB
     uncommitted_bytes_max: int = 64 * MIB
+    unapplied_bytes_max: int = 64 * MIB
     apply_bytes_max: int = 64 * KIB  # a few milliseconds of work for the state machine
 
     log_memory_bytes: int = 0

@@ -12,7 +12,7 @@ Invariants:
        a committed entry.
     2. The entries that a follower acknowledges are durable and match the leader's.
     3. A follower that does not respond is sent one in-flight window at most, and then only
-       heartbeats.
+       heartbeats. The same holds for one whose state machine is `unapplied_bytes_max` behind.
 """
 
 from collections.abc import Collection
@@ -565,8 +565,27 @@ def _needs_response(state: State, role: Follower, message: AppendEntries) -> boo
 
 
 def _match_index(state: State, role: Follower) -> Index:
-    """Return the last index that is both durable here and known to match the leader's log."""
+    """Return the last index that is both durable here and known to match the leader's log.
+
+    Departure: the index stands still while the state machine has a large backlog. A follower that
+    stores entries faster than it applies them would otherwise run out of memory.
+    """
+    if state.last_applied < state.commit_index and _has_large_backlog(state):
+        return role.acked_index
     return min(state.write_queue.durable_index, role.matched_index)
+
+
+def _has_large_backlog(state: State) -> bool:
+    """Return whether more than `unapplied_bytes_max` of committed entries wait to be applied.
+
+    The restored log does not count, so a restarted node helps to commit while it replays that.
+    """
+    start = max(state.last_applied, state.last_index_at_start, state.log.before_log.index)
+    return (
+        start < state.commit_index
+        and state.log.size_of(start + 1, until=state.commit_index)
+        > state.config.unapplied_bytes_max
+    )
 
 
 def acknowledge_written(state: State, role: Follower) -> None:

@@ -52,6 +52,7 @@ class State:
     role: Role
     commit_index: Index
     last_applied: Index
+    last_index_at_start: Index = 0  # the end of the log that this node has restored
     applying_index: Index = 0  # the last index of the pending `Apply`, or 0
     apply_lag: LagMeter = attrs.field(factory=LagMeter)
     applied_bytes: int = 0  # the size of the entries applied since the last snapshot

@@ -264,3 +264,59 @@ def test_a_leader_that_only_a_minority_answers_steps_down(make):
         cluster.beat(1)
 
     assert not leader.plays(RoleName.LEADER)
+
+
+# --- a follower whose state machine is slow ------------------------------------------
+
+SMALL_BACKLOG = Config(unapplied_bytes_max=1_000, bytes_in_flight_max=500, append_bytes_max=200)
+
+
+def propose_without_applying(cluster, slow_hosts, count):
+    """Propose commands of 100 bytes, while the state machines of these hosts stand still."""
+    for _ in range(count):
+        cluster[1].propose(bytes(100))
+        for _ in range(4):
+            for host in cluster.hosts.values():
+                if host not in slow_hosts:
+                    host.work_all()
+                elif host.writes:
+                    host.written()
+            cluster.deliver()
+
+
+def test_a_slow_state_machine_bounds_its_log_and_does_not_hold_up_the_majority(make):
+    cluster = make.cluster(config=SMALL_BACKLOG)
+    leader, slow = cluster.elect(1), cluster[3]
+
+    propose_without_applying(cluster, [slow], 100)
+
+    assert (101, True) == (leader.status.last_applied, slow.status.last_log.index < 20)
+    for _ in range(50):
+        cluster.beat(1)
+    assert 101 == slow.status.last_applied
+
+
+def test_a_majority_of_slow_state_machines_delays_the_commit_and_keeps_its_leader(make):
+    cluster = make.cluster(config=SMALL_BACKLOG)
+    leader = cluster.elect(1)
+
+    for _ in range(30):
+        propose_without_applying(cluster, [cluster[2], cluster[3]], 1)
+        leader.tick()
+
+    assert (RoleName.LEADER, True) == (leader.role, leader.status.commit_index < 20)
+    for _ in range(10):
+        cluster.beat(1)
+    assert 31 == leader.status.last_applied
+
+
+def test_a_follower_acknowledges_new_entries_while_it_replays_its_log(make):
+    cluster = make.cluster(config=SMALL_BACKLOG)
+    leader = cluster.elect(1)
+    propose_without_applying(cluster, [], 50)
+    restarted = cluster.hosts[3] = cluster[3].restarted()
+    cluster.cut_off.add(2)
+
+    propose_without_applying(cluster, [restarted], 3)
+
+    assert (54, 0) == (leader.status.commit_index, restarted.status.last_applied)
