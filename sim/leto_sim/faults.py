@@ -189,7 +189,7 @@ class StallDisk(OnNodeForAWhile):
 
 @attrs.frozen
 class SlowDisk(OnNode):
-    """A slow disk: each sync takes `delay_us` longer (simulated hosts)."""
+    """A slow disk: each sync takes `delay_us` longer (servers and simulated hosts)."""
 
     delay_us: Micros
     for_us: Micros
@@ -441,6 +441,14 @@ class DamageDisk(OnNode):
     dies: bool  # whether the process also crashes, and restarts immediately
 
 
+@attrs.frozen
+class ThrottleLinks(OnLinks):
+    """A congestion: the links from `left` to `right` stay up, but carry only `bytes_per_second`."""
+
+    bytes_per_second: int
+    for_us: Micros
+
+
 class ResetConnections(OnNode):
     """A reset of all connections of the machine."""
 
@@ -536,10 +544,17 @@ MachineFault: TypeAlias = (
     | CorruptKey
     | CorruptResults
     | SlowMachine
+    | SlowDisk
 )
 """The server-level faults that affect one machine."""
 ServerFault: TypeAlias = (
-    CommonFault | CutPower | MachineFault | CutAllPower | AdvanceAllClocks | SendCommand
+    CommonFault
+    | CutPower
+    | MachineFault
+    | CutAllPower
+    | AdvanceAllClocks
+    | SendCommand
+    | ThrottleLinks
 )
 """All faults of the server level."""
 DelayingFault: TypeAlias = (
@@ -551,9 +566,10 @@ DelayingFault: TypeAlias = (
     | Freeze
     | SlowDown
     | SlowMachine
+    | ThrottleLinks
 )
 """The faults that can hold up messages between running servers."""
-AnyFault: TypeAlias = Fault | ServerFault | SlowDisk
+AnyFault: TypeAlias = Fault | ServerFault
 """Every fault. Each kind of system supports some of them, and rejects the others."""
 
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 _BOTH_LEVELS = ("node", "server")
 _NODE_LEVEL = ("node",)
 _SPLIT_RUNS = ("divided",)  # only some server-level seeds split a shard
+_WALKS = ("walks",)  # only the walks over servers aim their faults
 
 
 class CoveragePoint(Enum):
@@ -45,6 +46,8 @@ class CoveragePoint(Enum):
     DIVISION_UNDONE = "a split is undone, and its members become learners again", _SPLIT_RUNS
     WRITE_OVERTAKEN = "a write enters the log after its slot has moved", _SPLIT_RUNS
     JOINED_NEW_GROUP = "an empty node joins a shard created by a split", _SPLIT_RUNS
+    PROXIED_WRITE_CUT_OFF = "a connection between shards ends during a write", _WALKS
+    DAMAGE_FOUND_WHILE_RUNNING = "a running node finds damage in its files", _WALKS
 
     def __init__(self, description: str, levels: tuple[str, ...]) -> None:
         self.description = description

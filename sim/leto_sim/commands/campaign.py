@@ -31,6 +31,7 @@ from leto_sim.search.campaign import (
     save_state,
 )
 from leto_sim.search.process_pool import WorkerPool, sigterm_as_interrupt
+from leto_sim.world.exemptions import Exemption
 
 EXIT_INTERRUPTED = 130
 SAVE_EVERY_SECONDS = 10.0
@@ -250,7 +251,17 @@ def _walk_report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[s
         f" ({seeds / seconds:.0f} per second), {len(totals.violations)} violations"
     )
     first_failures = {failure.property_name: failure for failure in reversed(totals.violations)}
+    yield from _exemption_lines(totals)
     yield from _failure_lines(first_failures.values())
+
+
+def _exemption_lines(totals: CampaignTotals) -> Iterable[str]:
+    """Yield how often each exemption was used, if any was."""
+    if totals.exemptions:
+        yield "exemptions"
+    for exemption in Exemption:
+        if count := totals.exemptions[exemption.title]:
+            yield f"  {count:>10}  {exemption.value}"
 
 
 def _failure_lines(failures: Iterable[SeedFailure]) -> Iterable[str]:
@@ -284,6 +295,9 @@ def _report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
         yield f"  {count:>10}  {descriptions.get(title, title)}"
     for title in totals.missed_coverage(campaign.level):
         yield f"  {'never':>10}  {descriptions[title]}"
+    if totals.exemptions:
+        yield ""
+        yield from _exemption_lines(totals)
     if totals.commands:
         missed = totals.missed_commands(campaign.level)
         yield f"\ncommands    {sum(totals.commands.values())} executed by clients"

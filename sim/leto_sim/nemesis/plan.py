@@ -82,6 +82,7 @@ def draw_server_plan(rng: Random, bounds: PlanBounds) -> tuple[f.PlannedServerFa
     """Draw the fault plan of a server-level run, sorted by time."""
     # Silent corruption would excuse the nodes from being compared for the rest of the run.
     excluded = {f.AddNode, f.LoseQuorum, f.CorruptKey, f.CorruptResults}
+    excluded |= {f.SlowDisk, f.ThrottleLinks}  # they need the checks of the walks
     fault_types = [
         fault_type for fault_type in get_args(f.ServerFault) if fault_type not in excluded
     ]
@@ -283,6 +284,7 @@ _FIELD_GENERATORS: Final[Mapping[str, FieldGenerator]] = {
         ("RAFT", "PRIORITY", "id1", "2"), ("RAFT", "LEASE", "0"), ("RAFT", "LEASE", "50")
     ),
     "factor": _one_of(3, 30, 300),
+    "bytes_per_second": _one_of(100, 2_000, 20_000),
     "starts": _one_of(1, 2, 3),
     "chunks": _one_of(1, 2, 3),
     "leaders": _one_of(1, 2, 3, 4),

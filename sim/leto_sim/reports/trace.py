@@ -27,6 +27,7 @@ from leto.raft.status import Status
 from leto.raft.traces import NameOf
 from leto.raft.types import EntryId, Micros, NodeId
 from leto_sim.reports.text import ClientOperation
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.result import TraceLine
 from leto_sim.world.time import Scheduler
 
@@ -62,6 +63,7 @@ class Journal:
         self._state_labels = state_labels
         self.events = 0
         self.fault_counts = Counter[str]()  # how many faults of each kind were injected
+        self.exemption_counts = Counter[str]()  # by `Exemption.title`
         self.fault_lines: list[TraceLine] = []  # their trace lines, if the run is traced
         self.operations: list[ClientOperation] = []  # see `begin_operation`
         self.is_traced = traced
@@ -91,6 +93,10 @@ class Journal:
     def on_restored(self, node: str) -> None:
         """Remember that the node restores a snapshot during the current event."""
         self.restored_at_event[node] = self.events + 1  # the current event is not counted yet
+
+    def count_exemption(self, exemption: Exemption) -> None:
+        """Record that a check was relaxed, or a fault withheld, for this reason."""
+        self.exemption_counts[exemption.title] += 1
 
     def record_event(self, source: CanonicalValue, event: CanonicalValue) -> None:
         """Count an event, and add it to the digest, which is updated in batches for speed."""

@@ -47,6 +47,7 @@ class System:
             digest=journal.digest,
             violation=None if error is None else self._to_violation(error),
             last_events=journal.last_events,
+            exemptions=dict(journal.exemption_counts),
         )
 
     def _to_violation(self, error: PropertyViolated) -> Violation:

@@ -94,6 +94,7 @@ class CampaignTotals:
     violations: list[SeedFailure] = attrs.field(factory=list[SeedFailure])
     sometimes: Counter[str] = attrs.field(factory=Counter[str])
     commands: Counter[str] = attrs.field(factory=Counter[str])  # see `RunResult.commands`
+    exemptions: Counter[str] = attrs.field(factory=Counter[str])
 
     def add(self, outcome: SeedOutcome) -> None:
         """Mark a seed as done, and add its counts and its failure to the totals.
@@ -110,6 +111,7 @@ class CampaignTotals:
             self.commits += result.commits
             self.sometimes.update(result.sometimes)
             self.commands.update(result.commands)
+            self.exemptions.update(result.exemptions)
         if outcome.failure is not None:
             self.violations.append(outcome.failure)
             self.violations.sort(key=lambda failure: failure.seed)
@@ -355,6 +357,7 @@ def build_report(campaign: Campaign, totals: CampaignTotals, *, jobs: int) -> di
             for failure in totals.violations
         ],
         "sometimes": totals.sometimes,
+        "exemptions": totals.exemptions,
         "never": totals.missed_coverage(campaign.level),
         "commands": totals.commands,
         "never_done": totals.missed_commands(campaign.level),

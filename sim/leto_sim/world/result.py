@@ -145,6 +145,7 @@ class RunResult:
         sometimes: How often each rare situation occurred (`leto_sim.checkers.coverage`).
         commands: How often each Redis command was executed in each variant: alone, in MULTI or in a
             script, and on the leader or a follower.
+        exemptions: How often each check was relaxed (`leto_sim.world.exemptions`).
     """
 
     seed: int
@@ -158,6 +159,7 @@ class RunResult:
     last_events: tuple[TraceLine, ...] = ()
     sometimes: Mapping[str, int] = attrs.field(factory=dict[str, int])
     commands: Mapping[str, int] = attrs.field(factory=dict[str, int], repr=False)
+    exemptions: Mapping[str, int] = attrs.field(factory=dict[str, int], repr=False)
 
     def raise_if_violated(self) -> None:
         """Raise `SimulationFailed` if a property was violated."""

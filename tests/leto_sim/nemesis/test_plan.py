@@ -23,6 +23,7 @@ def test_every_kind_of_fault_strikes_in_some_seed(draw, faults):
     # Servers join as part of `IsolateLeaderWithJoiner`, only walks corrupt silently, and for a core
     # a power cut is the same as `Kill`.
     undrawn = {f.AddNode, f.RequestInvalidChange, f.CorruptKey, f.CorruptResults}
+    undrawn |= {f.SlowDisk, f.ThrottleLinks}  # likewise only in walks
     assert missing <= undrawn | ({f.CutPower, f.CutAllPower} if draw is draw_plan else set())
 
 

@@ -2,7 +2,8 @@
 
 - `system`: what a run simulates. `key_value_system`, `program_systems` and `sharding` extend it.
 - `scenario`: the settings of the servers and their environment.
-- `cluster`: the machines. `process`, `disk` and `network` simulate their I/O.
+- `cluster`: the machines. `process`, `disk` and `network` simulate their I/O, and `work` the
+  time that their commands take.
 - `nemesis`: injects faults. `damage` corrupts files, and `old_versions` simulates an upgrade.
 - `operator`: administers the cluster.
 - `observer`: connects each server to the checkers, and a user's machine through `user_machine`.

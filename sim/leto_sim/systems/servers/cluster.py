@@ -51,6 +51,7 @@ from leto_sim.systems.servers.user_machine import (
     UserStateMachine,
     commands_in,
 )
+from leto_sim.systems.servers.work import WorkCosts, WorkTimer
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
 
@@ -402,6 +403,8 @@ class ServerCluster:
         )
         process = self._new_process(machine.name, machine.host, server, machine.clock, incarnation)
         process.handle_all, process.round_us = server.handle_all, self.scenario.round_us
+        if self.scenario.costs != WorkCosts():
+            process.measure_work_us = WorkTimer(self.scenario.costs, server.status).take_elapsed_us
         rng = stream(self.scenario.seed, "disk", *rng_key)
         process.disk_queue = disk_queue = DiskQueue(
             machine.directory, self.scheduler, rng, self.disk_timing, process.deliver

@@ -20,6 +20,7 @@ from leto.wal import disk_ops
 from leto_sim.world.time import Scheduler
 
 SECTOR_BYTES = 512
+_SYNC: Final = (disk_ops.SyncFile, disk_ops.SyncDirectory)
 _RENAME_OR_DELETE: Final = disk_ops.Rename | disk_ops.Delete
 RETRY_US: Final = 100_000  # the retry interval for a write to a full disk
 
@@ -245,7 +246,7 @@ class DiskTiming:
 
     def duration_us(self, operation: disk_ops.DiskOperation, rng: Random) -> Micros:
         """Draw the time that one disk operation takes."""
-        if isinstance(operation, disk_ops.SyncFile | disk_ops.SyncDirectory):
+        if isinstance(operation, _SYNC):
             return self.sync_least_us + int(rng.expovariate(1 / self.sync_tail_us))
         return self.step_us + (self.search_us if isinstance(operation, disk_ops.ReadAt) else 0)
 
@@ -261,6 +262,7 @@ class DiskQueue:
     _deliver: Callable[[world.ServerEvent], None]
     cannot_read: bool = False  # set by the nemesis
     free_space: FreeSpace = FreeSpace.ENOUGH  # set by the nemesis
+    sync_delay_us: Micros = 0  # added to each job that syncs; set by the nemesis
     on_rename_or_delete: Callable[[], None] | None = (
         None  # called once, during the next job that renames or deletes a file
     )
@@ -282,6 +284,8 @@ class DiskQueue:
         ends_at = starts_at + sum(
             self.timing.duration_us(operation, self._rng) for operation in job.steps
         )
+        if self.sync_delay_us and any(isinstance(operation, _SYNC) for operation in job.steps):
+            ends_at += self.sync_delay_us
         self._queue.append(job)
         self._finish_times.append(ends_at)
         if self.on_rename_or_delete is not None and any(

@@ -58,6 +58,13 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     clock = machine.clock
                     clock.unix_offset_ms += unix_ms + by_ms - clock.unix_ms(self.now_us)
                 self.inject(f.StopServer(f.LEADER, 0))
+            case f.ThrottleLinks(left, right, bytes_per_second, for_us):
+                hosts = [
+                    (self._endpoint(source), self._endpoint(target))
+                    for source, target in self._links_between(left, right)
+                ]
+                self.cluster.network.throttle(hosts, bytes_per_second)
+                self.after(for_us, self.cluster.network.throttle, hosts, 0)
             case f.RemoveNode(victim):  # the machine rejoins as a new node
                 self._with_victim(
                     victim, lambda name: self.operator.replace_node(self.machine(name))
@@ -109,6 +116,10 @@ class ServerNemesis(Nemesis[ServerMachine]):
             case f.SlowMachine(_, entry_us, for_us):
                 machine.entry_us = entry_us
                 self.after(for_us, setattr, machine, "entry_us", 0)
+            case f.SlowDisk(_, delay_us, for_us):
+                if disk_queue := machine.disk_queue:
+                    disk_queue.sync_delay_us = delay_us
+                    self.after(for_us, setattr, disk_queue, "sync_delay_us", 0)
             case f.JumpClock(_, by_ms):
                 machine.clock.unix_offset_ms += by_ms
             case _:
@@ -232,6 +243,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
         machine.failing_startup_count = machine.entry_us = 0
         if machine.disk_queue:
             machine.disk_queue.cannot_read, machine.disk_queue.on_rename_or_delete = False, None
+            machine.disk_queue.sync_delay_us = 0
         self.set_clock_rate(name, TRUE_RATE)
         self.slow_down(name, 0)
         self.resume(name)

@@ -19,11 +19,12 @@ from leto.raft.types import Micros
 from leto.server import world
 from leto_sim.world.links import Links
 from leto_sim.world.randomness import Draws, exponential_us, probability_threshold
-from leto_sim.world.time import Scheduler
+from leto_sim.world.time import SECOND, Scheduler
 
 DIAL_TIMEOUT_US: Final = 2_000_000
 RESET_AT_EXIT_PROBABILITY: Final = 0.5
 END_OF_STREAM: Final = b""  # follows the last byte of a gracefully closed connection
+_PACKET_US: Final = 100_000  # however slow a link is, some bytes arrive this often
 _REFUSED: Final = "connection refused"
 
 Link: TypeAlias = tuple[str, str]  # (source host, target host)
@@ -31,7 +32,7 @@ Link: TypeAlias = tuple[str, str]  # (source host, target host)
 
 @attrs.frozen(kw_only=True)
 class StreamConditions:
-    """The latency, fragmentation and window size of all connections."""
+    """The latency, bandwidth, fragmentation and window size of all connections."""
 
     delay_least_us: int = 100
     delay_tail_us: int = 200
@@ -41,6 +42,7 @@ class StreamConditions:
     window_bytes: int = 256 * 1024  # limits bytes in flight or unread; the sender buffers more
     # How long a dial over a cut link takes to fail. A router may report this early.
     unreachable_us: int = DIAL_TIMEOUT_US
+    bytes_per_second: int = 0  # of each link, which its connections share; 0: unlimited
 
 
 class _LinkRng:
@@ -163,6 +165,9 @@ class StreamNetwork(Links[str]):
         self._listeners: dict[str, tuple[Sockets, world.Port]] = {}
         self._pipes: dict[Link, list[Pipe]] = {}
         self._dial_count = 0
+        self._throttles: dict[Link, int] = {}  # bandwidths that replace that of `conditions`
+        # The chunks that wait for each busy link, with the times at which they were sent.
+        self._link_queues: dict[Link, deque[tuple[Pipe, bytes, Micros]]] = {}
 
     # --- Socket operations ---
 
@@ -270,8 +275,13 @@ class StreamNetwork(Links[str]):
             if was_cut and link not in self._cuts:
                 self._resend({link, link[::-1]}.__contains__)
 
+    def throttle(self, links: Iterable[Link], bytes_per_second: int) -> None:
+        """Give the links this bandwidth; 0 restores the usual one."""
+        self._throttles.update(dict.fromkeys(links, bytes_per_second))
+
     def heal(self) -> None:
         """Repair all links, and retransmit on those that were cut."""
+        self._throttles.clear()
         links = self.cut_links
         super().heal()
         for link in links:
@@ -436,10 +446,44 @@ class StreamNetwork(Links[str]):
                 self._scheduler.after(0, self._close_locally, pipe.source)
 
     def _send(self, pipe: Pipe, chunk: bytes) -> None:
-        """Schedule a chunk's arrival after a random delay, but not before earlier chunks."""
+        """Put a chunk on its link, behind those that wait for the link's bandwidth."""
         pipe.in_flight += len(chunk)
+        link, now = pipe.link, self._scheduler.now
+        if link in self._link_queues:
+            self._link_queues[link].append((pipe, chunk, now))
+        elif self._bandwidth_of(link):
+            self._link_queues[link] = deque([(pipe, chunk, now)])
+            self._begin_packet(link)
+        else:
+            self._propagate(pipe, chunk, now)
+
+    def _bandwidth_of(self, link: Link) -> int:
+        return self._throttles.get(link) or self.conditions.bytes_per_second
+
+    def _begin_packet(self, link: Link) -> None:
+        """Start to transmit the first waiting chunk of a link, or a part of it if that is slow."""
+        queue, bytes_per_second = self._link_queues[link], self._bandwidth_of(link)
+        while queue and not bytes_per_second:
+            self._propagate(*queue.popleft())
+        if not queue:
+            del self._link_queues[link]
+            return
+        pipe, chunk, sent_at = queue.popleft()
+        size = max(1, bytes_per_second * _PACKET_US // SECOND)
+        if len(chunk) > size:
+            queue.appendleft((pipe, chunk[size:], sent_at))
+        packet = chunk[:size]
+        duration_us = len(packet) * SECOND // bytes_per_second
+        self._scheduler.after(duration_us, self._end_packet, pipe, packet, sent_at)
+
+    def _end_packet(self, pipe: Pipe, packet: bytes, sent_at: Micros) -> None:
+        self._propagate(pipe, packet, sent_at)
+        self._begin_packet(pipe.link)
+
+    def _propagate(self, pipe: Pipe, chunk: bytes, sent_at: Micros) -> None:
+        """Schedule a chunk's arrival after a random delay, but not before earlier chunks."""
         delay_us = self.draw_delay_us(pipe.link)
-        self.longest_delay_us = max(self.longest_delay_us, delay_us)
+        self.longest_delay_us = max(self.longest_delay_us, self._scheduler.now - sent_at + delay_us)
         arrival = self._scheduler.now + delay_us
         pipe.last_arrival = arrival = max(arrival, pipe.last_arrival)
         self._scheduler.at(arrival, self._on_chunk_arrived, pipe, chunk)

@@ -99,6 +99,7 @@ class SansIoProcess:
     # Returns the data to send for an action of the process, which it may alter.
     rewrite_output: Callable[[world.Transmit], bytes] = lambda action: action.data
     work_us: Micros = 0  # CPU time used in this turn and not yet charged
+    measure_work_us: Callable[[], Micros] | None = None  # returns more such time, after each turn
     has_ended: bool = False
     exit_callbacks: list[Callable[[], object]] = attrs.field(factory=list[Callable[[], object]])
     _batched_events: list[world.ServerEvent] = attrs.field(
@@ -218,6 +219,8 @@ class SansIoProcess:
                 self._observer.on_stop(self, action)
                 return
             handlers[type(action)](action)
+        if self.measure_work_us is not None:
+            self.work_us += self.measure_work_us()
         if self.work_us:
             self.processor.occupy_for(self.work_us)
             self.work_us = 0

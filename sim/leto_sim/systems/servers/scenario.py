@@ -26,6 +26,7 @@ from leto_sim.systems.servers.disk import DiskTiming
 from leto_sim.systems.servers.network import StreamConditions
 from leto_sim.systems.servers.process import MachineClock
 from leto_sim.systems.servers.sharding.splits import PlannedSplit
+from leto_sim.systems.servers.work import WorkCosts
 from leto_sim.world.randomness import stream
 from leto_sim.world.scenario import AnyScenario, Choices, draw_config, draw_fields, evolve_nested
 from leto_sim.world.time import MS, SECOND
@@ -128,6 +129,7 @@ class ServerScenario(AnyScenario):
     disk: DiskTiming = attrs.field(factory=DiskTiming)
     round_us: Micros = 0  # how long a server batches events; 0: no batching
     entry_us: Micros = 0  # the time that a server takes to apply one entry
+    costs: WorkCosts = attrs.field(factory=WorkCosts)
     clocks: tuple[MachineClock, ...] = ()  # per machine; the remaining ones are accurate
     workload: RedisWorkload = attrs.field(factory=RedisWorkload)
     manners: ClientBehaviour = attrs.field(factory=ClientBehaviour)

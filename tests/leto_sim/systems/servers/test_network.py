@@ -210,3 +210,29 @@ def test_what_chance_does_to_a_link_depends_on_no_other():
         times.append(wire.scheduler.now - began_at)
 
     assert times[0] == times[1]
+
+
+def test_a_link_with_a_bandwidth_takes_time_for_each_byte_and_keeps_the_order():
+    wire, data = Wire(bytes_per_second=1_000), bytes(range(250)) * 8
+    began_at = wire.scheduler.now
+
+    wire.send(data)
+    wire.run()
+
+    assert data == wire.other.received
+    assert 2 == (wire.scheduler.now - began_at) // 1_000_000
+
+
+def test_a_throttled_link_trickles_and_delivers_the_rest_when_it_is_healed(wire):
+    wire.network.throttle([FORTH], 100)
+    wire.send(bytes(1_000))
+    while wire.scheduler.now < 1_000_000:
+        wire.scheduler.step()
+    trickled_bytes = len(wire.other.received)
+
+    wire.network.heal()
+    wire.run()
+
+    assert 80 <= trickled_bytes <= 100
+    assert bytes(1_000) == wire.other.received
+    assert wire.scheduler.now < 1_200_000

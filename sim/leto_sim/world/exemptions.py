@@ -1,0 +1,31 @@
+"""The cases in which the simulator accepts harm to a user, or avoids a situation.
+
+Each is a limit that the manual states, and is granted only for its cause. A run counts how often it
+uses each, and a campaign prints the totals, so that an exemption cannot hide a bug unnoticed.
+"""
+
+from enum import Enum
+
+
+class Exemption(Enum):
+    """A relaxed check. Its value is the description that a campaign prints."""
+
+    POP_ANSWERED_UNKNOWN = "a job is lost by a pop that was answered with UNKNOWN"
+    POP_NODE_ENDED = "a job is lost by an unanswered pop whose node has ended"
+    POP_SKIPPED_BY_SNAPSHOT = "a job is lost by a pop whose node got that entry in a snapshot"
+    POP_PROXY_FAILED = "a job is lost by a pop during a fault between two shards"
+    POP_DURING_RECOVERY = "a job is lost by a pop that a forced recovery has cut off"
+    OLD_SCRIPT_KEEPS_WRITES = "below command level 3, a rejected script keeps its earlier writes"
+    GRANT_IN_OWN_LOG = "a restarted node serves a stale read by a grant that only its log has"
+    STALE_READ_OF_EXPIRING_KEY = "a stale read of an expiring key is not compared with the model"
+    EXPIRY_AFTER_SLOW_ELECTION = "late expiry is not checked after an election with slow messages"
+    EVICTED_KEY = "the history of an evicted key is not checked for linearizability"
+    REMOVAL_NOT_NOTICED = "a removed node that knows no current leader is stopped by the operator"
+    PRIORITY_0_WITHHELD = "priority 0 is withheld, because it could leave no node that may lead"
+    DAMAGE_WITHHELD = "damage to a disk is withheld, because it could destroy the quorum"
+    UNKNOWN_AT_START_OF_OVERLOAD = "a write that arrives as an overload begins gets UNKNOWN"
+
+    @property
+    def title(self) -> str:
+        """The key in `RunResult.exemptions` and in JSON reports, such as `pop node ended`."""
+        return self.name.lower().replace("_", " ")
