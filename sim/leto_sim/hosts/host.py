@@ -151,11 +151,13 @@ class Host:
             disk.sync_test_changes()
             files = disk.read_tree()
         crash = self.cut_power if cut_power else self.kill
+        journal, first_entry = self._world.journal, len(self._world.journal.entries)
         for number in count():
             self.kill()  # a program that the body of the loop has left running
+            journal.forget(self.name, first_entry)  # or a report would show every earlier crash
             with outside():
                 disk.restore(files)
-            self._record(f"gets its files back, for crash point {number + 1}")
+            self._record(f"has its original files, for crash point {number + 1}")
             self.crash_at_call(partial(_is_nth_call, count(), number), crash)
             self.start(main, *arguments)
             self._wait(lambda: not self.is_running)
@@ -235,7 +237,8 @@ class Host:
         """Make each write that extends a file fail with `ENOSPC`, until `repair_disk`.
 
         Args:
-            short_write: Whether the first such write still stores a part of its data.
+            short_write: Whether a little space is left, so that one of the next writes stores only
+                a part of its data.
         """
         self._set_disk_state(DiskState.FULL)
         self._require_disk().has_short_write = short_write

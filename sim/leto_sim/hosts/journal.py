@@ -61,6 +61,11 @@ class Journal(TrafficObserver):
         for listener in self.listeners:
             listener(self.entries[-1])
 
+    def forget(self, source: str, first_entry: int) -> None:
+        """Remove the entries of `source` from the position `first_entry` on."""
+        later = self.entries[first_entry:]
+        self.entries[first_entry:] = [entry for entry in later if entry.source != source]
+
     def on_raft_event(self, host: str, event: Event) -> None:
         """Observe an event that a Raft node has handled."""
 

@@ -284,10 +284,11 @@ def test_a_sync_after_a_failed_one_may_not_save_the_data(writes_again, outcomes)
 def test_a_full_disk_can_take_a_part_of_one_write():
     def main():
         descriptor = os.open("log", os.O_WRONLY | os.O_CREAT)
-        written = os.write(descriptor, bytes(100))
+        while os.write(descriptor, bytes(100)) == 100:
+            pass
         with pytest.raises(OSError, match="No space"):
             os.write(descriptor, bytes(100))
-        return 0 < written == Path("log").stat().st_size < 100
+        return Path("log").stat().st_size % 100
 
     def test(w):
         w.hosts[0].fill_disk(short_write=True)
@@ -296,6 +297,21 @@ def test_a_full_disk_can_take_a_part_of_one_write():
         return w.hosts[0].result
 
     assert HostWorld(1).run(test)
+
+
+def test_the_seed_chooses_the_size_of_a_buffer_unless_the_program_does():
+    def count_buffered_bytes(buffering):
+        with Path("log").open("wb", buffering) as file:
+            while not Path("log").stat().st_size:
+                file.write(bytes(500))
+        return Path("log").stat().st_size
+
+    def sizes(buffering):
+        worlds = [HostWorld(1, seed=seed) for seed in range(8)]
+        return {w.run(lambda w: w.hosts[0].run(count_buffered_bytes, buffering)) for w in worlds}
+
+    assert {4_500, 8_500, 131_500} <= sizes(-1) <= {1_000, 4_500, 8_500, 131_500}
+    assert {2_500} == sizes(2_048)
 
 
 def test_a_copy_to_a_full_disk_fails():

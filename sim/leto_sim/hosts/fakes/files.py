@@ -86,6 +86,21 @@ def _with_real_path(process: Process, real: Function, *arguments: Any, **options
     return real(*arguments, **options)
 
 
+def _open_buffered(
+    process: Process,
+    real: Function,
+    file: Any,
+    mode: str = "r",
+    buffering: int = -1,
+    *arguments: Any,
+    **options: Any,
+) -> Any:
+    """Implement `open`. The seed chooses the default size of the buffer for writes."""
+    if buffering == -1 and isinstance(mode, str) and not set(mode).isdisjoint("wax+"):
+        buffering = _disk(process).buffer_bytes
+    return real(_real_path(process, file), mode, buffering, *arguments, **options)
+
+
 def stat(process: Process, real: Function, *arguments: Any, **options: Any) -> os.stat_result:
     """Implement `os.stat` and its variants, with the times of the host's clock."""
     _disk(process).apply_times()
@@ -159,6 +174,6 @@ FAKES: Final = [
         },
         needs_disk=True,
     ),
-    *wrappers_of(builtins, {"open": _with_real_path}, needs_disk=True),
+    *wrappers_of(builtins, {"open": _open_buffered}, needs_disk=True),
 ]
 METHODS: Final = [fake_method(io.FileIO, "truncate", _truncate_file)]

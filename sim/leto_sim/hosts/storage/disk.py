@@ -29,6 +29,10 @@ from leto_sim.world.time import MS, Scheduler
 _SYNC_MIN_US: Final = 200
 _SYNC_TAIL_US: Final = MS
 _DROP_PROBABILITY: Final = 0.5  # that a failed sync does not try its sectors again
+_LAST_SPACE_PROBABILITY: Final = 0.5  # that a write to a nearly full disk uses up its space
+# Python's default depends on its version and on the file system. The smallest size lets a small
+# test reach the end of a buffer, which large data reaches in production.
+_BUFFER_SIZES_BYTES: Final = (512, 4_096, 8_192, 131_072)
 
 
 class DiskState(Enum):
@@ -48,7 +52,8 @@ class Disk:
         device: The real device that it is on.
         state: Whether writes and syncs succeed. Change it with `set_state`.
         sync_delay_us: The time that each sync takes in addition, on a slow disk.
-        has_short_write: Whether a full disk takes a part of one more write.
+        has_short_write: Whether a full disk has space left, which ends in the middle of a write.
+        buffer_bytes: The default size of the buffer of a file that is opened for writing.
         on_next_sync: Called once, while the next sync is in progress.
         openers: The `Inode.opener` of each path.
     """
@@ -61,6 +66,7 @@ class Disk:
         self.state = DiskState.HEALTHY
         self.sync_delay_us = 0
         self.has_short_write = False
+        self.buffer_bytes = stream(seed, "buffer", path.name).choice(_BUFFER_SIZES_BYTES)
         self.on_next_sync: Callable[[], None] | None = None
         self.openers: dict[str, str] = {}
         self._scheduler, self._clock = scheduler, clock
@@ -94,10 +100,11 @@ class Disk:
         if self.state is DiskState.FAILING:
             raise _injected_error(process, errno.EIO)
         if self.state is DiskState.FULL and start + size > file_size:
-            if not self.has_short_write or size == 1:
+            if not self.has_short_write:
                 raise _injected_error(process, errno.ENOSPC)
-            self.has_short_write, process.last_disk_error_us = False, self._scheduler.now
-            size = self._rng.randrange(1, size)
+            if size > 1 and self._rng.random() < _LAST_SPACE_PROBABILITY:
+                self.has_short_write, process.last_disk_error_us = False, self._scheduler.now
+                size = self._rng.randrange(1, size)
         self._record_change(inode, file_size, start, start + size)
         return size
 
