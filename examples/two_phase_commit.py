@@ -1,6 +1,7 @@
 """Two-phase commit between a coordinator and two banks, over TCP and with a log file each.
 
-It uses neither Raft nor Redis, and has one bug. `docs/tutorial/cut-the-power.md` finds it.
+It uses neither Raft nor Redis. It has one bug, which `docs/tutorial/find-races-and-crash-bugs.md`
+finds.
 """
 
 import asyncio

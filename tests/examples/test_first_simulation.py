@@ -12,9 +12,8 @@ from leto_sim import MachineBroken, check_machine
 ROOT = Path(__file__).parents[2]
 TUTORIAL = ROOT / "docs" / "tutorial" / "first-simulation.md"
 HOW_TO = ROOT / "docs" / "how-to" / "test-your-own-state-machine.md"
-PROGRAM = ROOT / "docs" / "how-to" / "test-your-own-program.md"
 CLASSES = ROOT / "docs" / "how-to" / "test-a-class-with-commands.md"
-PAGES = [TUTORIAL, HOW_TO, CLASSES, PROGRAM]
+PAGES = [TUTORIAL, HOW_TO, CLASSES]
 BLOCK = re.compile(r"<!-- (?P<source>.*?) -->\n```(?P<kind>\w+)\n(?P<code>.*?)```", re.DOTALL)
 BLOCKS = [match for page in PAGES for match in BLOCK.finditer(page.read_text())]
 QUOTES = [(block["source"], block["code"]) for block in BLOCKS if "/" in block["source"]]
@@ -23,7 +22,6 @@ TESTS = [block["code"] for block in BLOCKS if block["source"] == "a test"]
 TESTS += [IMPORTS + one["code"] for one in BLOCKS if one["source"] == "a test, after the imports"]
 (CLASS,) = [block["code"] for block in BLOCKS if block["source"] == "the class"]
 TESTS += [CLASS + one["code"] for one in BLOCKS if one["source"] == "a test, after the class"]
-FAILING = [block["code"] for block in BLOCKS if block["source"] == "a test that fails"]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
@@ -79,20 +77,3 @@ def test_the_tests_that_are_shown_pass(pytester, monkeypatch, code):
     done = pytester.runpytest("-p", "leto_sim.pytest_plugin", "-p", "no:cacheprovider")
 
     done.assert_outcomes(passed=len(re.findall(r"^(?:def test_|Test)", code, re.MULTILINE)))
-
-
-@pytest.mark.parametrize("code", FAILING)
-def test_the_test_that_is_shown_to_fail_does_so_as_the_page_says(pytester, code):
-    pytester.makepyfile(test_jobs=code)
-
-    done = pytester.runpytest("-p", "leto_sim.pytest_plugin", "-p", "no:cacheprovider")
-
-    done.assert_outcomes(failed=1)
-    said = done.stdout.str().replace("\nE   ", "\n").replace("\n    ", "\n")
-    (shown,) = re.findall(r"```text\n(AssertionError.*?)```", PROGRAM.read_text(), re.DOTALL)
-    # Times, and which worker comes first, follow the least change of anything.
-    volatile = re.compile(r"^\s*[\d.]+\s+|(?<=worker-)\d")
-    told, heard = (
-        [volatile.sub("", line).strip() for line in text.splitlines()] for text in (shown, said)
-    )
-    assert [] == [line for line in told if line not in heard]

@@ -4,19 +4,18 @@ import json
 import re
 import shlex
 from pathlib import Path
-from textwrap import indent
 
 import pytest
 
 ROOT = Path(__file__).parents[2]
-TUTORIAL = (ROOT / "docs" / "tutorial" / "cut-the-power.md").read_text()
+TUTORIAL = (ROOT / "docs" / "tutorial" / "find-races-and-crash-bugs.md").read_text()
 HOW_TO = (ROOT / "docs" / "how-to" / "test-your-own-driver.md").read_text()
 SERVICE = (ROOT / "examples" / "two_phase_commit.py").read_text()
 DRIVER = (ROOT / "examples" / "sqlite_driver.py").read_text()
 
 
 def block(page, label):
-    return re.search(f"<!-- {label} -->\n```python\n(.*?)```", page, re.DOTALL)[1]
+    return re.search(rf"<!-- {label} -->\n```\w+\n(.*?)```", page, re.DOTALL)[1]
 
 
 @pytest.fixture
@@ -30,11 +29,54 @@ def report_of(result):
     return [line[1:].strip() for line in result.outlines if line.startswith("E ")]
 
 
-def test_the_tutorial_finds_the_missing_sync_and_repeats_the_run(run, pytester):
-    pytester.makepyfile(two_phase_commit=SERVICE, test_transfers=block(TUTORIAL, "the test"))
+def lines_missing_from(result, label):
+    """Return the lines of a report in the tutorial that pytest has not printed, numbers aside."""
+    shown, printed = (
+        [re.sub(r"\d+\.\d+|(?<=seed )\d+", "", line).strip() for line in lines]
+        for lines in (block(TUTORIAL, f"the report of {label}").splitlines(), report_of(result))
+    )
+    return [line for line in shown if line not in printed]
 
-    # The first seeds only take time. A slow machine must not cut the shrinking short.
-    found = run("--leto-seeds", "5..20", "--leto-shrink", "600")
+
+def save(pytester, *names):
+    pytester.makepyfile(**{name: block(TUTORIAL, f"{name}.py") for name in names})
+
+
+@pytest.mark.parametrize("name", ["test_race", "test_crash", "test_jobs"])
+def test_the_tutorial_shows_the_report_that_pytest_prints(run, pytester, name):
+    save(pytester, "invoices", name)
+
+    assert [] == lines_missing_from(run(), f"{name}.py")
+
+
+def test_the_tutorial_finds_the_empty_file_after_a_kill(run, pytester):
+    save(pytester, "invoices")
+    pytester.makepyfile(test_crash=block(TUTORIAL, "test_crash.py").replace(", cut_power=True", ""))
+
+    assert [] == lines_missing_from(run(), "a kill")
+
+
+def test_the_fixed_invoices_pass(run, pytester):
+    save(pytester, "test_race", "test_crash")
+    pytester.makepyfile(invoices=block(TUTORIAL, "invoices.py, fixed"))
+
+    run().assert_outcomes(passed=2)
+
+
+@pytest.mark.parametrize("synced", ["file", "directory"])
+def test_the_report_names_the_sync_that_was_removed_from_the_fix(run, pytester, synced):
+    save(pytester, "test_crash")
+    fixed = block(TUTORIAL, "invoices.py, fixed")
+    pytester.makepyfile(invoices=fixed.replace(f"os.fsync({synced})", "pass"))
+
+    run().stdout.fnmatch_lines([f"E*missing: a sync of the {synced}*"])
+
+
+def test_the_tutorial_finds_the_missing_sync_of_the_service_and_repeats_the_run(run, pytester):
+    save(pytester, "test_transfers")
+    pytester.makepyfile(two_phase_commit=SERVICE)
+
+    found = run("--leto-shrink", "600")  # a slow machine must not cut the shrinking short
     (command,) = [line for line in report_of(found) if line.startswith("rerun")]
     again = run(*shlex.split(command)[2:])
 
@@ -43,8 +85,7 @@ def test_the_tutorial_finds_the_missing_sync_and_repeats_the_run(run, pytester):
             "E*seed *: fails with ? of the storm's * faults",
             "E*coordinator  loses power",
             "E*lost        coordinator/log, at *: lost * bytes",
-            "E*missing: a sync of the file, opened at two_phase_commit.py:19",
-            "E*checked     no Raft nodes",
+            "E*missing: a sync of the file, opened at two_phase_commit.py:20",
             "E*view        leto-runs/test_transfers.py-test_all_agree.html",
         ]
     )
@@ -58,15 +99,12 @@ def test_the_tutorial_finds_the_missing_sync_and_repeats_the_run(run, pytester):
 
 
 @pytest.mark.parametrize("seeds", [3, pytest.param(200, marks=pytest.mark.thorough)])
-def test_the_fix_of_the_tutorial_passes(run, pytester, seeds):
-    bug, fix = (
-        indent(block(TUTORIAL, label), "    ")
-        for label in ("examples/two_phase_commit.py", "the fix")
-    )
-    assert bug in SERVICE
-    pytester.makepyfile(
-        two_phase_commit=SERVICE.replace(bug, fix), test_transfers=block(TUTORIAL, "the test")
-    )
+def test_the_fixed_service_passes(run, pytester, seeds):
+    bug = "            log.write(transaction, outcome)\n        return"
+    assert 1 == SERVICE.count(bug)
+    save(pytester, "test_transfers")
+    fix = bug.replace("\n", "\n            log.sync()\n")
+    pytester.makepyfile(two_phase_commit=SERVICE.replace(bug, fix))
 
     result = run("-rP", "--leto-seeds", str(seeds))
 

@@ -258,7 +258,7 @@ class HostWorld:
         yield from self._describe_events()
         yield ""
         yield from describe_causes(self.journal.entries, self.kernel.stalls)
-        if self._names:
+        if self.raft.nodes:
             yield f"checked     {self.totals().describe_raft()}"
 
     def draw(self, error: BaseException, headline: str, command: str) -> str:  # noqa: ARG002

@@ -96,7 +96,7 @@ def _open_buffered(
     **options: Any,
 ) -> Any:
     """Implement `open`. The seed chooses the default size of the buffer for writes."""
-    if buffering == -1 and isinstance(mode, str) and not set(mode).isdisjoint("wax+"):
+    if buffering == -1 and not set(mode).isdisjoint("wax+"):
         buffering = _disk(process).buffer_bytes
     return real(_real_path(process, file), mode, buffering, *arguments, **options)
 
