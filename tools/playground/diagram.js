@@ -3,7 +3,7 @@
 const FLIGHT_MS = { fast: 200, full: 450, slow: 900, step: 700 };  // of a message, on the screen
 const LOST_MS = 700;  // how long the cross of a lost message stays
 const MESSAGE_COLOURS = {
-  heartbeat: "append", entries: "append", reply: "answer", vote: "vote", snapshot: "snapshot", other: "other",
+  heartbeat: "other", entries: "append", reply: "answer", vote: "vote", snapshot: "snapshot", other: "other",
 };
 const messages = new Map();  // id -> a message on its way
 

@@ -42,11 +42,21 @@ function showNotice(text) {
   $("notice").hidden = false;
 }
 
+/** Returns the first lines of the story, which describe a cluster that has started unseen. */
+function opening(cluster) {
+  const leader = leaderOf(cluster);
+  return [
+    `${cluster.nodes.length} servers have formed a cluster.`,
+    ...leader ? [`${leader.name} leads term ${leader.term}, and sends heartbeats to the others.`] : [],
+    "What happens next is explained here.",
+  ];
+}
+
 function receiveState(cluster) {
   const previous = states.at(-1);
   const explained = speed === "slow" || speed === "step" ? cluster.messages : [];  // too many otherwise
   const news = [...cluster.sentences, ...explained.flatMap((message) => message.sentence ?? [])];
-  cluster.story = [...previous?.story ?? [], ...news].slice(-STORY_LINES);
+  cluster.story = [...previous?.story ?? opening(cluster), ...news].slice(-STORY_LINES);
   cluster.typed = typed.splice(0);
   if (previous?.seconds === cluster.seconds) states.pop();
   states = [...states.slice(1 - STATES_MAX), cluster];

@@ -2,5 +2,5 @@
 
 `build` is the program. `pages` collects the pages and adjusts their links, and `api` writes the API
 reference, for which `docstrings` prepares the source, and `references` finds the related names.
-`zensical.toml` configures the site generator.
+`tables` adapts tables to phones, and `zensical.toml` configures the site generator.
 """

@@ -29,7 +29,7 @@ def build() -> Path:
     sources = WORK / "docs"
     copy_pages(sources)
     parts = read_navigation()
-    parts["Start"].append({"Playground": "playground/index.html"})
+    parts["Start"].insert(1, {"Playground": "playground/index.html"})
     parts["API"] += write_api_pages(sources)
     shutil.copytree(build_playground(), sources / "playground")
     shutil.copy(HERE / "site.css", sources)
@@ -42,7 +42,7 @@ def build() -> Path:
     (WORK / "zensical.toml").write_text(tomli_w.dumps(config))
     generator = subprocess.run(
         [sys.executable, "-m", "zensical", "build", "--strict", "-f", WORK / "zensical.toml"],
-        cwd=ROOT,  # so that the generator can import `tools.site.docstrings`
+        cwd=ROOT,  # so that the generator can import its extensions from `tools.site`
         check=False,
     )
     if generator.returncode:

@@ -2,7 +2,8 @@
 
 The manual is written to be read in the repository, so its links also lead to files outside docs/.
 Each such file becomes a page of the site too. The navigation is read from docs/README.md, which is
-the manual's table of contents in the repository.
+the manual's table of contents in the repository. A comment `<!-- site: TEXT -->` directly above a
+paragraph replaces that paragraph on the site.
 """
 
 import os
@@ -22,6 +23,7 @@ _LINK: Final = re.compile(r"\]\((?!\w+://|#)(?P<path>[^)#\s]+)(?P<anchor>#[^)\s]
 _CONTENTS_LINE: Final = re.compile(
     r"^(?:## (?P<part>.+)|### (?P<section>.+)|- \[(?P<title>.+?)\]\((?P<path>.+?)\))", re.MULTILINE
 )
+_SITE_ONLY: Final = re.compile(r"<!-- site:\s*((?s:.*?))-->\n(?:.+\n)+")
 _MERMAID: Final = re.compile(r"^ *(?:```|~~~)+ *mermaid", re.MULTILINE)
 _LANGUAGES: Final = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini"}
 
@@ -36,7 +38,8 @@ def copy_pages(target: Path) -> None:
         if page.exists():
             continue
         if source.suffix == ".md":
-            text = _LINK.sub(partial(_adjust_link, source, pending), source.read_text())
+            text = _SITE_ONLY.sub(r"\1\n", source.read_text())
+            text = _LINK.sub(partial(_adjust_link, source, pending), text)
             if _MERMAID.search(text):
                 raise SystemExit(
                     f"{source.relative_to(ROOT)} has a mermaid block, which the site would show as"
