@@ -287,6 +287,7 @@ class Unknown:
 
 
 Outcome: TypeAlias = Committed | Readable | SnapshotDone | Transferred | Refused | Unknown
+"""The result of a request, which an `Answer` carries."""
 
 
 @attrs.define
@@ -373,3 +374,4 @@ Action: TypeAlias = (
     | FailStop
     | Trace
 )
+"""Everything that `Node.handle` can ask its driver to do."""

@@ -364,6 +364,7 @@ Event: TypeAlias = (
     | EntriesRead
     | ReadFailed
 )
+"""Everything that a driver can report to `Node.handle`."""
 
 
 # Names from earlier releases.

@@ -31,11 +31,21 @@ from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS
 
 DURATION_US: Final = 3_000 * MS
+"""The default length of the period in which a plan's faults begin."""
+
 EVENTS_MAX: Final = 2_000
+"""The default for the largest number of events in a scenario."""
+
 FAULTS_MAX: Final = 40
-LONGEST_US: Final = 1_000 * MS  # the longest duration of a fault
-_NODES: Final = 5
+"""The default for the largest number of faults in a plan."""
+
+LONGEST_US: Final = 1_000 * MS
+"""The longest duration of a fault."""
+
 FAULT_KINDS: Final[Sequence[type]] = get_args(Fault)
+"""The classes of all built-in faults."""
+
+_NODES: Final = 5
 
 
 def faults(kinds: Sequence[type] = FAULT_KINDS) -> SearchStrategy[Fault]:

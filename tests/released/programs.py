@@ -13,18 +13,18 @@ from pathlib import Path
 
 LISTING = Path(__file__).with_name("programs.txt")
 
-# The packages in docs/reference/packages.md. All of `__all__` counts, unless names are listed.
+# Without names, all of `__all__` counts. `*` stands for the module's own classes and functions.
 OFFERED = {
-    "leto.machine": "StateMachine UndoingMachine",
+    "leto.machine": "SnapshotUnreadable StateMachine UndoingMachine",
     "leto.raft": "",
-    "leto.raft.actions": "*",
+    "leto.raft.actions": "* Action Outcome",
     "leto.raft.configuration": "AddMember ChangeAddress ChangeLease ChangePriority ChangeRole Configuration ConfigurationChange Member MemberRole RemoveMember",
-    "leto.raft.entries": "*",
+    "leto.raft.entries": "* CHECKPOINT_CHECKSUM ENTRY_OVERHEAD_BYTES Payload",
     "leto.raft.errors": "*",
-    "leto.raft.events": "*",
+    "leto.raft.events": "* CompletionEvent Event",
     "leto.raft.messages": "Message",
     "leto.raft.status": "",
-    "leto.raft.types": "*",
+    "leto.raft.types": "* Index Micros RequestId Seq Term",
     "leto.server": "",
     "leto.sessions": "",
     "leto.wal": "Corrupt Identity Owner Recovered Recovery SnapshotReader Step create_log open_log read_chunk",
@@ -43,10 +43,11 @@ OFFERED = {
     "leto_sim": "",
     "leto_sim.levels": "WALKS level_named",
     "leto_sim.lincheck": "",
+    "leto_sim.lincheck.append": "find_anomaly",
     "leto_sim.hosts": "",
     "leto_sim.programs.world": "",
     "leto_sim.scenario_files": "read_scenario",
-    "leto_sim.strategies": "configs faults plans scenarios",
+    "leto_sim.strategies": "DURATION_US EVENTS_MAX FAULTS_MAX FAULT_KINDS LONGEST_US configs faults plans scenarios",
 }
 # Programs are handed these, and never make one. Of the second sort they know only the name.
 HANDED_OUT = {
@@ -76,9 +77,10 @@ def offered() -> Iterator[str]:
     for module_name, names in OFFERED.items():
         module = import_module(module_name)
         chosen = names.split() or module.__all__
-        if names == "*":
+        if "*" in chosen:
+            chosen.remove("*")
             defined = [name for name in vars(module) if not name.startswith("_")]
-            chosen = [name for name in defined if _home_of(getattr(module, name)) == module_name]
+            chosen += [name for name in defined if _home_of(getattr(module, name)) == module_name]
         for name in chosen:
             yield from _lines_of(f"{module_name}:{name}", getattr(module, name))
 
