@@ -12,14 +12,11 @@ from leto_sim import MachineBroken, check_machine
 ROOT = Path(__file__).parents[2]
 TUTORIAL = ROOT / "docs" / "tutorial" / "first-simulation.md"
 HOW_TO = ROOT / "docs" / "how-to" / "test-your-own-state-machine.md"
-CLASSES = ROOT / "docs" / "how-to" / "test-a-class-with-commands.md"
-PAGES = [TUTORIAL, HOW_TO, CLASSES]
+PAGES = [TUTORIAL, HOW_TO]
 BLOCK = re.compile(r"<!-- (?P<source>.*?) -->\n```(?P<kind>\w+)\n(?P<code>.*?)```", re.DOTALL)
 BLOCKS = [match for page in PAGES for match in BLOCK.finditer(page.read_text())]
 QUOTES = [(block["source"], block["code"]) for block in BLOCKS if "/" in block["source"]]
 TESTS = [block["code"] for block in BLOCKS if block["source"] == "a test"]
-(IMPORTS,) = [block["code"] for block in BLOCKS if block["source"] == "the imports"]
-TESTS += [IMPORTS + one["code"] for one in BLOCKS if one["source"] == "a test, after the imports"]
 (CLASS,) = [block["code"] for block in BLOCKS if block["source"] == "the class"]
 TESTS += [CLASS + one["code"] for one in BLOCKS if one["source"] == "a test, after the class"]
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -14,12 +15,12 @@ import pytest
 from leto.resp import encode_request
 from tests.support.real_nodes import free_ports
 
-from .test_replicated_pages import HOW_TO, blocks
+from .test_replicated_pages import HOW_TO, ROOT, blocks
 
 DJANGO_TEST = """
 import pytest
 from django.test import Client
-from orders import State, orders
+from django_orders import State, orders
 
 
 @pytest.fixture
@@ -41,6 +42,7 @@ def test_an_order_is_paid_with_its_price(client):
 @pytest.fixture
 def folder(tmp_path):
     (tmp_path / "test_orders.py").write_text(DJANGO_TEST)
+    shutil.copy(ROOT / "examples" / "django_orders.py", tmp_path)
     for name, code in blocks(HOW_TO / "serve-web-pages.md"):
         (tmp_path / name).write_text(code)
     return tmp_path

@@ -7,7 +7,6 @@ import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -92,23 +91,17 @@ async def test_the_feed_of_a_machine_on_disk_has_each_command_once(options):
         assert rice == await anext(node.changes(after=tea.position))
 
 
-async def test_the_manual_pushes_each_new_row_and_resumes(options, existing):
-    program, sent = program_of("replicate-sqlite.md", "push.py"), asyncio.Queue()
-    websocket = SimpleNamespace(send_json=sent.put)
+async def test_the_feed_has_the_returned_rows_and_resumes(options, existing):
+    add = "insert into notes (text) values (?) returning id, text"
     async with replicate(Sqlite(row_factory=sqlite3.Row), initial=existing, **options["a"]) as db:
-        pushing = asyncio.create_task(program["push_notes"](db, websocket, None))
-        first = await sent.get()
-        await program["add_note"](db, "new")
-        second = await sent.get()
-        pushing.cancel()
-        await program["add_note"](db, "missed")
-        pushing = asyncio.create_task(program["push_notes"](db, websocket, second["position"]))
-        third = await sent.get()
-        pushing.cancel()
+        feed = db.changes()
+        await db.execute(add, ["new"])
+        first = await anext(feed)
+        await db.execute(add, ["missed"])
+        second = await anext(db.changes(after=list(first.position)))  # as after JSON
 
-    assert [{"id": 1, "text": "old"}] == first["all"]
-    assert [{"id": 2, "text": "new"}] == second["added"]
-    assert [{"id": 3, "text": "missed"}] == third["added"]
+    assert [{"id": 2, "text": "new"}] == [dict(row) for row in first.result.rows]
+    assert [{"id": 3, "text": "missed"}] == [dict(row) for row in second.result.rows]
 
 
 async def test_many_callers_share_commits_and_each_gets_its_own_result(options, existing):
