@@ -110,6 +110,11 @@ class OverloadControl:
         busy_until = self._turn.now + append_timeout_us - self._reply_timeout_us // 2
         self._progress_at = max(self._progress_at, busy_until)
 
+    def on_other_shard_busy(self) -> None:
+        """Record that requests which this node has proxied may be waiting behind other work."""
+        if self.has_leader():
+            self._progress_at = max(self._progress_at, self._turn.now)
+
     def on_entry_paused(self, slow_request: Request | None) -> None:
         """Record that an entry needs another turn, in the middle of `slow_request` if given."""
         self.on_backlog()

@@ -258,8 +258,11 @@ class Proposer:
 
     def _propose_urgent_writes(self) -> None:
         """Propose only the writes that this node has put ahead of all others, such as evictions."""
-        term = self._raft_driver.status.current_term
-        self._propose(EntryDraft(term, self._batches.seal_urgent(term), [], 0), raises_level=False)
+        term, batches = self._raft_driver.status.current_term, self._batches
+        if batches.open_batch.preconditions:
+            batches.reject_unmet(self._preconditions.check_write)
+        if batches.has_urgent_write:
+            self._propose(EntryDraft(term, batches.seal_urgent(term), [], 0), raises_level=False)
 
     def _reject_on_busy_node(self) -> None:
         """Reject the queued writes that are too late now, or for which no space is left.

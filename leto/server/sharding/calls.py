@@ -10,6 +10,8 @@ Invariants:
     2. A write that may have been executed is never sent again. Its reply is `UNKNOWN`.
     3. A transaction runs only on the connection that watched its keys. If that connection is gone,
        or a rejected attempt has already used up the watches, EXEC replies null.
+
+With `overload-policy wait`, a client's call has no deadline while its shard reports a backlog.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,6 +40,8 @@ UNKNOWN_OUTCOME: Final = encode_reply(errors.UNKNOWN, RESP2)
 
 _RETRY_MIN_US: Final = 10_000
 _RETRY_MAX_US: Final = 80_000
+_WAIT_POLL_US: Final = 500_000
+_OVERLOADED: Final = encode_reply(errors.OVERLOADED, RESP2)
 _REDIRECT_PREFIXES: Final = (b"-MOVED ", b"-not leader ")
 _REJECTION_PREFIXES: Final = (*_REDIRECT_PREFIXES, b"-CLUSTERDOWN ", b"-LOADING ")
 _HALT_PREFIXES: Final = (b"-MOVED ", encode_reply(errors.SLOTS_CHANGED, RESP2))
@@ -208,8 +212,16 @@ class ShardCall:
             self._check_in_flight(self._in_flight)
 
     def _check_in_flight(self, in_flight: InFlight) -> None:
-        """Fail the connection, because the other node has not answered by the deadline."""
-        in_flight.connection.fail("no answer in time")
+        """Fail the connection, whose node has not answered by the deadline, or wait longer."""
+        if self._may_wait():
+            self._timer.set_in(_WAIT_POLL_US)
+        else:
+            in_flight.connection.fail("no answer in time")
+
+    def _may_wait(self) -> bool:
+        """Return whether the unanswered requests may wait for their shard beyond the deadline."""
+        slot = self._requests[len(self._replies)].slot
+        return self._pool.client is not None and self._routes.may_wait_for(slot)
 
     def _on_response(self, in_flight: InFlight, response: list[bytes] | ConnectionFailure) -> None:
         """Handle the other node's replies or a connection failure: keep final replies, retry the
@@ -271,7 +283,9 @@ class ShardCall:
 
     def _retry_or_fail(self, error: bytes) -> None:
         """Retry shortly, or answer all remaining requests with `error` if time has run out."""
-        if self._turn.now + self._retry_us < self._deadline:
+        # A write that a busy shard accepted at the last moment would end as UNKNOWN.
+        margin_us = self._routes.retry_timeout_us // 4 if error == _OVERLOADED else 0
+        if self._turn.now + self._retry_us + margin_us < self._deadline or self._may_wait():
             self._timer.set_in(self._retry_us)
             self._retry_us = min(2 * self._retry_us, _RETRY_MAX_US)
         else:

@@ -1,6 +1,6 @@
 """Gossip between shards, by which each node learns the other shards' slots, nodes and leaders.
-A *row* is one shard's entry in the shard map. `Turn` (the current iteration of the event loop)
-provides the clock.
+
+A *row* is one shard's entry in the shard map.
 
 Once per second, this node sends its shard map to one node of every other shard (`RAFT TELL`), and
 receives that node's report. Gossip also lets a shard discover that it has lost slots: `RAFT
@@ -28,6 +28,7 @@ from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.timers import Timer
 from leto.server.log.cluster_view import ClusterView
+from leto.server.log.overload import OverloadControl
 from leto.server.sharding.connection import ConnectionFailure, ShardConnection, parse_reply
 from leto.server.sharding.foreign_nodes import ForeignNodes
 from leto.server.sharding.gossip_report import GossipReport, parse_report
@@ -95,6 +96,7 @@ class RemoteShard:
         self.last_error = ""  # why the last request failed; empty if it succeeded
         self.needs_login = False  # the shard's last answer was that this node may not log in
         self.last_seen_at = host.turn.now  # the last response, or the start of gossip
+        self.busy_at: Micros | None = None  # the last report of a backlog
         # The node that last failed, and when.
         self.last_failure: tuple[ShardNode, Micros] | None = None
         self.foreign_nodes = ForeignNodes(host, identity)
@@ -229,6 +231,9 @@ class RemoteShard:
         self.needs_login = False
         if report.leader_id:
             self._leader_seen_at = now
+        if report.is_busy:
+            self.busy_at = now
+            self._gossip.overload.on_other_shard_busy()
         self.foreign_nodes.forget_except(
             [node for node in self.shard.nodes if node.node_id not in report.up_node_ids]
         )
@@ -300,7 +305,8 @@ class ShardGossip:
     belong to this node's shard.
     """
 
-    def __init__(self, host: Host, machine: KeyValueMachine) -> None:
+    def __init__(self, host: Host, machine: KeyValueMachine, overload: OverloadControl) -> None:
+        self.overload = overload
         self.shard_map: ShardMap | None = None
         self.remote_shards: dict[int, RemoteShard] = {}
         self.on_change: Callable[[], None] = lambda: None
@@ -404,4 +410,5 @@ class ShardGossip:
             digests=self._machine.shared_digests(),
             store_id=self._machine.stored_shard_map.store_id,
             pending_split_slot=self._machine.stored_shard_map.pending_split_slot or 0,
+            is_busy=self.overload.is_busy and self.overload.has_leader(),
         )

@@ -27,6 +27,7 @@ class GossipReport:
     # Releases below command level 7 do not send the following fields.
     store_id: int = 0  # 0 if the shard has none yet
     pending_split_slot: int = 0  # the first slot of a new shard that has not served yet, or 0
+    is_busy: bool = False  # it has a leader and a backlog; releases below level 8 do not send this
 
     @property
     def shard_id(self) -> int:
@@ -43,6 +44,7 @@ class GossipReport:
             self.key_count,
             _encode_hex_list(self.digests),
             _encode_hex_list([self.store_id, self.pending_split_slot]),
+            int(self.is_busy),
         )
 
 
@@ -77,6 +79,7 @@ def parse_report(reply: Reply) -> GossipReport | None:
                     digests=_decode_hex_list(digests),
                     store_id=store_id,
                     pending_split_slot=pending_split_slot,
+                    is_busy=len(newer_fields) > 1 and newer_fields[1] == 1,
                 )
             except ValueError:
                 return None

@@ -13,6 +13,9 @@ that the sender believes this shard to own. This node then helps the sender to r
 With `RAFT DEADLINE`, the sender limits how late its writes may enter the log; see
 `leto.server.sharding.remote_deadline`. With `RAFT UNDO`, it has this node put back the connection's
 last blocking pop, whose client has left.
+
+A proxy gives up before this node's own deadline, and must then reply `UNKNOWN`. So while a slow
+command holds this node up, the proxies get their writes back at once, and retry them.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,13 +29,19 @@ from leto.raft.types import Micros
 from leto.resp import OK, ErrorReply, Reply, Request, encode_reply, parse_integer
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
-from leto.server.host.turn import Turn
-from leto.server.log.pending import PendingReply
+from leto.server.host.host import Host
+from leto.server.host.timers import Timer
+from leto.server.log import errors
+from leto.server.log.log import ReplicatedLog
+from leto.server.log.pending import PendingReply, PendingWrite
 from leto.server.log.preconditions import Preconditions
+from leto.server.settings import OverloadPolicy
 from leto.server.sharding.log_requests import has_whole_cluster_command
 
 EXECUTED_MARK: Final = "LETO-EXECUTED "
 """The prefix of an error that a script has returned, on a connection from a proxy."""
+
+_STUCK_POLL_US: Final = 100_000
 
 
 @attrs.define
@@ -58,8 +67,10 @@ def is_script_result(machine: KeyValueMachine, request: Request) -> bool:
 class InboundProxyConnections:
     """The client connections that come from the proxies of other nodes."""
 
-    def __init__(self, turn: Turn, machine: KeyValueMachine) -> None:
-        self._turn = turn
+    def __init__(self, host: Host, log: ReplicatedLog, machine: KeyValueMachine) -> None:
+        self._turn = host.turn
+        self._log = log
+        self._stuck_timer = Timer(host.timers, self._return_writes_if_stuck)
         self._machine = machine
         self._senders: dict[ClientConnection, _RemoteProxy] = {}
 
@@ -89,7 +100,9 @@ class InboundProxyConnections:
         self, connection: ClientConnection, requests: Sequence[Request], level: int
     ) -> Preconditions:
         """Return the preconditions of writes that need `level`, and come from a proxy."""
-        sender = self._senders[connection]
+        sender, overload = self._senders[connection], self._log.overload
+        if overload.is_busy and overload.policy is OverloadPolicy.REJECT:
+            self._stuck_timer.set_if_earlier(self._turn.now)
         concerns_all_keys = any(map(has_whole_cluster_command, requests))
         return Preconditions(
             deadline=sender.deadline,
@@ -99,6 +112,21 @@ class InboundProxyConnections:
             users_fingerprint=None,
             may_grow=False,
         )
+
+    def _return_writes_if_stuck(self) -> None:
+        """Reject the proxies' unsent writes if this node is stuck, or else check again soon."""
+        batches, overload = self._log.batches, self._log.overload
+        if not (batches.open_batch.command_count and overload.is_busy):
+            return
+        if overload.is_stuck:
+            batches.reject_unsent_if(self._reject_if_proxied)
+        else:
+            self._stuck_timer.set_in(_STUCK_POLL_US)
+
+    def _reject_if_proxied(self, write: PendingWrite) -> ErrorReply | None:
+        sender = write.connection
+        is_proxied = isinstance(sender, ClientConnection) and self.is_from_proxy(sender)
+        return errors.OVERLOADED if is_proxied else None
 
     def is_from_proxy(self, connection: ClientConnection) -> bool:
         """Return whether a connection has been registered as that of another node's proxy."""

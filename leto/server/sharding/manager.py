@@ -92,7 +92,7 @@ class ShardManager:
         self._host = host
         self._log = log
         self._machine = machine
-        self.gossip = ShardGossip(host, machine)
+        self.gossip = ShardGossip(host, machine, log.overload)
         self.fence = Fence(host, self.gossip)
         self._replaced_shard_notifier = ReplacedShardNotifier(host, log, machine, self.gossip)
         self.redirector = Redirector(host.turn, self.gossip, self.fence)

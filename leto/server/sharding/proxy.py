@@ -203,7 +203,7 @@ class ShardProxy:
         self.routes = Routes(host, log.admission, gossip)
         # For the node's own writes, which may be applied at any time.
         self.own_pool = ConnectionPool(self.routes, None, has_deadlines=False)
-        self.inbound = InboundProxyConnections(host.turn, machine)
+        self.inbound = InboundProxyConnections(host, log, machine)
         self._host = host
         self._log = log
         self._machine = machine

@@ -17,6 +17,7 @@ from leto.raft.types import Micros
 from leto.resp import RESP2, Protocol, Reply, Request
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
+from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
 from leto.server.sharding.connection import CLIENT_ID, RAFT_PROXY, ShardConnection
 from leto.server.sharding.gossip import ShardGossip
@@ -72,6 +73,20 @@ class Routes:
         is_overdue = self.host.turn.now - remote.last_seen_at > self.retry_timeout_us
         return remote.last_error if is_overdue else ""
 
+    def may_wait_for(self, slot: int) -> bool:
+        """Return whether requests have no deadline now, because the shard of a slot is busy.
+
+        That shard applies the overload policy too, and replies once it makes no more progress.
+        """
+        route = self.find(slot)
+        if route is None or not self.gossip.overload.extends_deadlines:
+            return False
+        remote = self.gossip.remote_shards.get(route.shard.shard_id)
+        return remote is None or (
+            remote.busy_at is not None
+            and self.host.turn.now - remote.busy_at < self.retry_timeout_us
+        )
+
     def has_failed_since(self, route: Route, since: Micros) -> bool:
         """Return whether gossip with the route's node has failed after the given time."""
         remote = self.gossip.remote_shards.get(route.shard.shard_id)
@@ -86,7 +101,7 @@ class Routes:
         Only addresses in the shard map are ever dialled, whatever the reply names.
         """
         remote = self.gossip.remote_shards.get(route.shard.shard_id)
-        if remote is None:
+        if remote is None or rejection == errors.OVERLOADED:  # no other node would do better
             return
         for node in remote.shard.nodes:
             if rejection == moved_error(slot, node.address):

@@ -51,6 +51,18 @@ class Slow:
 
         machine.handle = handle_slowly
 
+    def add_shard(self):
+        """Split off a shard with one idle node and no keys, and return the index of that node."""
+        settings = self.nodes[0].settings
+        machine = self.world.machine(4, join=1, writes=settings.writes, limits=settings.limits)
+        machine.start()
+        self.world.run(600)
+        assert OK == self.admin.execute(f"RAFT ROLE {machine.name} LEARNER")
+        assert OK == self.admin.execute(f"RAFT SPLIT 16383 {machine.name}")
+        self.world.run(600)
+        self.nodes.append(machine)
+        return len(self.nodes) - 1
+
     def clients(self, count, node=0):
         return [self.world.client(self.nodes[node]) for _ in range(count)]
 
@@ -175,6 +187,44 @@ def test_with_the_policy_wait_a_script_that_is_too_slow_is_not_run_again(world, 
 
     assert [errors.SCRIPT_TOO_SLOW] == client.received()
     assert 100 == slow.admin.execute("LLEN jobs")
+
+
+@pytest.mark.parametrize("seconds,reply,left", [(2, b"job", 99), (6, errors.OVERLOADED, 100)])
+def test_a_pop_behind_a_slow_transaction_of_another_shard_loses_no_job(world, seconds, reply, left):
+    slow = Slow(world, 1)
+    (worker,) = slow.clients(1, slow.add_shard())
+    slow.start_transaction(seconds * SECOND)
+
+    slow.send(worker, POP)
+    slow.run(4 * SECOND)
+
+    assert [reply] == worker.received()
+    world.run(10_000)
+    assert left == slow.admin.execute("LLEN jobs")
+
+
+def test_with_the_policy_wait_requests_for_a_busy_shard_get_their_real_replies(world):
+    slow = Slow(world, 1, OverloadPolicy.WAIT)
+    client, *others = slow.clients(4, slow.add_shard())
+    slow.send(client, (b"MULTI",), *[SCAN_LIST] * 200, (b"EXEC",))
+    slow.run(SECOND // 5)
+
+    requests = [POP, (b"BLPOP", b"jobs", b"1"), (b"LLEN", b"backlog")]
+    for other, request in zip(others, requests, strict=True):
+        slow.send(other, request)
+    slow.run(12 * SECOND)
+
+    assert [[b"job"], [(b"jobs", b"job")], [LIST_LENGTH]] == [each.received() for each in others]
+    assert ((0,) * 200, 98) == (client.received()[-1], slow.admin.execute("LLEN jobs"))
+
+
+def test_with_the_policy_wait_a_request_for_a_frozen_shard_still_times_out(world):
+    slow = Slow(world, 1, OverloadPolicy.WAIT)
+    (client,) = slow.clients(1, slow.add_shard())
+    client.execute("SET a b")
+    slow.nodes[0].is_frozen = True
+
+    assert errors.UNKNOWN == client.execute("SET a b", within_ms=4_100)
 
 
 def test_the_policy_is_a_lasting_setting_of_the_cluster(world):
