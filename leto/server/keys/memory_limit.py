@@ -33,6 +33,7 @@ _CLIENTS_SHARE_MAX: Final = 0.92
 _CLIENTS_SHARE_MIN: Final = 0.04  # the budget of the clients, however little memory is free
 # Growth of the process that the data does not explain shrinks the automatic limit, to zero here.
 _EXHAUSTED_SHARE: Final = 0.96
+_FRAGMENTED_SHARE: Final = 0.5  # of the automatic limit; if less remains, the operator is warned
 _SNAPSHOT_SHARE: Final = 0.7  # above this share, take snapshots to free the log's memory
 _SNAPSHOT_INTERVAL_US: Final = 10_000_000
 
@@ -65,6 +66,7 @@ class MemoryLimit:
         self._turn = turn
         self._status = status
         self._is_full = False  # "memory full" has been logged, and no recovery since
+        self._is_fragmented = False  # that has been logged, and the limit has not recovered since
         self._snapshot_requested_at: Micros = -_SNAPSHOT_INTERVAL_US
         self._used_share = 0.0
         self._resident_share = 0.0
@@ -194,6 +196,7 @@ class MemoryLimit:
             self._used_share = used_bytes / process_max_bytes
             self._resident_share = resident_bytes / process_max_bytes
             self.lowered_limit_bytes = max(1, limit_bytes) if remaining_share < 1 else 0
+            self._warn_if_fragmented(remaining_share, resident_bytes)
             if self._turn.now < self._peer_limit_expires_at:
                 limit_bytes = min(limit_bytes, self._peer_limit_bytes)
             status.runtime_config.memory_max_bytes = max(1, limit_bytes)
@@ -222,6 +225,19 @@ class MemoryLimit:
             if resident_bytes < end_bytes
             else 0.0
         )
+
+    def _warn_if_fragmented(self, remaining_share: float, resident_bytes: int) -> None:
+        """Log once that fragmentation has taken most of the limit, which eviction would hide."""
+        if remaining_share < _FRAGMENTED_SHARE and not self._is_fragmented:
+            self._is_fragmented = True
+            self._turn.log_warning(
+                "memory is fragmented: the automatic maxmemory is lowered",
+                resident_bytes=resident_bytes,
+                maxmemory=self.lowered_limit_bytes,
+                remedy="restart the nodes one by one",
+            )
+        elif remaining_share >= 1:
+            self._is_fragmented = False
 
     def _log_transitions(self) -> None:
         """Log when the data reaches `maxmemory`, and when it has fallen below the limit again."""

@@ -77,6 +77,7 @@ def test_the_limit_shrinks_to_zero_while_the_process_grows_and_its_data_does_not
 
     assert limits[0] == limits[1] > limits[2] > limits[3] > limits[4] > 1_000 > limits[5]
     assert client.execute("SET a b").message.startswith("OOM")
+    assert 1 == len(machine.messages("memory is fragmented: the automatic maxmemory is lowered"))
     measure(machine, 200 * MIB)
     assert OK == client.execute("SET a b")
 
