@@ -12,7 +12,7 @@ class TookTooLong(AssertionError):
 
 
 class Deadlock(TookTooLong):
-    """Threads wait for each other's locks in a cycle, so none of them can ever continue."""
+    """Threads wait for each other in a cycle, so none of them can ever continue."""
 
 
 class Stuck(AssertionError):

@@ -1,16 +1,40 @@
-"""The explanation of a hang: where each thread and each asyncio task waits."""
+"""The detection of deadlocks, and the explanation of a hang: where each thread and task waits."""
 
 import asyncio
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from traceback import walk_stack
 from types import FrameType
 from typing import Final
 
+from leto_sim.hosts.current import outside
+from leto_sim.hosts.errors import Deadlock
 from leto_sim.hosts.frames import describe_line, is_internal, package_of
 from leto_sim.hosts.threads import SimulatedThread
 
 _FRAMES_MAX: Final = 3
+
+
+@contextmanager
+def waiting_for(
+    thread: SimulatedThread, find_blocker: Callable[[], SimulatedThread | None]
+) -> Generator[None]:
+    """Wrap a wait that only one other thread can end; fail the run if that completes a cycle."""
+    thread.find_blocker = find_blocker
+    cycle, blocker = [thread], find_blocker()
+    while blocker is not None and blocker not in cycle:
+        cycle.append(blocker)
+        blocker = None if blocker.find_blocker is None else blocker.find_blocker()
+    if blocker is thread and not any(member.process.has_ended for member in cycle):
+        with outside():
+            lines = [*describe_threads(sorted(cycle, key=lambda member: member.number))]
+        headline = "each of these threads waits for one of them to release a lock, or to end"
+        thread.process.dispatcher.fail(Deadlock("\n".join([headline, *lines])))
+    try:
+        yield
+    finally:
+        thread.find_blocker = None
 
 
 def describe_threads(threads: Iterable[SimulatedThread]) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Locks that wait in simulated time, and the detection of deadlocks.
+"""Locks that wait in simulated time.
 
 Python's conditions, events, queues and executors are all built on `Lock`, and need nothing of their
 own. A lock of an installed package may be shared by several processes. If its holder is killed, it
@@ -13,8 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.dispatcher import acquire_real_lock
-from leto_sim.hosts.errors import Deadlock
-from leto_sim.hosts.hangs import describe_threads
+from leto_sim.hosts.hangs import waiting_for
 from leto_sim.hosts.threads import SimulatedThread, WaitQueue, current_thread, wake_all
 
 _OUTSIDE_HOLDER_WAIT_S: Final = 0.05
@@ -52,19 +51,14 @@ class Lock:
             return True
         if thread is None or not blocking:
             return acquire_real_lock(self._real, blocking, timeout)
-        if timeout < 0:
-            thread.awaited_lock = self
-            self._check_for_deadlock(thread)
         is_shared = self._holder is not None and self._holder.process is not thread.process
-        try:
+        with waiting_for(thread, lambda: self._owner if timeout < 0 else None):
             return thread.wait(
                 lambda: self._try_acquire(thread),
                 [self._waiters],
                 None if timeout < 0 else timeout,
                 probe=(lambda: self._is_abandoned(thread)) if is_shared else None,
             )
-        finally:
-            thread.awaited_lock = None
 
     def release(self) -> None:
         self._real.release()
@@ -101,21 +95,6 @@ class Lock:
     def _owner(self) -> SimulatedThread | None:
         """The holder, if no other thread can release the lock."""
         return self._holder if self.is_reentrant or self._is_in_with_block else None
-
-    def _check_for_deadlock(self, thread: SimulatedThread) -> None:
-        """Fail the run if the chain of owners and their awaited locks leads back to `thread`."""
-        cycle, owner = [thread], self._owner
-        while owner is not None and owner not in cycle:
-            cycle.append(owner)
-            lock = owner.awaited_lock
-            owner = lock._owner if isinstance(lock, Lock) else None  # noqa: SLF001
-        if owner is thread and not any(member.process.has_ended for member in cycle):
-            with outside():
-                lines = describe_threads(sorted(cycle, key=lambda member: member.number))
-                text = "\n".join(
-                    ["each of these threads waits for a lock that one of them holds", *lines]
-                )
-            thread.process.dispatcher.fail(Deadlock(text))
 
 
 class RLock(_PythonRLock):

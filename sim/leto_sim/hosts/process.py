@@ -7,11 +7,12 @@ import os
 import threading
 from _thread import get_ident
 from collections.abc import Callable
-from contextvars import copy_context
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context, copy_context
 from pathlib import Path
 from traceback import clear_frames
 from typing import TYPE_CHECKING, Final, TypeAlias
-from weakref import WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import attrs
 
@@ -56,6 +57,8 @@ class Kernel:
         scratch: A directory for temporary files, which is deleted after the run.
         test_directory: The test's working directory.
         pipes: The inode numbers of the real pipes that processes have created.
+        context: The context variables with which each process starts: those from before the run.
+        unsimulated: The libraries with I/O in C that programs have used.
     """
 
     seed: int
@@ -71,6 +74,8 @@ class Kernel:
     test_directory: Path = attrs.Factory(Path.cwd)
     pipes: set[int] = attrs.Factory(set)
     real_locks: RealLocks = attrs.Factory(RealLocks)
+    context: Context = attrs.Factory(copy_context)
+    unsimulated: set[str] = attrs.Factory(set)
 
 
 class Process(BaseProcess):
@@ -89,6 +94,7 @@ class Process(BaseProcess):
     Attributes:
         tasks: Its asyncio tasks, by their IDs.
         unread_errors: The exception of each executor job whose outcome it has not asked for.
+        executors: The pool that does its jobs for each `ThreadPoolExecutor`; None for its own.
         open_files: The inode number of each real descriptor to close after the run.
     """
 
@@ -124,6 +130,7 @@ class Process(BaseProcess):
         self.loops: list[asyncio.BaseEventLoop] = []
         self.tasks = WeakValueDictionary[int, asyncio.Task[object]]()
         self.unread_errors: dict[int, BaseException] = {}
+        self.executors = WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor | None]()
         self.exit_handlers: list[partial[object]] = []  # from `atexit.register`
         self.open_files: dict[int, int] = {}
         self.is_killed = False
@@ -136,8 +143,9 @@ class Process(BaseProcess):
 
     def start(self, main: Callable[[], object]) -> None:
         """Run `main` in the main thread. If it returns a coroutine, run that with asyncio."""
+        context = self.kernel.context.copy()  # not the caller's, which may be any other process
         real_thread = threading.Thread(
-            target=copy_context().run, args=(self._run_main, main), name="MainThread", daemon=False
+            target=context.run, args=(self._run_main, main), name="MainThread", daemon=False
         )
         SimulatedThread(self, real_thread)
 
@@ -183,6 +191,9 @@ class Process(BaseProcess):
         The result and error are converted from the program's copies of the user's classes to the
         test's.
         """
+        if self.modules is not None and not self.has_ended:
+            for cause in causes_of(error):  # so that finalizers run while the process still exists
+                clear_frames(cause.__traceback__)
         if self.has_ended:
             return
         with outside():
@@ -192,7 +203,7 @@ class Process(BaseProcess):
             self.dispatcher.activate_process(None)
             if self.modules is not None:
                 result = copy_for_current_modules(result)
-                error = error and _convert_error_for_test(error)
+                error = error and rebind_error_class(error)
             self._on_exit(result, error)
             self.dispatcher.run_probes()
 
@@ -287,13 +298,3 @@ def current_process() -> Process | None:
         thread.process if thread is not None and CURRENT.ident == get_ident() else None
     )
     return process
-
-
-def _convert_error_for_test(error: BaseException) -> BaseException:
-    """Prepare a program's error for the test, which has its own copy of the user's modules.
-
-    Switch the error to the test's version of its class, and free the locals in its tracebacks.
-    """
-    for cause in causes_of(error):
-        clear_frames(cause.__traceback__)
-    return rebind_error_class(error)

@@ -11,7 +11,6 @@ from leto_sim.hosts.host import Host
 from leto_sim.hosts.journal import Entry, Journal
 from leto_sim.hosts.process import Kernel
 from leto_sim.hosts.raft import RaftChecks
-from leto_sim.hosts.stalls import Stalls
 from leto_sim.hosts.storm import Storms
 from leto_sim.reports.text import pluralize
 
@@ -40,9 +39,10 @@ def describe_events(entries: Sequence[Entry], failed_at_us: Micros) -> Iterator[
         yield format_row(entry.time_us, entry.source, width, entry.text)
 
 
-def describe_causes(entries: Sequence[Entry], stalls: Stalls) -> Iterator[str]:
+def describe_causes(entries: Sequence[Entry], kernel: Kernel) -> Iterator[str]:
     """Yield the lines before which threads have stalled, and the damage of recent power losses."""
-    lines = list(stalls.source_lines.values())
+    yield from (f"caution     {_describe_c_io(name)}" for name in sorted(kernel.unsimulated))
+    lines = list(kernel.stalls.source_lines.values())
     if len(lines) > _CAUSES_MAX:
         yield f"stalled     ({len(lines) - _CAUSES_MAX} other lines)"
     yield from (f"stalled     before {line}" for line in lines[-_CAUSES_MAX:])
@@ -63,6 +63,7 @@ class Totals:
         crash_points: The number of crashes before each call.
         stalls: The number of stalls before each line.
         shared_packages: The warning about each package with shared state.
+        unsimulated: The libraries with I/O in C that programs have used.
     """
 
     runs: int = 0
@@ -78,6 +79,7 @@ class Totals:
     logged_assertions: list[str] = attrs.Factory(list)
     private_packages: frozenset[str] = frozenset()
     shared_packages: dict[str, str] = attrs.Factory(dict)
+    unsimulated: frozenset[str] = frozenset()
     raft_nodes: int = 0
     raft_starts: int = 0
     raft_events: int = 0
@@ -109,6 +111,7 @@ class Totals:
                 )
                 for package, variable in kernel.packages.changed.items()
             },
+            unsimulated=frozenset(kernel.unsimulated),
             raft_nodes=len(raft.nodes),
             raft_starts=raft.start_count,
             raft_events=raft.event_count,
@@ -141,6 +144,7 @@ class Totals:
                 f" caught them; the first time, {self.logged_assertions[0]}"
             )
         yield from self.shared_packages.values()
+        yield from map(_describe_c_io, sorted(self.unsimulated))
 
     def __str__(self) -> str:
         call_sites = f", at {pluralize(len(self.crash_points), 'call site')}" * bool(
@@ -175,6 +179,13 @@ def _describe_sharing(package: str, variable: str, group: set[str]) -> str:
         f"all processes share the state of the installed package {package}, so it survives a kill"
         f" ({variable} has changed): pass private_packages={sorted(group)} to give each process its"
         f" own copy, or shared_packages={[package]} to accept that"
+    )
+
+
+def _describe_c_io(library: str) -> str:
+    return (
+        f"{library} does its I/O in C, so its syncs and crash points are not simulated;"
+        " use dbm.dumb or sqlite3"
     )
 
 

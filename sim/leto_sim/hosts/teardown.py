@@ -63,6 +63,8 @@ def _unwind(process: Process) -> None:
     _unwind_threads(process.threads)
     with _run_as(process):
         for loop in process.loops:
+            if not leaks_tasks:  # a task that was running may have suspended itself again
+                _close_tasks(loop, leak=False)
             _close_loop(loop)
     if leaks_tasks and process.modules is not None:
         process.modules.clear_modules()
@@ -115,6 +117,7 @@ def _collect_garbage(kernel: Kernel) -> None:
         for process in kernel.processes:
             process.sockets.forget_all()
             process.loops.clear()
+            process.executors.clear()
             process.unread_errors.clear()
             process.signals.handlers.clear()
             process.exit_handlers.clear()

@@ -114,7 +114,7 @@ class SimulatedThread:
         last_ran_at: When it was last resumed.
         slice_count: The number of time slices that it has begun.
         import_depth: The number of nested imports that it is executing.
-        awaited_lock: The lock for which it waits without a timeout, if any.
+        find_blocker: Returns the only thread that can end its current wait, if there is one.
     """
 
     def __init__(self, process: BaseProcess, real_thread: threading.Thread) -> None:
@@ -125,7 +125,7 @@ class SimulatedThread:
         self._scheduler, self._dispatcher = process.scheduler, process.dispatcher
         self.last_ran_at: Micros = self._scheduler.now
         self.slice_count = self.import_depth = 0
-        self.awaited_lock: object = None
+        self.find_blocker: Callable[[], SimulatedThread | None] | None = None
         self._current_wait_id = 0  # lets a wake-up for an earlier wait be ignored
         self._is_wakeup_scheduled = False
         self._kill_attempts = self._clock_reads = 0

@@ -257,14 +257,14 @@ class HostWorld:
         """Yield the lines about a failed run: its last events, their causes, and Raft's checks."""
         yield from self._describe_events()
         yield ""
-        yield from describe_causes(self.journal.entries, self.kernel.stalls)
+        yield from describe_causes(self.journal.entries, self.kernel)
         if self.raft.nodes:
             yield f"checked     {self.totals().describe_raft()}"
 
     def draw(self, error: BaseException, headline: str, command: str) -> str:  # noqa: ARG002
         """Return the HTML page of a recorded run that has failed with `error`."""
         assert isinstance(self.journal, RecordingJournal), "only a recorded run can be shown"
-        causes = list(describe_causes(self.journal.entries, self.kernel.stalls))
+        causes = list(describe_causes(self.journal.entries, self.kernel))
         return self.journal.render(self.seed, error, causes, command)
 
     # --- Parts that a world with servers replaces ---

@@ -94,6 +94,16 @@ def test_a_deadlock_is_found_and_names_its_threads():
     assert 2 == str(caught.value).count("in transfer: with other.lock:")
 
 
+def test_joining_a_thread_that_needs_a_held_lock_is_a_deadlock():
+    def main():
+        account = Account()
+        with account.lock:
+            together(account.withdraw_with_lock)
+
+    with pytest.raises(Deadlock, match=r"(?s)in together: thread.join.*in withdraw_with_lock"):
+        HostWorld(1).run(on_a_host(main))
+
+
 def test_a_hang_says_where_each_thread_and_task_waits():
     async def forgotten():
         await asyncio.Event().wait()

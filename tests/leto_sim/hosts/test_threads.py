@@ -1,9 +1,11 @@
 """Threads, locks, signals and the end of a process on a simulated host."""
 
 import atexit
+import contextvars
 import os
 import queue
 import signal
+import socket
 import sys
 import threading
 import time
@@ -50,6 +52,58 @@ def test_timeouts_of_locks_events_and_joins_take_simulated_time():
         return outcomes, sleeper.is_alive(), round(time.monotonic() - began)
 
     assert ([False, False, None, True], False, 50) == result_of(main)
+
+
+def test_a_queue_from_before_the_run_waits_in_simulated_time():
+    items = queue.SimpleQueue()
+
+    def test(_):
+        threading.Timer(60, items.put, ["late"]).start()
+        with pytest.raises(queue.Empty):
+            items.get(timeout=30)
+        return items.get()
+
+    assert "late" == HostWorld(1).run(test)
+
+
+def test_each_process_has_its_own_workers_for_an_executor_from_before_the_run():
+    pool = ThreadPoolExecutor(1)
+
+    def main():
+        with pool:
+            return pool.submit(os.getpid).result() == os.getpid()
+
+    def test(w):
+        return [host.run(main) for host in w.hosts]
+
+    assert [[True, True]] * 2 == [HostWorld(2, seed=seed).run(test) for seed in range(2)]
+
+
+def test_a_process_inherits_no_context_variable_from_the_one_that_starts_it():
+    variable = contextvars.ContextVar("variable", default="new")
+
+    def test(w):
+        variable.set("inherited")
+        return w.hosts[0].run(lambda: variable.get())  # noqa: PLW0108
+
+    assert "new" == HostWorld(1).run(test)
+
+
+def test_the_finalizers_of_a_program_that_crashes_run_on_its_host():
+    class Saver:
+        def __del__(self):
+            os.mkdir(f"saved-by-{os.getpid()}")  # noqa: PTH102
+
+    def main():
+        _saver = Saver()
+        raise RuntimeError
+
+    def test(w):
+        w.hosts[0].start(main, restarts=True)
+        time.sleep(0.5)
+        return [path.name[:5] for path in w.hosts[0].directory.iterdir()]
+
+    assert ["saved"] == HostWorld(1).run(test)
 
 
 def test_a_process_lives_until_its_last_thread_that_is_no_daemon_ends():
@@ -170,11 +224,12 @@ def test_a_test_that_never_ends_reaches_the_time_limit():
 def test_a_thread_that_blocks_in_c_is_named(monkeypatch):
     monkeypatch.setattr(dispatcher, "BLOCKED_LIMIT_S", 1)
     monkeypatch.setattr(dispatcher, "BUSY_LIMIT_S", 5)  # in case other threads use the processor
-    made_before_the_run = queue.SimpleQueue()
+    reader, writer = made_before_the_run = socket.socketpair()
 
     def test(_):
-        made_before_the_run.get()
+        made_before_the_run[0].recv(1)
 
-    with pytest.raises(Stuck, match=r"made_before_the_run\.get"):
+    with pytest.raises(Stuck, match=r"made_before_the_run\[0\]\.recv"):
         HostWorld(1).run(test)
-    made_before_the_run.put(None)
+    writer.close()
+    reader.close()

@@ -13,7 +13,7 @@ import time
 
 import pytest
 
-from leto_sim.hosts import HostWorld, OutsideTheWorld
+from leto_sim.hosts import HostWorld, OutsideTheWorld, SimulationWarning
 from leto_sim.programs import world
 
 
@@ -101,3 +101,16 @@ def test_the_decorator_rejects_wrong_arguments(arguments):
 def test_a_storm_rejects_an_unknown_fault():
     with pytest.raises(ValueError, match="unknown fault 'fire'; the faults are kill, "):
         HostWorld(1).run(lambda w: w.storm(1, faults=["fire"]))
+
+
+def test_a_dbm_library_in_c_is_named_whether_the_test_passes_or_fails():
+    ndbm = pytest.importorskip("dbm.ndbm")
+
+    def test(w, *, passes=True):
+        w.hosts[0].run(lambda: ndbm.open("db", "c").close())
+        assert passes
+
+    with pytest.warns(SimulationWarning, match="ndbm does its I/O in C"):
+        HostWorld(1).run(test)
+    with pytest.raises(AssertionError, match="ndbm does its I/O in C"):
+        world.test(hosts=1)(lambda w: test(w, passes=False))()

@@ -1,20 +1,32 @@
-"""Fakes for threads, locks and queues, and a deterministic order for sets of threads and tasks."""
+"""Fakes for threads, locks, queues and executors, and for the order of threads and tasks in sets."""
 
 import _thread
 import asyncio
 import queue
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from copy import copy
 from itertools import count
 from typing import Any, Final
 
+from leto_sim.hosts.current import CURRENT
 from leto_sim.hosts.fakes.fake import Fake, FakeClass, Function, fake_method
 from leto_sim.hosts.frames import program_frame, system_caller
+from leto_sim.hosts.hangs import waiting_for
 from leto_sim.hosts.locks import Lock, RLock
 from leto_sim.hosts.process import Process
 from leto_sim.hosts.threads import SimulatedThread, current_thread
 
 _HASH: Final = "_leto_hash"  # the attribute that holds the hash of a program's thread
 _REAL_LOCK_TYPES: Final = (_thread.LockType, _thread.RLock)
+_EXECUTOR_STATE: Final = (
+    "_broken",
+    "_idle_semaphore",
+    "_shutdown",
+    "_shutdown_lock",
+    "_threads",
+    "_work_queue",
+)
 
 
 def _init_thread(
@@ -57,7 +69,8 @@ def _join_thread(
     if target is None or caller is None or caller is target:
         real_join(thread, timeout)
     else:
-        caller.wait(lambda: target.is_done, [target.joiners], timeout)
+        with waiting_for(caller, lambda: target if timeout is None else None):
+            caller.wait(lambda: target.is_done, [target.joiners], timeout)
 
 
 def _live_threads(process: Process) -> list[threading.Thread]:
@@ -108,6 +121,46 @@ def _wait_on_condition(
     return real(condition, *arguments, **options)
 
 
+def _get_from_real_queue(
+    _process: Process,
+    real: Function,
+    items: "queue.SimpleQueue[object]",
+    block: bool = True,  # noqa: FBT001, FBT002 - the signature is Python's
+    timeout: float | None = None,
+) -> Any:
+    """Implement `get` for a `SimpleQueue` that was created before the run."""
+    if block and (timeout is None or timeout >= 0):
+        CURRENT.thread.wait(items.qsize, timeout_s=timeout, probe=items.qsize)
+        return real(items, block=False)
+    return real(items, block, timeout)
+
+
+def _init_executor(
+    process: Process, real: Function, executor: ThreadPoolExecutor, *arguments: Any, **options: Any
+) -> None:
+    real(executor, *arguments, **options)
+    process.executors[executor] = None
+
+
+def _use_executor(
+    process: Process,
+    real: Function,
+    executor: ThreadPoolExecutor,
+    /,
+    *arguments: Any,
+    **options: Any,
+) -> Any:
+    """Implement `submit` and `shutdown`. Each process has its own workers for a shared executor.
+
+    Otherwise the executor of a shared package would give jobs to the threads of a dead process.
+    """
+    if executor not in process.executors:
+        own, new = copy(executor), ThreadPoolExecutor()
+        vars(own).update({name: vars(new)[name] for name in _EXECUTOR_STATE})
+        process.executors[executor] = own
+    return real(process.executors[executor] or executor, *arguments, **options)
+
+
 _CONDITION_ACQUIRE: Final = property(  # an old condition has stored its real lock's bound method
     lambda condition: vars(condition)["_lock"].acquire,
     lambda condition, method: vars(condition).update(acquire=method),
@@ -131,6 +184,10 @@ METHODS: Final = [
     ),
     (threading.Condition, "acquire", _CONDITION_ACQUIRE),
     fake_method(threading.Condition, "wait", _wait_on_condition),
+    fake_method(queue.SimpleQueue, "get", _get_from_real_queue),
+    fake_method(ThreadPoolExecutor, "__init__", _init_executor),
+    fake_method(ThreadPoolExecutor, "shutdown", _use_executor),
+    fake_method(ThreadPoolExecutor, "submit", _use_executor),
     fake_method(threading.Thread, "__init__", _init_thread),
     (threading.Thread, "__hash__", _hash_thread),
     fake_method(threading.Thread, "start", _start_thread),

@@ -5,13 +5,15 @@ import mmap
 import signal
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
+from importlib import import_module
 from importlib.abc import MetaPathFinder
 from types import BuiltinMethodType
-from typing import Final
+from typing import Any, Final
 
 from leto_sim.hosts.errors import OutsideTheWorld
-from leto_sim.hosts.fakes.fake import Fake, Function, fake_method, fakes_of, rejecting
+from leto_sim.hosts.fakes.fake import Fake, Function, fake_method, fakes_of, rejecting, wrappers_of
 from leto_sim.hosts.isolation.marshalling import (
     is_extension,
     is_stdlib_module,
@@ -34,7 +36,6 @@ _PACKAGES: Final = {
     "apsw": "use sqlite3",
     "confluent_kafka": "use aiokafka or kafka-python",
     "curl_cffi": "use requests or httpx",
-    "duckdb": "use sqlite3",
     "gevent": "use threads or asyncio",
     "grpc": "use grpclib, which is written in Python",
     "lmdb": "use sqlite3 or plain files",
@@ -56,6 +57,21 @@ def _flush_map(process: Process, real_flush: Function, *arguments: object) -> ob
     if process.disk is not None:
         process.reject("mmap.flush; call os.fsync on the mapped file")
     return real_flush(*arguments)
+
+
+def _open_dbm(
+    library: str, process: Process, real: Function, *arguments: Any, **options: Any
+) -> Any:
+    """Implement `open` of a dbm library. It works, so the report only names it."""
+    process.kernel.unsimulated.add(library)
+    return real(*arguments, **options)
+
+
+def _dbm_fakes() -> Iterator[Fake]:
+    for module, library in (("_dbm", "dbm.ndbm"), ("_gdbm", "dbm.gnu")):
+        with suppress(ImportError):
+            functions: dict[str, Function] = {"open": partial(_open_dbm, library)}
+            yield from wrappers_of(import_module(module), functions, needs_disk=True)
 
 
 def extension_fakes() -> Iterator[Fake]:
@@ -101,6 +117,7 @@ def block_unsupported_packages() -> Generator[None]:
 
 
 FAKES: Final = [
+    *_dbm_fakes(),
     Fake(_thread.start_new_thread, rejecting(_RAW_THREAD)),  # no audit event before Python 3.12
     # `multiprocessing` calls this directly, and it has no audit event.
     *fakes_of(sys.modules.get("_posixsubprocess"), {"fork_exec": rejecting(_SUBPROCESS)}),

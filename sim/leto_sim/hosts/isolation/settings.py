@@ -45,14 +45,13 @@ class Settings:
                 del os.environ[name]
             os.environ.update(wanted_environment)
         sys.path[:], sys.argv[:] = self.path, self.arguments
-        logging.root.manager.disable = self.disabled
-        if current.loggers != self.loggers:
+        if current.loggers != self.loggers or current.disabled != self.disabled:
             for logger in {**current.loggers, **self.loggers}:
-                level, logger.propagate, logger.disabled, handlers, filters = self.loggers.get(
-                    logger, _NEW_LOGGER
+                logger.level, logger.propagate, logger.disabled, handlers, filters = (
+                    self.loggers.get(logger, _NEW_LOGGER)
                 )
                 logger.handlers[:], logger.filters[:] = handlers, filters
-                logger.setLevel(level)
+            logging.disable(self.disabled)  # it also clears the cached levels of all loggers
 
 
 _NEW_LOGGER: Final = (logging.NOTSET, True, False, (), ())
