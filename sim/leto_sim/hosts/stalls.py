@@ -111,6 +111,7 @@ class Stalls:
         self._seed, self._plan, self._record = seed, plan, record
         self._is_requested = is_requested
         self._excluded = _NEVER_STALLING if is_requested else _NEVER_STALLING | {_ADAPTERS}
+        self._excluded_modules: set[str | None] = set()  # those of these packages that have run
         self._lengths = _LONG if is_requested else _SHORT
         rng = stream(seed, "stalls")
         self._line_share = rng.choice(_LINE_SHARES) * (plan.sites != frozenset())
@@ -189,22 +190,28 @@ class Stalls:
     # --- Observing lines with `sys.settrace`, on Python 3.11 ---
 
     def _on_call(self, frame: FrameType, _event: str, _argument: object) -> Any:  # noqa: ANN401
+        # `id` and `f_code` are slow, because each raises an audit event.
+        if frame.f_globals.get("__name__") in self._excluded_modules:
+            return None
         sites = self._sites.get(id(frame.f_code))
-        return self._on_line if (self._select_sites(frame) if sites is None else sites) else None
+        if not (sites := self._select_sites(frame) if sites is None else sites):
+            return None
 
-    def _on_line(self, frame: FrameType, event: str, _argument: object) -> Any:  # noqa: ANN401
-        sites = self._sites.get(id(frame.f_code))
-        if sites and event == "line" and (site := sites.get(frame.f_lineno)):
-            self._visit(site, frame)
-        return frame.f_trace
+        def on_line(frame: FrameType, event: str, _argument: object) -> None:
+            if event == "line" and (site := sites.get(frame.f_lineno)):
+                self._visit(site, frame)
+
+        return on_line
 
     # --- Choosing stalls ---
 
     def _select_sites(self, frame: FrameType) -> Mapping[int, str]:
         """Choose the lines of a frame's code at which threads may stall, and remember them."""
         code, allowed, sites = frame.f_code, self._plan.sites, {}
-        if package_of(frame) not in self._excluded and not code.co_filename.startswith("<"):
-            module = frame.f_globals["__name__"]
+        module = frame.f_globals.get("__name__")
+        if package_of(frame) in self._excluded:
+            self._excluded_modules.add(module)
+        elif not code.co_filename.startswith("<"):
             for line in {line for _, _, line in code.co_lines() if line}:
                 site = f"{module}:{line}"
                 if (allowed is None or site in allowed) and self._draw(site) < self._line_share:

@@ -1,4 +1,4 @@
-"""Fakes for threads, locks, queues and executors, and for the order of threads and tasks in sets."""
+"""Fakes for threads, locks, queues and executors. Sets of threads or tasks have a fixed order."""
 
 import _thread
 import asyncio
