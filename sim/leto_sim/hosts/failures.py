@@ -7,7 +7,9 @@
 
 import errno
 import os
+import pickle
 import struct
+import zlib
 from collections.abc import Iterator
 from typing import Final
 
@@ -29,7 +31,9 @@ _BUG_TYPES: Final = (
     NameError,
     TypeError,
     ValueError,
+    pickle.UnpicklingError,
     struct.error,
+    zlib.error,
 )
 """The errors of wrong code or damaged data. A program does not raise them to report a bad disk."""
 
@@ -54,7 +58,14 @@ def is_caused_by_disk_error(error: BaseException | None, since_disk_error_us: Mi
     """
     if any(text in str(cause) for cause in causes_of(error) for text in _DISK_ERROR_TEXTS):
         return True
-    return since_disk_error_us <= _SHUTDOWN_US and not isinstance(error, _BUG_TYPES)
+    return since_disk_error_us <= _SHUTDOWN_US and not _is_typical_of_a_bug(error)
+
+
+def _is_typical_of_a_bug(error: BaseException | None) -> bool:
+    """Return whether an error comes from wrong code, damaged data, or another failed file call."""
+    if isinstance(error, OSError):  # a connection may well break during a shutdown
+        return error.errno is not None and not isinstance(error, ConnectionError | TimeoutError)
+    return isinstance(error, _BUG_TYPES)
 
 
 def causes_of(error: BaseException | None) -> Iterator[BaseException]:

@@ -118,6 +118,17 @@ def test_a_disk_error_does_not_excuse_an_unrelated_exit(error, delay_s):
         run(after_a_disk_error, error, delay_s, prepare=lambda host: host.fill_disk())
 
 
+def test_a_handled_disk_error_does_not_excuse_another_error_of_a_file():
+    def main():
+        with contextlib.suppress(OSError):
+            Path("new").write_text("a")
+            Path("new").rename("state")
+        Path("state").read_text()
+
+    with pytest.raises(FileNotFoundError):
+        run(main, prepare=lambda host: host.fill_disk())
+
+
 def test_a_shutdown_after_a_disk_error_is_excused_and_counted():
     w = run(after_a_disk_error, SystemExit, 9.5, prepare=lambda host: host.fill_disk())
 

@@ -39,7 +39,7 @@ def spawn():
         (lambda: socket.socket(type=socket.SOCK_RAW), "a socket of family 2 and type 3"),
         (
             lambda: select.select([os.open(os.devnull, os.O_RDONLY)], [], []),
-            "waiting for a terminal",
+            "waiting for /dev/null; only the sockets and pipes",
         ),
         (lambda: socket.socket().send(b"a", socket.MSG_OOB), "MSG_OOB"),
         (lambda: os.symlink("a", "../stray"), "a change to .*stray"),  # noqa: PTH211

@@ -10,6 +10,8 @@ import os
 import select
 import stat
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final, Self
 
 from leto_sim.hosts.current import outside
@@ -69,7 +71,8 @@ class Descriptors:
             status = os.fstat(descriptor)
         if status.st_ino not in self._pipes and not stat.S_ISREG(status.st_mode):
             self.table.process.reject(
-                "waiting for a terminal, or for a pipe or socket that was created before the run"
+                f"waiting for {_describe_real(descriptor)}; only the sockets and pipes that Python"
+                " creates during the run are simulated"
             )
         return RealFile(descriptor)
 
@@ -113,6 +116,13 @@ class Descriptors:
         self.wait(find_ready, [source for _, source in reading + writing], timeout_s)
         find_ready()
         return readable, writable, []
+
+
+def _describe_real(descriptor: int) -> str:
+    """Return what a real descriptor refers to, such as `anon_inode:inotify`, if Linux can tell."""
+    with outside(), suppress(OSError):
+        return str(Path(f"/proc/self/fd/{descriptor}").readlink())
+    return f"the real descriptor {descriptor}"
 
 
 def descriptor_of(file: Any) -> int:
