@@ -1,0 +1,83 @@
+"""The packages that the manual lists run on simulated hosts, and known bugs of others are found.
+
+Each test runs in a new process, with the packages of a requirements file installed beside Leto's.
+"""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+FOLDER = Path(__file__).parent
+PAGE = FOLDER.parents[2] / "docs" / "reference" / "simulated-hosts.md"
+
+pytestmark = pytest.mark.xdist_group("packages")
+
+
+def names_in(module):
+    return re.findall(r"def test_(\w+)", (FOLDER / f"{module}.py").read_text())
+
+
+def install(module, directory):
+    """Install the packages of a module; return a function that runs pytest and gives its output."""
+    target = directory / "site-packages"  # by this name, Leto knows that they are installed
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", target]
+    subprocess.run([*pip, "-r", FOLDER / f"{module}.txt"], check=True)
+    shutil.copy(FOLDER / f"{module}.py", directory)
+    environment = os.environ | {"PYTHONPATH": str(target), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+
+    def run(*arguments):
+        command = [sys.executable, "-m", "pytest", "-p", "leto_sim.pytest_plugin", *arguments]
+        return subprocess.run(
+            command, cwd=directory, env=environment, capture_output=True, text=True, check=False
+        ).stdout
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def run_trial(tmp_path_factory):
+    return install("trials", tmp_path_factory.mktemp("trials"))
+
+
+@pytest.fixture(scope="module")
+def run_known_bug(tmp_path_factory):
+    return install("known_bugs", tmp_path_factory.mktemp("known_bugs"))
+
+
+def test_the_manual_lists_the_packages_that_have_a_trial():
+    bullets = PAGE.read_text().partition("<!-- packages -->")[2].partition("\n\n")[0]
+    listed = re.findall(r"\w+", re.sub(r"\*\*.*?\*\*|\([^)]*\)", "", bullets).lower())
+
+    assert sorted("_".join(names_in("trials")).split("_")) == sorted(listed)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", names_in("trials"))
+def test_a_package_runs(run_trial, name):
+    output = run_trial(f"trials.py::test_{name}")
+
+    assert " 1 passed" in output, output
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", names_in("known_bugs"))
+def test_a_known_bug_is_found_and_repeated_by_the_printed_command(run_known_bug, name):
+    found = run_known_bug(f"known_bugs.py::test_{name}")
+    command = re.search(r"^E? +rerun +pytest (.*)", found, re.MULTILINE)
+    assert command, found
+    again = run_known_bug(*shlex.split(command[1]))
+
+    errors = [
+        re.findall(r"^E {3,}(\w[^:\s]*)", output, re.MULTILINE)[:1] for output in (found, again)
+    ]
+    assert errors[0] == errors[1]
+    # A failure without a stall, a fault or a deadlock would be a mistake in the test itself.
+    assert re.search(
+        r"^E +(stalled|seed \d+: fails with [1-9]|\S*Deadlock)", found, re.MULTILINE
+    ), found
