@@ -24,6 +24,7 @@ CONSTANTS: Final[Mapping[str, str]] = {
     "ELEMENTS_FREED_AT_ONCE": "leto.kv.storage.keyspace:_ELEMENTS_FREED_AT_ONCE",
     "EXPIRED_KEYS_PER_SWEEP": "leto.kv.storage.keyspace:_KEYS_PER_SWEEP",
     "FREED_ELEMENTS_PER_STEP": "leto.kv.storage.lazy_free:_ELEMENTS_PER_STEP",
+    "WORK_PER_STEP": "leto.kv.storage.meter:WORK_PER_STEP",
     "PACKED_DICT_BYTES_MAX": "leto.kv.storage.packed_dict:PACKED_DICT_BYTES_MAX",
     "PACKED_MEMBERS_BYTES_MAX": "leto.kv.storage.packed_scores:PACKED_MEMBERS_BYTES_MAX",
     "SNAPSHOT_CHUNK_PARTS_MAX": "leto.kv.storage.snapshot:_PARTS_MAX",

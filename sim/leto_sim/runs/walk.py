@@ -28,7 +28,7 @@ MethodT = TypeVar("MethodT", bound=Callable[[Any, Random], None])
 
 
 @attrs.frozen
-class _Frequency:
+class Frequency:
     """How often an action occurs: in which `share` of the seeds, and with which `weight` there."""
 
     share: float
@@ -47,7 +47,7 @@ def action(share: float = 0.5, weight: float = 1.0) -> Callable[[MethodT], Metho
 
     def mark(method: MethodT) -> MethodT:
         """Attach the frequency to the method, by which `Walk.actions` finds it."""
-        vars(method)["frequency"] = _Frequency(share, weight)
+        vars(method)["frequency"] = Frequency(share, weight)
         return method
 
     return mark
@@ -123,13 +123,13 @@ class Walk(Run):
 
     @classmethod
     @cache
-    def actions(cls) -> Mapping[str, _Frequency]:
+    def actions(cls) -> Mapping[str, Frequency]:
         """Return the frequency of each action by name, in the order of their definitions."""
         return {
             name: method.frequency
             for base in reversed(cls.__mro__)
             for name, method in vars(base).items()
-            if isinstance(getattr(method, "frequency", None), _Frequency)
+            if isinstance(getattr(method, "frequency", None), Frequency)
         }
 
     @classmethod

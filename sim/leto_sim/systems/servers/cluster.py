@@ -3,7 +3,7 @@ host is a machine's IP address, and an incarnation is one run of a server from i
 exit. The command level is the version of the commands that a server supports.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -35,7 +35,7 @@ from leto_sim.systems.servers.damage import (
     unfinished_repair_files,
 )
 from leto_sim.systems.servers.disk import DiskQueue, FreeSpace, SimulatedDirectory
-from leto_sim.systems.servers.network import StreamNetwork
+from leto_sim.systems.servers.network import Sockets, StreamNetwork
 from leto_sim.systems.servers.observer import ServerIncarnation
 from leto_sim.systems.servers.old_versions import CommandLevelChecker, rewrite_hello_level
 from leto_sim.systems.servers.process import (
@@ -216,7 +216,9 @@ class ServerCluster:
         self.machines: list[ServerMachine] = []  # the machines in use
         self.removed: list[ServerMachine] = []  # removed from the cluster; must notice and stop
         self.addresses: list[str] = []  # the client addresses of all current and former machines
+        self._former_addresses: list[str] = []  # those that machines had before they moved
         self._by_name: dict[str, ServerMachine] = {}  # all current and former machines
+        self._incarnations: dict[Sockets, ServerIncarnation] = {}  # running or ended
         self._name_by_host: dict[str, str] = {}  # all current and former machines
         self.command_level_checker = CommandLevelChecker(
             self.machines, self.checker_set.configurations.last_committed
@@ -334,6 +336,20 @@ class ServerCluster:
         return self._by_name[incarnation.name]
 
     @property
+    def incarnations(self) -> Iterable[ServerIncarnation]:
+        """The observers of all servers so far, running or ended."""
+        return self._incarnations.values()
+
+    def incarnation_with(self, sockets: Sockets | None) -> ServerIncarnation | None:
+        """Return the observer of the server that owns these sockets, even if it has ended."""
+        return None if sockets is None else self._incarnations.get(sockets)
+
+    def shard_mates(self, machine: ServerMachine) -> Sequence[ServerMachine]:
+        """Return the machines of a machine's shard, including itself."""
+        del machine
+        return self.machines
+
+    @property
     def incarnation_count(self) -> int:
         """The number of server starts on all current and former machines."""
         return sum(machine.incarnation_count for machine in self._by_name.values())
@@ -416,6 +432,7 @@ class ServerCluster:
         self.network.listen(process.sockets, Port.CLIENT, machine.client_address)
         self.network.listen(process.sockets, Port.PEER, machine.peer_address)
         machine.process, machine.incarnation = process, incarnation
+        self._incarnations[process.sockets] = incarnation
         self.log_event(f"{machine.name} starts")
         process.start(machine.directory.listing())
         if machine.disk_space is not FreeSpace.ENOUGH:
@@ -542,6 +559,7 @@ class ServerCluster:
     def change_host(self, machine: ServerMachine) -> None:
         """Give a machine whose server is down a new IP address, also in every -join setting."""
         old_address = machine.client_address
+        self._former_addresses.append(old_address)
         machine.host = f"10.0.3.{len(self._name_by_host) + 1}"
         self._name_by_host[machine.host] = machine.name
         self.addresses[self.addresses.index(old_address)] = machine.client_address
@@ -560,6 +578,7 @@ class ServerCluster:
         """Start a Redis client on a new host, which sends the requests that `source` supplies."""
         rng = stream(self.scenario.seed, "client", name)
         client = RedisClient(addresses, source, rng, behaviour)
+        client.former_addresses = self._former_addresses
         host = f"10.0.1.{len(self.clients) + 1}"
         self.clients[name] = self._new_process(
             name, host, client, MachineClock(), self.event_recorder
@@ -602,7 +621,9 @@ class ServerCluster:
         )  # it only pretends to be an old release, so it must not forward writes
         join = machine.join
         if self.scenario.repairs and machine.node_id is not None:
-            join = ",".join(self.addresses)  # as the manual advises, once the node has data
+            # As the manual advises once the node has data: all nodes, those of its shard first.
+            own_addresses = [mate.client_address for mate in self.shard_mates(machine)]
+            join = ",".join(sorted(self.addresses, key=lambda each: each not in own_addresses))
         return Settings(
             name=machine.name,
             listen=f"{host}:{CLIENT_PORT}",

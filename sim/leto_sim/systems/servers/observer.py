@@ -112,6 +112,8 @@ class ServerIncarnation:
         self.reply_comparer = ReplyComparer()  # used without a user's state machine
         self.chunks_received = 0  # of the snapshot that is being received
         self.node_id = _UNKNOWN_NODE_ID  # until it is read from the disk
+        self.ended_at: Micros | None = None  # in simulated time
+        self._skipped_indexes: list[range] = []  # the entries that snapshots have replaced
         self._cluster: ObservedCluster[Any] = cluster
         self._host_machine: ObservedMachine = machine
         self._now: Micros = 0
@@ -126,6 +128,9 @@ class ServerIncarnation:
             scenario.limits,
             checkers,
             on_reply=cluster.record_reply,
+            may_requests_wait=lambda: self.server.status.admission.overload.extends_deadlines,
+            ends_tracking_at_split=scenario.standalone and bool(scenario.planned_splits),
+            simulated_now=lambda: cluster.scheduler.now,
             may_close_any=scenario.writes is WriteMode.READONLY,
             is_enabled=scenario.workload.clients > 0,  # not for a user's own requests
         )
@@ -154,6 +159,10 @@ class ServerIncarnation:
     @property
     def durable_state(self) -> DurableState:
         return self._disk.durable_state
+
+    def has_skipped(self, index: Index) -> bool:
+        """Return whether the server has restored a snapshot instead of applying this entry."""
+        return any(index in indexes for indexes in self._skipped_indexes)
 
     def on_apply(self, entries: tuple[Entry, ...]) -> None:
         """Buffer applied entries for checking, and simulate the CPU time that they take.
@@ -228,10 +237,13 @@ class ServerIncarnation:
                 self.connection_checker.on_close(connection)
             case world.LogLine(event="peer refused", fields=fields) if "upgrade it" in str(fields):
                 self._cluster.scheduler.after(0, self._cluster.upgrade)  # as an operator would
-            case world.LogLine(level=world.LogLevel.ERROR, event=event) if (
-                event.startswith("repair:") and not self._may_be_replaced
+            case world.LogLine(level=world.LogLevel.ERROR, event=event) if event.startswith(
+                "repair:"
             ):
-                raise node_violation(NO_NEEDLESS_REPAIR, self, f"logs {action}")
+                if not self._may_be_replaced:
+                    raise node_violation(NO_NEEDLESS_REPAIR, self, f"logs {action}")
+                if self.has_started:
+                    self._checkers.coverage.record(CoveragePoint.DAMAGE_FOUND_WHILE_RUNNING)
             case world.Stop(message=message):
                 self._is_stopping = True
                 if "the data directory is damaged" in message:
@@ -259,6 +271,9 @@ class ServerIncarnation:
             is_restored = status.last_applied > max(self._applied_until, self._restored_until)
             if is_restored and self.user_state_machine is None:
                 self._restored_until = status.last_applied
+                self._skipped_indexes.append(
+                    range(self._applied_until + 1, status.last_applied + 1)
+                )
                 self._cluster.journal.on_restored(self.name)
                 self.connection_checker.on_restored()
         self.connection_checker.after_turn(self._now)
@@ -275,6 +290,8 @@ class ServerIncarnation:
 
     def on_ended(self) -> None:
         """Tell the checkers that the node's process has ended, if its Raft node had started."""
+        self.ended_at = self._cluster.scheduler.now
+        self.connection_checker.on_ended()
         if self.has_started:
             self._checkers.on_node_ended(self)
 
@@ -369,6 +386,7 @@ class ServerIncarnation:
         entries, self._unchecked_entries = self._unchecked_entries, []
         snapshot = self.durable_state.snapshot
         if entries[0].id.index != self._applied_until + 1 and snapshot is not None:
+            self._skipped_indexes.append(range(self._applied_until + 1, entries[0].id.index))
             # The gap means that a snapshot was restored. A newer one may have been recorded since.
             index = min(snapshot.last_included.index, entries[0].id.index - 1)
             is_latest_snapshot = index == snapshot.last_included.index

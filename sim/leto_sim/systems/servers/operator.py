@@ -49,7 +49,7 @@ _NEW_ADDRESS_SHARE: Final = 0.5  # probability that a wiped machine also gets a 
 REMOVED_MESSAGE: Final = "move its data directory away"
 _TOO_OLD_MESSAGE: Final = "upgrade it first"
 _NAME_TAKEN_MESSAGE: Final = "belongs to a member with a different data directory"
-_DAMAGED_MESSAGE: Final = "the data directory is damaged"
+DAMAGED_MESSAGE: Final = "the data directory is damaged"
 # The reasons for which a server with automatic repair may still exit because of damage.
 _UNREPAIRABLE_MESSAGES: Final = ("id cannot be read", "damaged again", "replacing at offset")
 _BEHAVIOUR: Final = ClientBehaviour(think_us=50 * MS, retry_us=100 * MS)
@@ -124,6 +124,9 @@ class ServerOperator(Operator[ServerMachine]):
             self.machine_state(machine) for machine in self._cluster.machines if not machine.is_gone
         ]
 
+    def is_removing(self, machine: ServerMachine) -> bool:
+        return self._removal is not None and self._removal.machine is machine
+
     def may_lose_disk(self, machine: ServerMachine) -> bool:
         """Return whether it is safe to destroy this machine's disk: no other one may be damaged."""
         other_machines = [
@@ -192,7 +195,7 @@ class ServerOperator(Operator[ServerMachine]):
 
     def damage_disk(self, machine: ServerMachine, damage: DiskDamage) -> bool:
         """Try to corrupt synced data on the machine's disk; return False if that is unsafe."""
-        if not self._may_damage(machine):
+        if not self.may_damage(machine):
             return False
         if injected := inject_damage(damage, machine, self._rng):
             self._cluster.log_event(f"{machine.name}: {injected}: {damage.value}")
@@ -202,7 +205,7 @@ class ServerOperator(Operator[ServerMachine]):
         """Delete one of the machine's files if that is safe. A running server notices it later."""
         process, directory = machine.process, machine.directory
         is_starting = process is not None and not machine.has_started
-        if is_starting or machine.is_damaged or not self._may_damage(machine):
+        if is_starting or machine.is_damaged or not self.may_damage(machine):
             return
         deletion = inject_deletion(machine, self._rng)
         if deletion is None:
@@ -218,7 +221,7 @@ class ServerOperator(Operator[ServerMachine]):
         )
         self._cluster.scheduler.after(notice_after_us, report)
 
-    def _may_damage(self, machine: ServerMachine) -> bool:
+    def may_damage(self, machine: ServerMachine) -> bool:
         """Return whether the cluster can afford damage to this machine's disk.
 
         Further damage to a disk that already needs repair is allowed, if it is the only such disk,
@@ -308,7 +311,7 @@ class ServerOperator(Operator[ServerMachine]):
 
         addresses = [
             candidate.client_address
-            for candidate in self._cluster.machines
+            for candidate in self._cluster.shard_mates(machine)
             if not candidate.awaits_old_member_removal
         ]
         removal.disconnect = self.send_command(
@@ -319,7 +322,7 @@ class ServerOperator(Operator[ServerMachine]):
         """Give a machine an empty disk, and restart it to join through a random other one."""
         other_machines = [
             other_machine
-            for other_machine in self._cluster.machines
+            for other_machine in self._cluster.shard_mates(machine)
             if other_machine is not machine
         ]
         self._cluster.wipe(machine, self._rng.choice(other_machines).client_address)
@@ -335,7 +338,7 @@ class ServerOperator(Operator[ServerMachine]):
         """
         self._cluster.log_event(f"{machine.name} exits {stop.exit_code}: {stop.message}")
         was_removed = machine in self._cluster.removed
-        is_leaving = was_removed or (self._removal is not None and self._removal.machine is machine)
+        is_leaving = was_removed or self.is_removing(machine)
         if is_leaving and machine.awaits_old_member_removal and "LEAVE" in stop.message:
             self._request_leave(machine, self._start_replacement)
         elif (
@@ -347,7 +350,7 @@ class ServerOperator(Operator[ServerMachine]):
             self._request_leave(machine, self._start_replacement)
         elif stop.exit_code == EXIT_RESTART and (machine.damages or machine.deletions):
             self._cluster.start(machine)
-        elif machine.needs_repair and _DAMAGED_MESSAGE in stop.message:
+        elif machine.needs_repair and DAMAGED_MESSAGE in stop.message:
             self._check_unrepairable(machine, stop)
             if not is_leaving:
                 self._request_leave(machine, self._wipe_and_restart)

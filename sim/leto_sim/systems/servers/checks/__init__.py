@@ -6,5 +6,6 @@
 - `history`: the operations that are checked for linearizability.
 - `key_comparison`: all nodes have the same data.
 - `eviction`: only the keys that the policy allows are evicted.
+- `duties`: eviction, expiry and compaction get done.
 - `bounds`: memory and disk use stay bounded.
 """

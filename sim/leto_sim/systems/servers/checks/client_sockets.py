@@ -20,6 +20,7 @@ from leto.resp import OK, ErrorReply, Reply, ReplyParser, Request, RequestParser
 from leto.server import Limits, world
 from leto.server.sharding.connection import RAFT_PROXY
 from leto_sim.checkers import Checkers
+from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.state_machine import format_bytes
 from leto_sim.systems.servers.checks.server_log import UNLIMITED
@@ -52,12 +53,22 @@ class _Client:
     last_command: str = "none"  # for reports
     may_be_closed: bool = False  # after SENTINEL by a leader change; after AUTH by a new password
     has_subscribed: bool = False  # the server may close it if it could have missed a message
+    is_tracking: bool = False  # it has asked for invalidations
     is_proxy: bool = False  # another node, which has yet to pass the replies on to its client
     has_quit: bool = False  # it sent QUIT or a protocol error; later input is ignored
     queued: list[tuple[Request, Reply]] | None = None  # since MULTI; None outside a transaction
     configuration_index_at_leave: Index = 0  # of the committed one when its last LEAVE arrived
     requests: RequestParser = attrs.field(factory=RequestParser)
     replies: ReplyParser = attrs.field(factory=ReplyParser)
+
+    @property
+    def has_pending_write(self) -> bool:
+        """True if a request that may write is unanswered, other than a blocking one."""
+        return any(
+            request[:1] == (b"EXEC",)
+            or (_access_kind_of(request) is Kind.WRITE and not blocking_timeout_us(request))
+            for request in self.pending
+        )
 
     def on_request_data(self, data: bytes, now: Micros) -> None:
         """Parse data from the client, and add its requests to `pending`.
@@ -75,6 +86,7 @@ class _Client:
             self.pending.append(request)
             self.last_command = format_bytes(b" ".join(request))
             self.may_be_closed |= request[0] in {b"SENTINEL", b"AUTH"}
+            self.is_tracking |= request[:2] == (b"CLIENT", b"TRACKING")
             self.is_proxy |= request[:2] == RAFT_PROXY
             self.has_subscribed |= request[0].upper() in _SUBSCRIBE_COMMANDS
             if request[0] in _CLOSING_COMMANDS:
@@ -116,6 +128,10 @@ class ClientConnectionChecker:
     _on_reply: Callable[[Request, Reply], None] = lambda _request, _reply: None
     _may_close_any: bool = False  # closing connections makes Sentinel clients find the new master
     _is_enabled: bool = True  # False if clients may send anything, such as an hour-long wait
+    _may_requests_wait: Callable[[], bool] = bool  # for as long as the node is busy
+    _ends_tracking_at_split: bool = False
+    _simulated_now: Callable[[], Micros] = int
+    proxy_broke_at: Micros = 0  # the simulated time at which a proxy's connection was last reset
     key_command_timeout_us: float = (
         inf  # a tighter limit for key commands, set once all nodes are healthy
     )
@@ -152,10 +168,30 @@ class ClientConnectionChecker:
                     client.has_quit = True
                     # As in Redis, a client that is blocked by then counts as gone.
                     client.may_be_closed |= any(map(blocking_timeout_us, client.pending))
-            case world.ConnectionClosed(connection=connection):
-                self._clients.pop(connection, None)
+            case world.ConnectionClosed(connection=connection, reason=reason):
+                client = self._clients.pop(connection, None)
+                if client is not None and client.is_proxy and "reset" in reason:
+                    self._on_proxy_broken(client)
             case _:
                 pass
+
+    def on_ended(self) -> None:
+        """Note that the server's process has ended, and with it all its connections."""
+        for client in self._clients.values():
+            if client.is_proxy:
+                self._on_proxy_broken(client)
+
+    def _on_proxy_broken(self, client: _Client) -> None:
+        self.proxy_broke_at = self._simulated_now()
+        if client.has_pending_write:
+            self.checkers.coverage.record(CoveragePoint.PROXIED_WRITE_CUT_OFF)
+
+    def has_pending_write(self, *, is_proxied: bool) -> bool:
+        """Return whether a write of a client, or else of another shard's proxy, is unanswered."""
+        return any(
+            client.is_proxy == is_proxied and client.has_pending_write
+            for client in self._clients.values()
+        )
 
     def on_transmit(self, order: world.Transmit, now: Micros) -> None:
         """Match the replies that the server sends to pending requests, and check each one."""
@@ -222,6 +258,8 @@ class ClientConnectionChecker:
         client = self._clients.pop(connection, None)
         if client is None or self._may_close_any or client.may_be_closed:
             return
+        if self._ends_tracking_at_split and (client.is_tracking or client.has_subscribed):
+            return
         if client.pending or not (client.has_quit or client.has_subscribed):
             message = f"closes client connection {connection}, whose last command was {client.last_command}"
             raise node_violation(NEVER_CLOSED_WITHOUT_REPLY, self._node, message)
@@ -240,6 +278,9 @@ class ClientConnectionChecker:
             return
         self._has_skipped_check = now > self._next_check_at + SECOND and not self._has_skipped_check
         self._next_check_at = now + _CHECK_INTERVAL_US
+        if self._may_requests_wait():
+            for client in self._clients.values():
+                client.silent_since = now
         if self._has_skipped_check:
             return  # after a pause, some overdue replies are only sent in the second turn
         for client in self._clients.values():

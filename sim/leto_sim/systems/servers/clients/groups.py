@@ -33,6 +33,7 @@ from leto_sim.systems.servers.cluster import ServerMachine
 from leto_sim.systems.servers.key_value_system import KeyValueSystem
 from leto_sim.systems.servers.scenario import ALL_HAVE_JOINED_US
 from leto_sim.workloads import check_linearizable
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
 
@@ -120,6 +121,8 @@ class KeyClients(_RedisClients):
 
     def check_history(self) -> None:
         self._history.close()
+        if any(self.was_evicted(operation.key) for operation in self._history.operations):
+            self._system.journal.count_exemption(Exemption.EVICTED_KEY)
         for history in self._history.histories_to_check():
             operations = self._without_evicted(history)
             narrowed = self._history.narrow_to_log(operations)

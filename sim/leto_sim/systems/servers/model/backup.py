@@ -5,7 +5,7 @@ Invariants:
     2. That entry is no older than what was committed when the backup was requested.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import attrs
@@ -13,7 +13,7 @@ import attrs
 from leto.raft.types import Index
 from leto.resp import Reply
 from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
-from leto_sim.systems.servers.model.reference import LogReplay
+from leto_sim.systems.servers.model.logs import LogReplay
 from leto_sim.world.result import PropertyViolated
 
 BACKUP_IS_COMPLETE: Final = "a backup contains all that was committed before it began"
@@ -21,16 +21,19 @@ BACKUP_IS_COMPLETE: Final = "a backup contains all that was committed before it 
 
 @attrs.define(eq=False)
 class Backup:
-    """One backup of a cluster with a single shard. It is abandoned after any error."""
+    """One backup of the shard of a node. It is abandoned after any error."""
 
     _connection: Connection
-    _log: LogReplay
-    _index_min: Index
+    _log_of_node: Callable[[], LogReplay]
+    _first_log: LogReplay = attrs.field(init=False)  # a split may move the node afterwards
+    _index_min: Index = 0
     _index: Index = 0
     _content: bytes = b""
 
     def begin(self) -> None:
         """Request the backup, and then its chunks, one after the other."""
+        self._first_log = self._log_of_node()
+        self._index_min = len(self._first_log.entries)
         self._connection.queue(ClientCall([words("RAFT BACKUP BEGIN")], self._on_begun))
         self._connection.flush()
 
@@ -39,7 +42,8 @@ class Backup:
         fields = replies[0]
         if isinstance(fields, tuple):
             index = fields[fields.index(b"index") + 1]
-            if not isinstance(index, int) or index < self._index_min:
+            index_min = self._index_min if self._log_of_node() is self._first_log else 0
+            if not isinstance(index, int) or index < index_min:
                 raise self._violation(f"backs up entry {index!r}, not {self._index_min} or later")
             self._index = index
             self._on_chunk([b""])
@@ -52,7 +56,7 @@ class Backup:
             self._connection.queue(ClientCall([words("RAFT BACKUP NEXT")], self._on_chunk))
             self._connection.flush()
         elif chunk is None:
-            expected = LogReplay(self._log.entries[: self._index]).state_machine
+            expected = LogReplay(self._log_of_node().entries[: self._index]).state_machine
             if self._content != b"".join(expected.snapshot()):
                 raise self._violation(f"sends a backup that differs from entry {self._index}")
 

@@ -1,13 +1,11 @@
 """A simulated Redis client that checks all that it receives against a reference model.
-The model records a new state after each committed change. A position is an index
-into that list of states. A failed check raises `PropertyViolated`, which fails the test run.
 
 Invariants:
     1. The reply to a write is the model's reply at the write's position.
     2. The reply to a read is the model's reply in some state that is no older than what was
        committed when the read was sent.
     3. A connection's operations take effect in the order in which they were sent, also across
-       shards.
+       shards, unless it makes stale reads or the cluster has `independent-shards`.
     4. A transaction is executed only if the key that it watches has the same value as at WATCH.
     5. The guest user is served only if it had access while its operation was under way.
     6. A subscriber receives the channel's messages in order, without gaps.
@@ -35,9 +33,11 @@ from leto_sim.systems.servers.checks.reply_checker import (
 from leto_sim.systems.servers.clients.redis_client import request_outcome_of
 from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
 from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
+from leto_sim.systems.servers.model.logs import MESSAGES_IN_ORDER, LogReplay, ShardLogs
 from leto_sim.systems.servers.model.operations import CHANNEL, ClientOperation, Wrapping
 from leto_sim.systems.servers.model.reference import GRANT, ReferenceModel
 from leto_sim.systems.servers.model.true_clock import EXPIRES_IN_TIME
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.result import PropertyViolated
 
 REPLY_MATCHES_REFERENCE: Final = "each reply matches a reference model at its log index"
@@ -45,7 +45,6 @@ READS_ARE_CURRENT: Final = "a read sees all writes committed before it was sent"
 WATCH_ISOLATES: Final = "a transaction is not executed after its watched key has changed"
 ACCESS_CONTROLLED: Final = "commands are allowed only by the user's current ACL rules"
 PUSHES_ARRIVE: Final = "client caches are invalidated, and subscribers miss no message"
-MESSAGES_IN_ORDER: Final = "a subscriber receives every message once, in order"
 _PENDING_MAX: Final = 12  # unanswered calls
 # Errors that a correct server may give, although the cluster is healthy. They have no effect.
 _EXPECTED_ERRORS: Final = (
@@ -56,6 +55,7 @@ _EXPECTED_ERRORS: Final = (
     "UNBLOCKED",
     "needs every node to support command level",
     "RAFT UPGRADE",
+    "this request needs another shard",
 )
 # Errors for a write, or a script's effects and reply, that exceed `Limits.write_bytes_max`.
 _SIZE_ERRORS: Final = ("bytes, but the limit is", ENTRY_FULL_REASON)
@@ -86,6 +86,21 @@ def outcome_of(reply: Reply) -> RequestOutcome:
     return RequestOutcome.REJECTED if is_expected_error else request_outcome_of(reply)
 
 
+@attrs.define(eq=False)
+class Expectations:
+    """What all clients of a run compare their replies with.
+
+    Attributes:
+        model: The reference model.
+        logs: The committed logs that it follows.
+        orders_across_shards: False once the cluster may have `independent-shards`.
+    """
+
+    model: ReferenceModel
+    logs: ShardLogs
+    orders_across_shards: bool = True
+
+
 @attrs.define
 class _Attempt:
     """One sending of an operation, with what was known at that moment."""
@@ -109,7 +124,7 @@ class ModelClient:
         self,
         cluster: ServerCluster,
         machine: ServerMachine,
-        model: ReferenceModel,
+        expectations: Expectations,
         db_index: int,
         features: Sequence[Feature],
     ) -> None:
@@ -118,7 +133,7 @@ class ModelClient:
         Args:
             cluster: The simulated cluster.
             machine: The simulated host of the server.
-            model: The reference model. A position is an index into its list of states.
+            expectations: What the replies are compared with.
             db_index: The database to select.
             features: The modes to enable, such as client-side caching or a subscription.
         """
@@ -127,10 +142,11 @@ class ModelClient:
         self.db_index = db_index
         self.features = features
         self.result_count = 0
-        self._model = model
+        self._cluster, self._expectations, self._model = cluster, expectations, expectations.model
         write_bytes_max = cluster.scenario.limits.write_bytes_max
         self._has_low_write_limit = write_bytes_max < Limits().write_bytes_max
-        self._position = 0  # the reference model's position that the last operation read or wrote
+        # The latest position that an operation has read or written, for each `_scope_of`.
+        self._positions: dict[bytes, int] = {}
         # A read of the watched key, and the replies that it may have had at the time of WATCH.
         self._watched: tuple[Request, Sequence[Reply]] | None = None
         self._cache: dict[Request, Reply] = {}
@@ -152,6 +168,24 @@ class ModelClient:
         has_space = connection.pending_count < _PENDING_MAX
         return connection.is_open and not connection.is_leaving and has_space
 
+    @property
+    def _log(self) -> LogReplay:
+        """The log of the shard of this client's node."""
+        node = self._cluster.incarnation_with(self.connection.peer_sockets)
+        return self._expectations.logs.log_of(node or self._machine.incarnation)
+
+    def _earlier_position(self, operation: ClientOperation) -> int:
+        """Return the latest position of the client's operations that must precede this one."""
+        if not self._cluster.scenario.planned_splits or (
+            self._expectations.orders_across_shards and Feature.STALE_READS not in self.features
+        ):
+            return max(self._positions.values(), default=0)
+        return self._positions.get(_scope_of(operation), 0)
+
+    def _advance_position(self, operation: ClientOperation, position: int) -> None:
+        scope = _scope_of(operation)
+        self._positions[scope] = max(position, self._positions.get(scope, 0))
+
     def _on_setup_replies(self, replies: Sequence[Reply]) -> None:
         """Handle the replies to the setup commands: start sending, or close after an error.
 
@@ -163,7 +197,7 @@ class ModelClient:
         self.is_ready = True
         self.connection.flush()
         if Feature.SUBSCRIPTION in self.features:
-            self._subscribed_at = len(self._model.messages)
+            self._subscribed_at = len(self._log.messages)
 
     # --- Sending ---
 
@@ -175,6 +209,7 @@ class ModelClient:
         is_retry: bool = False,
         is_watched: bool = False,
         is_excused: Callable[[Reply], bool] = lambda _: False,
+        on_reply: Callable[[Reply], None] = lambda _: None,
     ) -> None:
         """Queue the requests of an operation, and arrange for their replies to be checked.
 
@@ -184,6 +219,7 @@ class ModelClient:
             is_retry: It may repeat an earlier attempt, so its order is not checked.
             is_watched: It is a transaction that follows `queue_watch`.
             is_excused: Returns whether a reply is an error that needs no further check.
+            on_reply: Gets the last reply, after it has been checked.
         """
         is_logged_script = requests[0][0] in (b"EVAL", b"EVALSHA")
         attempt = _Attempt(operation, is_retry, is_watched, is_logged_script)
@@ -191,6 +227,7 @@ class ModelClient:
         def on_replies(replies: Sequence[Reply]) -> None:
             if not is_excused(replies[-1]):
                 self._on_replies(attempt, replies)
+            on_reply(replies[-1])
 
         self.connection.queue(ClientCall(requests, on_replies, partial(self._on_sent, attempt)))
 
@@ -225,18 +262,21 @@ class ModelClient:
     def _on_sent(self, attempt: _Attempt) -> None:
         """Record in `attempt` the state at the time of sending, for checking the reply later.
 
-        A position is an index into the reference model's list of states. Record the newest
-        committed position, the position that the connected server has applied, and the cached
-        replies that are already outdated there, which the server must invalidate before it answers.
+        That is the newest committed position, the position that the connected server has applied,
+        and the cached replies that are already outdated there, which the server must invalidate
+        before it answers.
         """
         incarnation = self._machine.incarnation
         applied_index = (
             incarnation.status.last_applied if incarnation and incarnation.has_started else 0
         )
         attempt.committed_position = self._model.position
-        attempt.node_applied_position = self._model.position_at(applied_index)
+        attempt.node_applied_position = self._expectations.logs.log_of(incarnation).position_at(
+            applied_index
+        )
         attempt.outdated = self._outdated_since(attempt.node_applied_position)
-        if Feature.GUEST in self.features and Feature.STALE_READS in self.features:
+        has_restarted = self._machine.incarnation_count > 1
+        if has_restarted and {Feature.GUEST, Feature.STALE_READS} <= set(self.features):
             attempt.has_unapplied_grant = any(
                 entry.id.index > applied_index
                 and isinstance(entry.payload, Command)
@@ -291,14 +331,25 @@ class ModelClient:
         results = operation.results_in(reply)
         if type(results) is not tuple or len(results) != len(operation.commands):
             raise self._violation(REPLY_MATCHES_REFERENCE, operation, repr(reply))
+        self.result_count += 1
+        if self._may_hide_expiring_key(operation):
+            self._cluster.journal.count_exemption(Exemption.STALE_READ_OF_EXPIRING_KEY)
+            return
         start_position = (self._check_write if operation.writes else self._check_read)(
             attempt, results
         )
         self._check_watch(attempt, start_position)
         self._check_access(attempt, start_position)
-        self.result_count += 1
         if Feature.CACHE in self.features or Feature.BROADCAST_CACHE in self.features:
             self._cache_results(operation, results)
+
+    def _may_hide_expiring_key(self, operation: ClientOperation) -> bool:
+        """Return whether this is a stale read, which hides a key before the log has expired it."""
+        return (
+            Feature.STALE_READS in self.features
+            and not operation.writes
+            and any(key in self._model.expiring_keys for key in operation.keys)
+        )
 
     def _is_expected_size_error(self, reply: Reply) -> bool:
         """Return whether a reply rejects a write as too large, in a walk with a lowered limit."""
@@ -327,12 +378,12 @@ class ModelClient:
                 raise self._violation(
                     REPLY_MATCHES_REFERENCE, operation, f"{result!r}, not {expected!r}"
                 )
-        if position <= self._position and not attempt.is_retry:
+        if position <= self._earlier_position(operation) and not attempt.is_retry:
             explanation = (
                 f"{results}, but applied it before an earlier command of the same connection"
             )
             raise self._violation(IN_CLIENT_ORDER, operation, explanation)
-        self._position = max(self._position, position)
+        self._advance_position(operation, position)
         return position - 1
 
     def _check_read(self, attempt: _Attempt, results: Sequence[Reply]) -> int:
@@ -353,11 +404,11 @@ class ModelClient:
             )
 
         committed_min = 0 if Feature.STALE_READS in self.features else attempt.committed_position
-        oldest_allowed = max(committed_min, self._position)
+        oldest_allowed = max(committed_min, self._earlier_position(operation))
         position = next(filter(matches_results, range(oldest_allowed, len(states))), None)
         if position is not None:
             self._check_expiry(attempt, filter(matches_results, range(position, len(states))))
-            self._position = position
+            self._advance_position(operation, position)
             return position
         newest_match = next(filter(matches_results, reversed(range(len(states)))), None)
         if newest_match is None:
@@ -379,15 +430,17 @@ class ModelClient:
         The check passes if, in at least one of these states, none of the keys had expired.
         """
         operation, true_clock = attempt.operation, self._model.true_clock
-        if true_clock is None or (lag_max_ms := true_clock.lag_max_ms) is None:
+        if true_clock is None:
             return
-        log_time_min_ms = operation.sent_at_ms - lag_max_ms
+        log_time_min_ms = operation.sent_at_ms - true_clock.usual_lag_max_ms
         keys = [(operation.db_index, key) for key in operation.keys]
         for position in positions:
             expiries_ms = self._model.states[position].expiries_ms
             if all(expiries_ms[key] > log_time_min_ms for key in keys if key in expiries_ms):
                 return
-        raise self._violation(EXPIRES_IN_TIME, operation, "a value that has expired")
+        if true_clock.lag_max_ms is not None:
+            raise self._violation(EXPIRES_IN_TIME, operation, "a value that has expired")
+        self._cluster.journal.count_exemption(Exemption.EXPIRY_AFTER_SLOW_ELECTION)
 
     def _check_watch(self, attempt: _Attempt, position: int) -> None:
         """Check that a transaction did not execute after its watched key had changed.
@@ -414,24 +467,26 @@ class ModelClient:
                 state that the server had reached when the request was sent; older states do not
                 count.
             position: The index of the model state that a read returned; older states do not count
-                either. It is ignored for a request that goes through the log, because its
-                permissions are checked before it is appended.
+                either. It is ignored for a request that goes to the log or to another shard,
+                because its permissions are checked before it leaves.
         """
         operation = attempt.operation
         if Feature.GUEST not in self.features:
             return
-        is_logged = operation.writes or attempt.is_logged_script
-        if attempt.has_unapplied_grant and not is_logged:
-            return  # as the manual says, a restarted node uses the users in its own log at first
+        is_proxied = not self._log.serves(operation.keys[0])
+        is_logged = operation.writes or attempt.is_logged_script or is_proxied
         oldest_state_index = (
             attempt.node_applied_position
             if is_logged
             else max(attempt.node_applied_position, position)
         )
-        if not any(state.admits_guest for state in self._model.states[oldest_state_index:]):
+        if any(state.admits_guest for state in self._model.states[oldest_state_index:]):
+            return
+        if is_logged or not attempt.has_unapplied_grant:
             raise self._violation(
                 ACCESS_CONTROLLED, operation, "success, although the guest user has no permission"
             )
+        self._cluster.journal.count_exemption(Exemption.GRANT_IN_OWN_LOG)
 
     def _violation(self, rule: str, operation: ClientOperation, outcome: str) -> PropertyViolated:
         """Return the error for an operation whose reply, described by `outcome`, breaks `rule`."""
@@ -459,7 +514,7 @@ class ModelClient:
                 if read[1] not in keys
             }
             return
-        messages, index = self._model.messages, self._next_message
+        messages, index = self._log.messages, self._next_message
         if index is None:  # the first message may be any up to the first after SUBSCRIBE's reply
             latest = len(messages) if self._subscribed_at is None else self._subscribed_at
             earlier = messages[: latest + 1]
@@ -479,8 +534,19 @@ class ModelClient:
             if cached_reply != current_replies[self.db_index, read]
         ]
         if self._subscribed_at is not None:
-            undelivered = self._model.messages[self._next_message or self._subscribed_at :]
+            undelivered = self._log.messages[self._next_message or self._subscribed_at :]
             missing += [
                 f"a subscriber at {name} never received {message!r}" for message in undelivered[:1]
             ]
         return missing if self.connection.is_open and not self.connection.is_leaving else ()
+
+
+def _scope_of(operation: ClientOperation) -> bytes:
+    """Return a name for the operations that are certain to run in the same shard as this one.
+
+    PUBLISH has no key, and so runs in the node's shard, unless its script declares one.
+    """
+    has_no_key = (
+        operation.commands[0][0] == b"PUBLISH" and operation.wrapping is not Wrapping.SCRIPT
+    )
+    return operation.token if has_no_key else operation.keys[0]

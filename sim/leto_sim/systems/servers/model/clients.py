@@ -8,22 +8,24 @@ from typing import Final
 import attrs
 
 from leto.kv import KeyValueMachine
+from leto.levels import COMMAND_LEVEL
 from leto.raft.entries import Entry
 from leto.raft.types import Index, Micros
 from leto.resp import ErrorReply, Reply
 from leto.server import WriteMode
 from leto.sessions import SESSION_TTL_MS
-from leto_sim.checkers import Checkers
 from leto_sim.runs.clients import ClientGroup
+from leto_sim.systems.servers.checks.duties import EXPIRED_IS_GONE
 from leto_sim.systems.servers.cluster import ServerMachine
 from leto_sim.systems.servers.key_value_system import KeyValueSystem, store_of
 from leto_sim.systems.servers.model import queue
 from leto_sim.systems.servers.model.backup import Backup
-from leto_sim.systems.servers.model.client import PUSHES_ARRIVE, Feature, ModelClient
+from leto_sim.systems.servers.model.client import PUSHES_ARRIVE, Expectations, Feature, ModelClient
 from leto_sim.systems.servers.model.connection import ClientCall, words
+from leto_sim.systems.servers.model.logs import LogReplay, ShardLogs
 from leto_sim.systems.servers.model.one_store import create_key_listing
 from leto_sim.systems.servers.model.operations import ClientOperation, OperationGenerator, Wrapping
-from leto_sim.systems.servers.model.reference import LogReplay, ReferenceModel
+from leto_sim.systems.servers.model.reference import ReferenceModel
 from leto_sim.systems.servers.model.true_clock import TrueClock
 from leto_sim.workloads import EXACTLY_ONCE
 from leto_sim.world.randomness import stream
@@ -31,7 +33,6 @@ from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
 SESSION_IDS_UNIQUE: Final = "session ids are unique"
-EXPIRED_IS_GONE: Final = "expired keys are deleted even in an idle cluster"
 _EXPIRY_SLACK_US: Final = 1_000 * MS
 _SESSION_OPERATIONS_MAX: Final = 30  # the server keeps all their replies
 _STALE_READS_PER_PIPELINE: Final = 3
@@ -52,11 +53,7 @@ class _Session:
 
 
 class ModelClients(ClientGroup):
-    """The clients, their operations, and the reference model that follows the committed log.
-
-    Attributes:
-        may_lose_pops: Whether faults can make a pop whose outcome is unknown lose its job.
-    """
+    """The clients, their operations, and the reference model that follows the committed log."""
 
     def __init__(
         self, system: KeyValueSystem, *, trusts_clocks: bool, key_types: Sequence[str] = ()
@@ -70,21 +67,23 @@ class ModelClients(ClientGroup):
         self._system, self._cluster = system, system.cluster
         self._rng = rng = stream(system.scenario.seed, "clients")
         self._is_sharded = bool(system.cluster.scenario.planned_splits)
-        self._workload = OperationGenerator(rng, is_sharded=self._is_sharded, key_types=key_types)
+        self._workload = OperationGenerator(
+            rng,
+            is_sharded=self._is_sharded,
+            key_types=key_types,
+            command_level=system.scenario.older_level or COMMAND_LEVEL,
+        )
         self._operations: dict[bytes, ClientOperation] = {}  # by token
         self._all_clients: list[ModelClient] = []
         self._suspended_clients: list[ModelClient] = []
         self._sending_until: Micros = 0  # when the last client of `keep_sending` is done
         self._active_clients: list[ModelClient | None] = [None] * rng.choice((1, 2, 2, 3, 4))
-        features = [Feature.RESP3] if self._is_sharded else [*Feature]  # others are per shard
-        self._features = [feature for feature in features if not rng.randrange(3)]
-        if self._workload.expiring_keys and Feature.STALE_READS in self._features:
-            self._features.remove(Feature.STALE_READS)  # stale reads hide expired keys too early
-        self.may_lose_pops = True
+        self._features = [feature for feature in Feature if not rng.randrange(3)]
         self._earlier_evictions: set[bytes] = set()  # before the last forced recovery
+        self._queue = queue.JobQueue(system)
         self._reset_model(())
-        system.add_change_listener(self._update_reference_model)
-        self._cluster.on_reply = lambda reply: self._queue.on_server_reply(reply)  # noqa: PLW0108
+        system.add_change_listener(lambda: self._logs.feed(self._on_committed))
+        self._cluster.on_reply = self._queue.on_server_reply
 
     @property
     def has_guests(self) -> bool:
@@ -100,49 +99,25 @@ class ModelClients(ClientGroup):
     def _reset_model(self, entries: Sequence[Entry]) -> None:
         """Start a new reference model, and replay the committed `entries` into it.
 
-        Also forget the record of the job queue's pushes and pops, and the clients' shared session.
+        Also forget the clients' shared session.
         """
-        self._model = ReferenceModel(self._workload, self._operations.get, self._true_clock)
-        self._logs = [LogReplay()]  # one for each shard, in the order of their creation
-        self._queue = queue.JobQueue()
+        count_exemption = self._system.journal.count_exemption
+        self._model = ReferenceModel(
+            self._workload, self._operations.get, self._true_clock, count_exemption
+        )
+        self._logs = ShardLogs(self._system)
+        self._expectations = Expectations(self._model, self._logs)
         self._session: _Session | None = None
         self._session_ids: set[int] = set()
         for entry in entries:
-            self._model.apply(entry, self._logs[0])
+            self._model.apply(entry, self._logs.first)
 
-    def _update_reference_model(self) -> None:
-        """Pass the newly committed entries of all shards to the reference model.
+    def _on_committed(self, entry: Entry, log: LogReplay) -> None:
+        self._queue.on_committed(self._model.apply(entry, log), log)
 
-        The log of a new shard starts as a copy of its parent's log up to the split. The last item
-        of `last_shared_indexes` is that parent, with the index of the split.
-        """
-        shards = self._system.shards
-        for shard in shards[len(self._logs) :]:
-            parent, split_index = [*shard.last_shared_indexes.items()][-1]
-            self._logs.append(LogReplay(self._logs[shards.index(parent)].entries[:split_index]))
-        for shard, log in zip(shards, self._logs, strict=True):
-            self._feed_shard_log_to_model(shard.checker_set, log)
-
-    def _feed_shard_log_to_model(self, checkers: Checkers, log: LogReplay) -> None:
-        """Pass one shard's newly committed entries to the reference model.
-
-        `checkers` identifies the shard, and knows its last committed entry. `log` holds the entries
-        that were passed so far. The rest is copied from any node of the shard that has it in
-        memory; if there is no such node, nothing happens.
-        """
-        last_committed = checkers.committed_log.last
-        if last_committed.index <= len(log.entries):
-            return
-        nodes = filter(None, (machine.incarnation for machine in self._cluster.machines))
-        for node in nodes:
-            node_log = node.memory_log
-            has_last_committed = node.connection_checker.checkers is checkers and node_log.contains(
-                last_committed
-            )
-            if has_last_committed and node_log.before_log.index <= len(log.entries):
-                for entry in node_log.entries_between(len(log.entries), last_committed.index):
-                    self._model.apply(entry, log)
-                return
+    def allow_independent_shards(self) -> None:
+        """Expect the order of a connection's operations only within each shard from now on."""
+        self._expectations.orders_across_shards = False
 
     def on_forced_recovery(self, last_kept_index: Index) -> None:
         """Disconnect all clients and roll the reference model back, after RAFT RECOVER.
@@ -155,7 +130,8 @@ class ModelClients(ClientGroup):
             client.connection.close(abort=True)
         for operation in self._operations.values():
             operation.position = None
-        self._reset_model(self._logs[0].entries[:last_kept_index])
+        self._reset_model(self._logs.first.entries[:last_kept_index])
+        self._queue.on_forced_recovery(self._logs.first)
 
     # --- Requests ---
 
@@ -166,8 +142,12 @@ class ModelClients(ClientGroup):
         if client is None or not client.can_send_more:
             features = self._draw_features(rng)
             db_index = rng.choice(self._workload.db_indexes)
-            client = self._active_clients[client_index] = self._connect(machine, db_index, features)
+            client = self._active_clients[client_index] = self.connect(machine, db_index, features)
         return client
+
+    def connect_for_operations(self, machine: ServerMachine) -> ModelClient:
+        """Create a plain client at `machine`, in a database that the model follows."""
+        return self.connect(machine, self._workload.db_indexes[0])
 
     def _draw_features(self, rng: Random) -> Sequence[Feature]:
         """Draw the modes of a new connection from those that this seed uses."""
@@ -186,16 +166,16 @@ class ModelClients(ClientGroup):
         if self._suspended_clients:
             self._suspended_clients.pop(rng.randrange(len(self._suspended_clients))).flush()
 
-    def _connect(
+    def connect(
         self, machine: ServerMachine, db_index: int = 0, features: Sequence[Feature] = ()
     ) -> ModelClient:
         """Create a client that connects to `machine`, and register it for the final checks."""
         self._all_clients.append(
-            ModelClient(self._cluster, machine, self._model, db_index, features)
+            ModelClient(self._cluster, machine, self._expectations, db_index, features)
         )
         return self._all_clients[-1]
 
-    def _draw_operation(
+    def draw_operation(
         self, rng: Random, client: ModelClient, wrapping: Wrapping, *, writes: bool | None = None
     ) -> ClientOperation:
         """Draw a random operation for `client`, and register it under its unique token.
@@ -212,11 +192,19 @@ class ModelClients(ClientGroup):
         self._operations[operation.token] = operation
         return operation
 
+    def create_write(
+        self, client: ModelClient, template: str, key: bytes, count: int
+    ) -> ClientOperation:
+        """Register a write for `client` that has `count` times the command `template` for `key`."""
+        operation = self._workload.create_write(client.db_index, template, key, count)
+        self._operations[operation.token] = operation
+        return operation
+
     def queue_operation(
         self, rng: Random, client: ModelClient, wrapping: Wrapping, *, writes: bool | None = None
     ) -> None:
         """Queue a random operation. `writes` forces writes or reads; None allows both."""
-        operation = self._draw_operation(rng, client, wrapping, writes=writes)
+        operation = self.draw_operation(rng, client, wrapping, writes=writes)
         client.queue(operation, operation.requests(rng))
 
     def queue_stale_reads(self, rng: Random, client: ModelClient) -> None:
@@ -225,14 +213,14 @@ class ModelClients(ClientGroup):
         Reads of expiring keys are left out, because a stale read hides them too early.
         """
         for _ in range(_STALE_READS_PER_PIPELINE):
-            read = self._draw_operation(rng, client, Wrapping.PLAIN, writes=False)
+            read = self.draw_operation(rng, client, Wrapping.PLAIN, writes=False)
             if read.keys[0] not in self._workload.expiring_keys:
                 client.connection.queue(ClientCall([words("HELLO")]))
                 client.queue(read, read.requests(rng))
 
     def keep_sending(self, rng: Random, machine: ServerMachine) -> None:
         """Start a client at `machine` that sends operations at short intervals for a while."""
-        client = self._connect(machine, self._workload.db_indexes[0], self._draw_features(rng))
+        client = self.connect(machine, self._workload.db_indexes[0], self._draw_features(rng))
         interval_us, scheduler = rng.choice((MS, 3 * MS, 10 * MS)), self._cluster.scheduler
 
         def send() -> None:
@@ -252,10 +240,12 @@ class ModelClients(ClientGroup):
 
         With shards, the read is drawn again until it has the transaction's key.
         """
-        read = self._draw_operation(rng, client, Wrapping.PLAIN, writes=False)
-        transaction = self._draw_operation(rng, client, Wrapping.TRANSACTION)
+        read = self.draw_operation(rng, client, Wrapping.PLAIN, writes=False)
+        transaction = self.draw_operation(rng, client, Wrapping.TRANSACTION)
+        while self._is_sharded and transaction.keys[0] not in self._workload.keys:  # a channel
+            transaction = self.draw_operation(rng, client, Wrapping.TRANSACTION)
         while self._is_sharded and read.keys[0] != transaction.keys[0]:
-            read = self._draw_operation(rng, client, Wrapping.PLAIN, writes=False)
+            read = self.draw_operation(rng, client, Wrapping.PLAIN, writes=False)
         client.queue_watch(read)
         client.queue(transaction, transaction.requests(rng), is_watched=True)
 
@@ -284,7 +274,7 @@ class ModelClients(ClientGroup):
         if is_retry:
             operation = rng.choice(recent)
         else:
-            operation = self._draw_operation(rng, client, Wrapping.SESSION, writes=True)
+            operation = self.draw_operation(rng, client, Wrapping.SESSION, writes=True)
             session.operations.append(operation)
         sequence_number = session.operations.index(operation) + 1
         prefix = (b"SESSION", b"PERFORM", b"%d" % session.id, b"%d" % sequence_number, b"1")
@@ -323,8 +313,10 @@ class ModelClients(ClientGroup):
         if client.db_index != 0:
             return
         if rng.randrange(4):
-            call = self._queue.create_push() if rng.randrange(2) else self._queue.create_pop(rng)
-            client.connection.queue(call)
+            if rng.randrange(2):
+                client.connection.queue(self._queue.create_push())
+            else:
+                self._queue.queue_pop(rng, client.connection)
             return
         # A producer pushes two jobs in turn, and then a worker elsewhere asks for the next one.
         ordinary, urgent = self._queue.create_push(), partial(self._push_urgent_job, client)
@@ -339,17 +331,22 @@ class ModelClients(ClientGroup):
 
     def queue_failing_push(self, rng: Random, client: ModelClient) -> None:
         """Queue a script that pushes a job, and then returns an error."""
-        client.connection.queue(self._queue.create_failing_push(rng))
+        if client.db_index == 0:
+            client.connection.queue(self._queue.create_failing_push(rng))
 
     def queue_key_listing(self, rng: Random, client: ModelClient) -> None:
         """Queue KEYS or SCAN, which must cover all shards."""
-        client.connection.queue(create_key_listing(rng, self._model))
+        client.connection.queue(create_key_listing(rng, self._model, client.db_index))
 
     def back_up(self, machine: ServerMachine) -> None:
-        """Take a backup from `machine`, on a new connection, unless there may be several shards."""
-        if not self._is_sharded:
-            connection = self._connect(machine).connection
-            Backup(connection, self._logs[0], self._model.states[-1].index).begin()
+        """Take a backup from `machine`, on a new connection."""
+        connection = self.connect(machine).connection
+
+        def log_of_node() -> LogReplay:
+            node = self._cluster.incarnation_with(connection.peer_sockets)
+            return self._logs.log_of(node or machine.incarnation)
+
+        Backup(connection, log_of_node).begin()
 
     def push_job(self, machine: ServerMachine) -> None:
         """Push a job to the list, on a new connection to `machine`."""
@@ -357,11 +354,13 @@ class ModelClients(ClientGroup):
 
     def pop_job(self, rng: Random, machine: ServerMachine) -> None:
         """Start a blocking pop from the job list, on a new connection to `machine`."""
-        self.send_call(self._queue.create_pop(rng), machine)
+        connection = self.connect(machine).connection
+        self._queue.queue_pop(rng, connection)
+        connection.flush()
 
     def send_call(self, call: ClientCall, machine: ServerMachine) -> None:
         """Send a call on a new connection to `machine`."""
-        connection = self._connect(machine).connection
+        connection = self.connect(machine).connection
         connection.queue(call)
         connection.flush()
 
@@ -388,7 +387,7 @@ class ModelClients(ClientGroup):
             for machine in [candidate for candidate in machines if candidate.is_leader] or machines:
                 client = clients.get(machine.name)
                 if client is None or not (client.connection.is_open or client.result_count):
-                    client = clients[machine.name] = self._connect(machine, db_index)
+                    client = clients[machine.name] = self.connect(machine, db_index)
                 if client.is_ready and not client.connection.pending_count:
                     self.queue_operation(rng, client, Wrapping.PLAIN, writes=writes)
                     client.connection.flush()
@@ -431,12 +430,14 @@ class ModelClients(ClientGroup):
             has_push_in_flight = pushers and pushers[-1].connection.pending_count
             leaders = self._system.leaders()
             if (
-                self._queue.unresolved_pops
+                self._queue.has_unresolved_pops
                 and leaders
                 and not has_push_in_flight
-                and not self._remaining_jobs(queue.KEY)
+                and not any(
+                    queue.remaining_in(log.state_machine, [queue.KEY]) for log in self._logs
+                )
             ):
-                pushers.append(self._connect(self._rng.choice(leaders)))
+                pushers.append(self.connect(self._rng.choice(leaders)))
                 pushers[-1].connection.queue(self._queue.create_push())
                 pushers[-1].connection.flush()
 
@@ -450,9 +451,13 @@ class ModelClients(ClientGroup):
             "requests are not answered",
         )
 
-    def _remaining_jobs(self, key: bytes) -> Sequence[bytes]:
-        """Return the elements that are in a job list according to the committed logs."""
-        return [job for log in self._logs for job in queue.remaining_in(log.state_machine, key)]
+    def check_jobs(self) -> None:
+        """Wait for the nodes to put back what abandoned pops have taken, and check the jobs."""
+        scheduler = self._cluster.scheduler
+        deadline = scheduler.now + _PUSH_DELAY_MAX_US
+        while self._queue.unexplained_losses(self._logs) and scheduler.now < deadline:
+            self._system.run_for(_RETRY_US)
+        self._queue.check(self._logs)
 
     def check(self) -> None:
         """Check that all nodes serve, that keys expire, and that nothing is left to arrive."""
@@ -499,14 +504,7 @@ class ModelClients(ClientGroup):
             )
 
     def _check_settled(self) -> None:
-        """Wait for all invalidations and Pub/Sub messages, check the job list, and disconnect.
-
-        Fail the run if one of them does not arrive, or if a job was lost or duplicated.
-
-        With `may_lose_pops`, a pop whose outcome is unknown may have lost a job. A node that
-        installs a snapshot counts as a fault. The job list is not checked after a forced recovery,
-        which discards entries.
-        """
+        """Wait for all invalidations and Pub/Sub messages, check the job lists, and disconnect."""
 
         def missing_pushes() -> Sequence[str]:
             """Describe the invalidations and messages that any client has yet to receive."""
@@ -520,10 +518,6 @@ class ModelClients(ClientGroup):
         )
         if missing_pushes():
             raise PropertyViolated(PUSHES_ARRIVE, missing_pushes()[0])
-        if not self._cluster.reply_checker.has_forced_recovery:
-            remaining = [*self._remaining_jobs(queue.KEY), *self._remaining_jobs(queue.URGENT_KEY)]
-            self._queue.check(
-                remaining, had_faults=self.may_lose_pops or self._system.has_installed_snapshot
-            )
+        self.check_jobs()
         for client in self._all_clients:
             client.connection.close()

@@ -99,6 +99,11 @@ class RawConnection:
         """False once either side has ended the connection, even if the other has not noticed."""
         return not (self._is_closed or (self._socket is not None and self._socket.peer.is_gone))
 
+    @property
+    def peer_sockets(self) -> Sockets | None:
+        """The sockets of the server that has accepted the connection, once that is known."""
+        return None if self._socket is None else self._socket.peer.sockets
+
     def write(self, encoded: bytes) -> None:
         """Write to the socket, as soon as the connection is established."""
         self._unwritten += encoded

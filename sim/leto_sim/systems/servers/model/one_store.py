@@ -89,8 +89,8 @@ class SharedLibraries:
         )
 
 
-def create_key_listing(rng: Random, model: ReferenceModel) -> ClientCall:
-    """Return a call that lists all keys and checks the reply. The caller sends it."""
+def create_key_listing(rng: Random, model: ReferenceModel, listed_db_index: int) -> ClientCall:
+    """Return a call that lists all keys of a database and checks the reply. The caller sends it."""
     first_position = 0
 
     def on_sent() -> None:
@@ -107,6 +107,8 @@ def create_key_listing(rng: Random, model: ReferenceModel) -> ClientCall:
             return
         listed, states = list(flatten_reply(replies[0])), model.states[first_position:]
         for db_index, read in states[0].replies:
+            if db_index != listed_db_index or read[1] in model.expiring_keys:
+                continue  # a listing may leave out a key that is due, before the log expires it
             has_existed = all(state.replies[db_index, read] for state in states)
             if has_existed and listed.count(read[1]) != 1:
                 raise PropertyViolated(

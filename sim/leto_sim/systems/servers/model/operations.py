@@ -1,4 +1,5 @@
-"""The random Redis operations that simulated clients send in one randomized test run.
+"""The random Redis operations that simulated clients send in one run.
+
 An operation is a few commands that take effect atomically. Its unique token appears in all of
 its writes, so that the reference model can find it in the log.
 
@@ -15,6 +16,7 @@ from typing import Final
 
 import attrs
 
+from leto.levels import COMMAND_LEVEL, REDIS_8_LEVEL
 from leto.resp import Reply, Request
 from leto_sim.systems.servers.model.connection import words
 
@@ -23,14 +25,26 @@ CHANNEL: Final = b"news"
 
 # For each type of key: its reads, and its writes. `k` is the key, `v` a value that contains the
 # token, `vv` many such values, `m` a unique message, and `k2` a missing key in the same hash slot.
-_COMMANDS: Final[Mapping[str, tuple[Sequence[str], Sequence[str]]]] = {
-    "list": (("LRANGE k 0 -1", "LLEN k"), ("RPUSH k v", "RPUSH k v", "LPUSH k vv")),
+COMMANDS_BY_TYPE: Final[Mapping[str, tuple[Sequence[str], Sequence[str]]]] = {
+    "list": (
+        ("LRANGE k 0 -1", "LLEN k"),
+        (*["RPUSH k v", "RPUSH k v", "LPUSH k vv"] * 3, "DEL k k2"),
+    ),
     "string": (("GET k",), ("SET k v", "SET k v GET", "APPEND k v", "SET k v NX", "DEL k k2")),
     "hash": (("HVALS k",), ("HSET k v v", "HSET k f v", "HSETNX k f v", "UNLINK k k2")),
-    "scores": (("ZRANGE k 0 -1",), ("ZADD k 1 v", "ZADD k 2 v")),
+    "scores": (("ZRANGE k 0 -1",), (*["ZADD k 1 v", "ZADD k 2 v"] * 3, "DEL k k2")),
     "expiring": (("GET k",), ("SET k v PX 20 GET", "SET k v NX PX 200", "SET k v KEEPTTL")),
+    "set": (("SORT_RO k ALPHA", "SCARD k"), (*["SADD k v", "SADD k f vv"] * 2, "DEL k k2")),
+    "stream": (("XRANGE k - +",), ("XADD k * f v", "XADD k MAXLEN 3 * f v", "DEL k k2")),
+    "expiring-hash": (
+        ("HVALS k",),
+        ("HSETEX k PX 20 FIELDS 1 v v", "HSETEX k PX 200 FIELDS 1 f v"),
+    ),
     "channel": ((), (f"PUBLISH {CHANNEL.decode()} m",)),
 }
+_TYPE_WEIGHTS: Final = {"set": 1, "stream": 1, "expiring-hash": 1}  # the others have `_WEIGHT`
+_WEIGHT: Final = 3
+_TYPE_LEVELS: Final = {"expiring-hash": REDIS_8_LEVEL}
 _MANY: Final = 10  # more than the smallest `ELEMENTS_AT_ONCE`
 _SCRIPT: Final = b"""local out, at = {ARGV[1]}, 2
 while at <= #ARGV do
@@ -50,9 +64,7 @@ class Wrapping(Enum):
 
 @attrs.define(eq=False, kw_only=True)
 class ClientOperation:
-    """Commands that take effect atomically, and what is known about their outcome.
-    A position is an index into the reference model's list of states.
-    """
+    """Commands that take effect atomically, and what is known about their outcome."""
 
     token: bytes
     db_index: int
@@ -101,8 +113,7 @@ class ClientOperation:
 class OperationGenerator:
     """The few keys of one test run, and a source of random operations on them.
 
-    With `is_sharded`, an operation stays within one hash slot, and nothing depends on a single log:
-    there are no expiry times, messages or further databases.
+    With `is_sharded`, an operation stays within one hash slot.
 
     Attributes:
         db_indexes: The databases in use.
@@ -111,19 +122,24 @@ class OperationGenerator:
         expiring_keys: The keys that are written with an expiry time.
     """
 
-    def __init__(self, rng: Random, *, is_sharded: bool, key_types: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        rng: Random,
+        *,
+        is_sharded: bool,
+        key_types: Sequence[str] = (),
+        command_level: int = COMMAND_LEVEL,
+    ) -> None:
         """Draw a few keys with their types, the size of the values, and the fraction of reads.
 
-        Each key is named after its type and has its own hash tag, as in `{a}list`. The last two
-        types of `_COMMANDS`, expiring keys and the channel, are left out with shards. The first key
-        is never the channel. `key_types` replaces the random choice.
+        Each key is named after its type and has its own hash tag, as in `{a}list`. The first key is
+        never the channel. `key_types` replaces the random choice. All nodes have `command_level`.
         """
-        allowed_types = [*_COMMANDS][: -2 if is_sharded else None]
+        types = [name for name in COMMANDS_BY_TYPE if _TYPE_LEVELS.get(name, 0) <= command_level]
+        weights = [_TYPE_WEIGHTS.get(key_type, _WEIGHT) for key_type in types]
         key_types = key_types or [
-            "expiring"
-            if not is_sharded and not rng.randrange(4)
-            else rng.choice(allowed_types[:-1]),
-            *rng.choices(allowed_types, k=rng.choice((0, 1, 2)) + is_sharded),
+            *(["expiring"] if not rng.randrange(4) else rng.choices(types[:-1], weights[:-1])),
+            *rng.choices(types, weights, k=rng.choice((0, 1, 2)) + is_sharded),
         ]
         self._type_by_key = {
             b"{%c}%b" % (tag, key_type.encode()): key_type
@@ -133,14 +149,18 @@ class OperationGenerator:
         self._padding = b"." * rng.choice((0, 0, 0, 100))
         self._read_share = rng.choice((0.2, 0.5, 0.7))
         self._token_numbers = count(1)
-        self.db_indexes = (0,) if is_sharded else rng.choice(((0,), (0,), (0,), (1,), (0, 1)))
-        self.keys = [key for key, key_type in self._type_by_key.items() if _COMMANDS[key_type][0]]
+        self.db_indexes = rng.choice(((0,), (0,), (0,), (1,), (0, 1)))
+        self.keys = [
+            key for key, key_type in self._type_by_key.items() if COMMANDS_BY_TYPE[key_type][0]
+        ]
         self.reads = [
             self._fill_template(read, key, b"")
             for key in self.keys
-            for read in _COMMANDS[self._type_by_key[key]][0]
+            for read in COMMANDS_BY_TYPE[self._type_by_key[key]][0]
         ]
-        self.expiring_keys = [key for key in self.keys if self._type_by_key[key] == "expiring"]
+        self.expiring_keys = [
+            key for key in self.keys if self._type_by_key[key].startswith("expiring")
+        ]
 
     def draw(
         self,
@@ -156,8 +176,7 @@ class OperationGenerator:
         `writes` forces all of its commands to be writes (True) or reads (False). `may_publish`
         allows PUBLISH as a write. With shards, all commands use the same key.
 
-        Each entry of `_COMMANDS` is (read templates, write templates). A session belongs to one
-        shard, so its operations always use the first key.
+        A session belongs to one shard, so its operations always use the first key.
         """
         token = b"<#%d>" % next(self._token_numbers)
         command_count = (
@@ -172,10 +191,15 @@ class OperationGenerator:
             for is_write in write_flags
         ]
         if self._is_sharded:
-            keys = (self.keys if wrapping is Wrapping.SESSION else keys)[:1] * command_count
+            key = self.keys[0] if wrapping is Wrapping.SESSION else keys[0]
+            keys = [key] * command_count
+            write_flags = write_flags if key in self.keys else [True] * command_count
         commands = [
             self._fill_template(
-                rng.choice(_COMMANDS[self._type_by_key[key]][is_write]), key, token, command_index
+                rng.choice(COMMANDS_BY_TYPE[self._type_by_key[key]][is_write]),
+                key,
+                token,
+                command_index,
             )
             for command_index, (key, is_write) in enumerate(zip(keys, write_flags, strict=True))
         ]
@@ -186,6 +210,18 @@ class OperationGenerator:
             keys=keys,
             wrapping=wrapping,
             writes=any(write_flags),
+        )
+
+    def create_write(self, db_index: int, template: str, key: bytes, count: int) -> ClientOperation:
+        """Return a transaction that has `count` times the command `template` for `key`."""
+        token = b"<#%d>" % next(self._token_numbers)
+        return ClientOperation(
+            token=token,
+            db_index=db_index,
+            commands=[self._fill_template(template, key, token)] * count,
+            keys=[key],
+            wrapping=Wrapping.TRANSACTION if count > 1 else Wrapping.PLAIN,
+            writes=True,
         )
 
     def _fill_template(

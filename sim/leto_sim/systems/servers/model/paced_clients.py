@@ -99,7 +99,7 @@ class PacedModelClients(ModelClients):
         if client is not None:
             client.connection.close(abort=True)
             self._all_clients.remove(client)
-        return self._connect(machine, self._workload.db_indexes[0], features)
+        return self.connect(machine, self._workload.db_indexes[0], features)
 
 
 def _draw_think_time_us(rng: Random, mean_us: Micros) -> Micros:

@@ -25,14 +25,21 @@ class TrueClock:
 
     @property
     def lag_max_ms(self) -> int | None:
-        """How far the log's time may be behind; None if a new leader's may have been far off.
+        """How far the log's time may be behind; None if a new leader's may have been far off."""
+        if self._leader_change_count and self._system.has_delayed_messages:
+            return None
+        return self.usual_lag_max_ms
+
+    @property
+    def usual_lag_max_ms(self) -> int:
+        """How far the log's time may be behind, unless faults have held up messages.
 
         Each new leader loses the delay of the message that told it its predecessor's time. So does
         the first leader of a new shard.
         """
-        elections = sum([shard.checker_set.elections for shard in self._system.shards])
-        leader_changes = max(elections - 1, 0)
-        if leader_changes and self._system.has_delayed_messages:
-            return None
         delay_ms = self._system.cluster.network.longest_delay_us // MS + _HANDLING_MS
-        return TIME_SLACK_MS + leader_changes * delay_ms
+        return TIME_SLACK_MS + self._leader_change_count * delay_ms
+
+    @property
+    def _leader_change_count(self) -> int:
+        return max(sum([shard.checker_set.elections for shard in self._system.shards]) - 1, 0)

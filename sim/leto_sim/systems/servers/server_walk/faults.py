@@ -1,28 +1,50 @@
 """The faults and operator commands of the walks over servers."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
-from typing import Final, TypeVar
+from typing import Final, TypeVar, get_args
+
+import attrs
 
 from leto_sim import faults
+from leto_sim.nemesis.plan import PlanBounds, draw_fault
 from leto_sim.runs.cluster_system import SlowChecks
 from leto_sim.runs.cluster_walk import HEARTBEAT_US, ClusterWalk
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.runs.walk import action
 from leto_sim.runs.walk_scenario import WalkScenario
 from leto_sim.systems.servers.cluster import ServerMachine
+from leto_sim.systems.servers.damage import inject_damage
 from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.systems.servers.server_walk.bootstrap import bootstrap_without_last_node
-from leto_sim.systems.servers.server_walk.operator import RecklessOperator
+from leto_sim.systems.servers.server_walk.in_flight import WORK_IN_FLIGHT, Traps
+from leto_sim.systems.servers.server_walk.operator import RecklessOperator, ShardOperator
 from leto_sim.systems.servers.server_walk.stray_server import draw_stray_settings
 from leto_sim.systems.servers.server_walk.turns import TurnRecorder
 from leto_sim.systems.servers.system import ServerSystem
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, SECOND
 
 _EVENTS_PER_STEP_MAX: Final = 30
+_FILE_CHECK_TURNS_MAX: Final = 200
 _MACHINES_MAX: Final = 5
 _PROGRESS_TIMEOUT_US: Final = 30 * SECOND  # a hundred election timeouts
+_SPARE_INDEX: Final = 2  # the node after the two that `keeps_two_voters` protects
+_CLOCK_FAULTS: Final = (faults.JumpClock, faults.DriftClock, faults.AdvanceAllClocks)
+_DISK_LOSSES: Final = (faults.DamageDisk, faults.LoseDisk, faults.RemoveNode)
+# These rely on an operator who changes nothing else meanwhile.
+_CAREFUL_CHANGES: Final = (
+    *(faults.AddNode, faults.IsolateLeaderWithJoiner, faults.MoveServer),
+    *(faults.LoseQuorum, faults.AttemptNeedlessRecovery),
+)
+FAULTS_WITH_OWN_CHECKS: Final = (faults.CorruptKey, faults.CorruptResults)
+"""The faults that `inject_any_fault` leaves to the walks that can judge their effects."""
+_STRIKES: Final = (
+    *(faults.Kill, faults.CutPower, faults.StopServer, faults.Pause, faults.StallDisk),
+    *(faults.FillDisk, faults.Isolate, faults.ResetConnections, faults.ResetConnections),
+)
 SystemT = TypeVar("SystemT", bound=ServerSystem)
 
 
@@ -41,7 +63,7 @@ def create_servers(
         under_test,
         traced=traced,
         slow_checks=SlowChecks(busy_memory=False, healthy_cluster=waits_for_memory),
-        operator_kind=RecklessOperator,
+        operator_kind=ShardOperator if settings.planned_splits else RecklessOperator,
     )
     system.progress_timeout_us = _PROGRESS_TIMEOUT_US
     return system
@@ -50,8 +72,12 @@ def create_servers(
 class ServerClusterWalk(ClusterWalk):
     """The base class of the walks over servers, with the operator's actions and the faults.
 
-    The seed selects a mode: a calm walk has no faults; one that loses data destroys disks, and
-    changes the membership only when that is safe; a reckless one changes it at any time.
+    The seed selects a mode. A *calm* walk has no faults. A *reckless* one changes the membership at
+    any time. A *careful* one damages and destroys disks, and changes the membership only when that
+    is safe. One that *keeps two voters* does both, but all risks fall on its third node.
+
+    Attributes:
+        aims: The kinds of work in flight at which faults are aimed. Frequent ones are repeated.
     """
 
     system: ServerSystem
@@ -61,34 +87,37 @@ class ServerClusterWalk(ClusterWalk):
     node_counts = (1, 2, *[3] * 9, 4)
     step_counts = (40, 80, 120)
     favourite_counts = (0, 1, 2, 3)
+    aims: Sequence[str] = tuple(WORK_IN_FLIGHT)
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        """Attach to the simulated cluster of `run`, and read the walk's mode from the scenario.
-
-        A calm walk has no faults. One that loses data destroys disks. A reckless one changes the
-        membership at any time; it is the default unless a node runs an older release
-        (`older_level`) or shard splits are planned.
-        """
+        """Attach to the simulated cluster, and read the walk's mode from the scenario."""
         super().__init__(scenario, system, traced=traced)
         run = self.system
         assert isinstance(run.server_operator, RecklessOperator), "see `create_servers`"
         self._cluster, self._operator = run.cluster, run.server_operator
         self._turn_recorder = self._cluster.event_recorder = TurnRecorder(self.journal)
-        self._has_had_outage = False
-        self._may_destroy_disks = bool(scenario.option("loses_data"))
-        # No node may join or leave while only a quorum is healed, which needs a careful operator.
-        # Newer commands are rightly rejected until an upgraded node is back.
+        self._has_had_outage = self._has_awaited_file_check = False
+        self._traps = Traps()
+        self._may_destroy_disks = bool(scenario.option("loses_data")) and not self._is_fault_free
+        # A node of an older release and a new shard need a membership that the simulator controls.
+        has_fixed_members = bool(run.scenario.older_level or run.scenario.planned_splits)
+        self._keeps_two_voters = (
+            bool(scenario.option("keeps_two_voters"))
+            and scenario.nodes > _SPARE_INDEX
+            and not has_fixed_members
+        )
+        self._may_change_members_freely = not (self._is_fault_free or has_fixed_members) and (
+            self._keeps_two_voters or not self._may_destroy_disks
+        )
+        self._is_careful = self._may_destroy_disks and not (
+            self._keeps_two_voters or run.scenario.planned_splits
+        )
+        # No node may join or leave while only a quorum is healed. Newer commands are rightly
+        # rejected until an upgraded node is back.
         run.heals_quorum_first = (
-            self._may_destroy_disks
+            self._is_careful
             and not run.scenario.older_level
             and bool(stream(scenario.seed, "quorum first").randrange(2))
-        )
-        # A node of an older release and a new shard need a membership that the simulator controls.
-        needs_stable_members = (
-            run.cluster.scenario.older_level or run.cluster.scenario.planned_splits
-        )
-        self._may_change_members_freely = not (
-            self._is_fault_free or self._may_destroy_disks or needs_stable_members
         )
 
     def start(self) -> None:
@@ -111,7 +140,48 @@ class ServerClusterWalk(ClusterWalk):
             self.scheduler.step()
             if self.journal.events != event_count_before:
                 break
+        for machine in self._cluster.machines if self._traps else ():
+            if machine.name == self._turn_recorder.last_process:
+                self._traps.after_turn(machine)
         return self._turn_recorder.last_signature
+
+    def _inject_fault(self, fault: faults.AnyFault) -> None:
+        """Inject a fault if the walk's mode allows it."""
+        if isinstance(fault, _DISK_LOSSES) and self._keeps_two_voters:
+            fault = attrs.evolve(fault, victim=_SPARE_INDEX)
+        if self._allows(fault):
+            super()._inject_fault(fault)
+
+    def _allows(self, fault: faults.AnyFault) -> bool:
+        """Return whether the walk's mode allows a fault.
+
+        A node of an older release must not be the only survivor: it runs the current code, and
+        would raise the log's command level.
+        """
+        if isinstance(fault, _CLOCK_FAULTS):
+            return bool(self.scenario.option("has_bad_clocks"))
+        if isinstance(fault, _DISK_LOSSES):
+            return self._may_destroy_disks
+        if isinstance(fault, faults.LoseQuorum) and self._cluster.scenario.older_level:
+            return False
+        return self._is_careful or not isinstance(fault, _CAREFUL_CHANGES)
+
+    def _damage_quorum(self) -> None:
+        """In some walks, restart a majority with damaged disks after the final checks.
+
+        Only RAFT RECOVER could help then, so no progress is required. But all other rules hold.
+        """
+        if not (self._is_careful and self.scenario.option("damages_quorum_in_the_end")):
+            return
+        rng, machines = stream(self.scenario.seed, "last damage"), self._cluster.machines
+        for machine in rng.sample(machines, len(machines) // 2 + 1):
+            if damage := inject_damage(rng.choice([*faults.DiskDamage]), machine, rng):
+                self.journal.log_event(f"{machine.name}: {damage}")
+            self._nemesis.log_and_inject(faults.Kill(machines.index(machine), 1))
+        for machine in machines:
+            self.system.run_for(4 * HEARTBEAT_US)
+            self._keep_busy(rng, machine)
+        self.system.run_for(8 * HEARTBEAT_US)
 
     # --- Choosing machines ---
 
@@ -127,6 +197,17 @@ class ServerClusterWalk(ClusterWalk):
 
     def _choose_victim_index(self, rng: Random) -> int:
         return self._cluster.machines.index(self._choose_victim(rng))
+
+    def _choose_changeable(self, rng: Random) -> ServerMachine:
+        """Choose a machine whose node may be removed or demoted."""
+        if self._keeps_two_voters:
+            return rng.choice(self._cluster.machines[_SPARE_INDEX:])
+        return self._choose_victim(rng)
+
+    def _choose_damageable(self, rng: Random) -> ServerMachine:
+        if self._keeps_two_voters:
+            return self._cluster.machines[_SPARE_INDEX]
+        return self._choose_victim(rng)
 
     def _choose_server(self, rng: Random) -> ServerMachine:
         """Choose a machine for a request: a leader, or any that runs."""
@@ -180,34 +261,36 @@ class ServerClusterWalk(ClusterWalk):
 
     @action(share=0.2)
     def change_role(self, rng: Random) -> None:
-        """Make a random node a voter or a learner, or change its election priority.
+        """Make a random node a voter or a learner, or change its priority, in a reckless walk.
 
-        Do so only in a walk that may change the membership at any time (a reckless one).
-
-        The priority is never 0. The manual warns that this can leave two voters without a leader
-        for ever, and later steps may remove or demote all other nodes.
+        The manual warns that priority 0 can leave a cluster without a leader for ever. That cannot
+        happen if only one node has it, and two others stay voters.
         """
-        name, priority = self._choose_victim(rng).name, rng.randint(1, 3)
-        changes = (f"ROLE {name} VOTER", f"ROLE {name} LEARNER", f"PRIORITY {name} {priority}")
-        if self._may_change_members_freely:
-            self._send_admin_command(rng, f"RAFT {rng.choice(changes)}")
+        if not self._may_change_members_freely:
+            return
+        machine, priority = self._choose_changeable(rng), rng.randint(0, 3)
+        kind = rng.choice(("VOTER", "LEARNER", "PRIORITY"))
+        if kind != "PRIORITY":
+            self._send_admin_command(rng, f"RAFT ROLE {machine.name} {kind}")
+        elif priority or (
+            self._keeps_two_voters and machine is self._cluster.machines[_SPARE_INDEX]
+        ):
+            self._send_admin_command(rng, f"RAFT PRIORITY {machine.name} {priority}")
+        else:
+            self.journal.count_exemption(Exemption.PRIORITY_0_WITHHELD)
 
     @action(share=0.25, weight=0.5)
     def remove_node(self, rng: Random) -> None:
-        """Remove a random node from the cluster, if the walk's mode allows membership changes.
-
-        A walk that may lose data injects a safe removal or the loss of a disk. A reckless walk
-        sends LEAVE at once, without regard to the quorum.
-        """
-        if self._may_destroy_disks:
+        """Send LEAVE at once in a reckless walk; else remove a node or its disk, if it is safe."""
+        if self._may_change_members_freely and not (self._may_destroy_disks and rng.randrange(2)):
+            self._operator.remove(self._choose_changeable(rng), self._choose_server(rng))
+        else:
             self._inject_at_victim(rng, rng.choice((faults.RemoveNode, faults.LoseDisk)))
-        elif self._may_change_members_freely:
-            self._operator.remove(self._choose_victim(rng), self._choose_server(rng))
 
     @action(share=0.15, weight=0.5)
     def add_node(self, rng: Random) -> None:
         """Start a new node that joins the cluster, if the walk's mode allows membership changes."""
-        if self._may_destroy_disks:
+        if self._is_careful:
             self._inject_fault(faults.AddNode())
         elif len(self._cluster.machines) < _MACHINES_MAX and self._may_change_members_freely:
             addresses = self._cluster.addresses
@@ -215,14 +298,13 @@ class ServerClusterWalk(ClusterWalk):
 
     @action(share=0.4, weight=0.5)
     def move_node(self, rng: Random) -> None:
-        """Restart a random server at a new address, in walks that may lose data."""
-        if self._may_destroy_disks:
-            self._inject_at_victim(rng, faults.MoveServer, self._draw_downtime_us(rng))
+        """Restart a random server at a new address, in a careful walk."""
+        self._inject_at_victim(rng, faults.MoveServer, self._draw_downtime_us(rng))
 
     @action(share=0.5)
     def move_to_new_host(self, rng: Random) -> None:
-        """Restart a random server at a new IP address without JOIN, in walks that may lose data."""
-        if self._may_destroy_disks and not self._is_fault_free:
+        """Restart a random server at a new IP address without JOIN, in a careful walk."""
+        if self._is_careful:
             self._operator.move_to_new_host(self._choose_victim(rng))
 
     @action(share=0.2)
@@ -241,23 +323,44 @@ class ServerClusterWalk(ClusterWalk):
 
     @action(share=0.5, weight=0.5)
     def lose_quorum(self, rng: Random) -> None:
-        """Destroy a quorum permanently, in walks that may lose data.
-
-        The operator then sends RAFT RECOVER to the survivors. A node of an older release must not
-        be the only one: it runs the current code, and would raise the log's command level.
-        """
+        """Destroy a quorum in a careful walk. The operator sends RAFT RECOVER to the survivors."""
         count = len(self._cluster.machines)
-        if self._may_destroy_disks and not self._cluster.scenario.older_level:
-            victims = tuple(rng.sample(range(count), count))
-            self._inject_fault(faults.LoseQuorum(victims, best_first=bool(rng.randrange(2))))
+        victims = tuple(rng.sample(range(count), count))
+        self._inject_fault(faults.LoseQuorum(victims, best_first=bool(rng.randrange(2))))
 
     @action(share=0.1, weight=0.5)
     def recover_needlessly(self, rng: Random) -> None:
         """Send RAFT RECOVER to a node that still has a leader, and so must reject it."""
-        if self._may_destroy_disks:
-            self._inject_at_victim(rng, faults.AttemptNeedlessRecovery)
+        self._inject_at_victim(rng, faults.AttemptNeedlessRecovery)
 
     # --- Faults ---
+
+    @action(share=0.4, weight=1.5)
+    def inject_any_fault(self, rng: Random) -> None:
+        """Inject a fault of any kind that servers can have."""
+        kinds = [
+            kind for kind in get_args(faults.ServerFault) if kind not in FAULTS_WITH_OWN_CHECKS
+        ]
+        self._inject_kind(rng, rng.choice(kinds), self._choose_victim(rng))
+
+    def _inject_kind(
+        self, rng: Random, kind: type[faults.ServerFault], victim: ServerMachine
+    ) -> None:
+        """Inject a fault of this kind with random fields, at `victim` if it affects one node."""
+        machines, config = self._cluster.machines, self._cluster.scenario.config
+        bounds = PlanBounds(
+            nodes=len(machines), election_timeout_us=config.election_timeout_max_us, duration_us=0
+        )
+        fault = draw_fault(rng, bounds, kind)
+        if isinstance(fault, faults.OnNode):
+            fault = attrs.evolve(fault, victim=machines.index(victim))
+        self._inject_fault(fault)
+
+    @action(share=0.5, weight=3)
+    def set_trap(self, rng: Random) -> None:
+        """Let a fault hit the next node that is in the middle of a random kind of work."""
+        strike = partial(self._inject_kind, rng, rng.choice(_STRIKES))
+        self._traps.set(rng.choice(self.aims), rng.choice((0, 0, 1, 3)), strike)
 
     @action(share=0.4)
     def isolate(self, rng: Random) -> None:
@@ -323,8 +426,9 @@ class ServerClusterWalk(ClusterWalk):
     @action(share=0.4, weight=1.5)
     def delete_file(self, rng: Random) -> None:
         """Delete a segment or the snapshot of a random server, in walks with automatic repair."""
-        if self._cluster.scenario.repairs and not self._is_fault_free:
-            self._operator.delete_file(self._choose_victim(rng), self._draw_duration_us(rng))
+        victim = self._choose_damageable(rng)
+        if self._cluster.scenario.repairs and self._may_destroy_disks:
+            self._operator.delete_file(victim, self._draw_duration_us(rng))
 
     @action(share=0.5, weight=1.5)
     def disturb_repair(self, rng: Random) -> None:
@@ -344,21 +448,45 @@ class ServerClusterWalk(ClusterWalk):
 
     @action(share=0.8, weight=2)
     def damage_disk(self, rng: Random) -> None:
-        """Corrupt the stored data of a random server, in walks that may lose data."""
-        if self._may_destroy_disks:
-            damage = rng.choice([*faults.DiskDamage])
-            self._inject_at_victim(rng, faults.DamageDisk, damage, bool(rng.randrange(2)))
+        """Corrupt the stored data of a random server. That is put off until it is safe."""
+        victim, damage = self._choose_damageable(rng), rng.choice([*faults.DiskDamage])
+        if self._may_destroy_disks and not self._operator.may_damage(victim):
+            self.journal.count_exemption(Exemption.DAMAGE_WITHHELD)
+        index = self._cluster.machines.index(victim)
+        self._inject_fault(faults.DamageDisk(index, damage, bool(rng.randrange(2))))
+
+    @action(share=0.8)
+    def damage_running_node(self, rng: Random) -> None:
+        """Heal the cluster, corrupt a disk, and wait until its server has checked its files.
+
+        After `damage_disk`, a crash or a compaction usually comes before that check. This takes
+        many turns, so a walk does it only once.
+        """
+        interval_us, victim = (
+            self.scenario.option("FILE_CHECK_INTERVAL_US"),
+            self._choose_damageable(rng),
+        )
+        can_repair = self._may_destroy_disks and self._cluster.scenario.repairs
+        if self._has_awaited_file_check or not (can_repair and interval_us):
+            return
+        self._has_awaited_file_check = True
+        self.heal(rng)
+        self._wait_until(partial(self._operator.may_damage, victim), _FILE_CHECK_TURNS_MAX)
+        index, damage = self._cluster.machines.index(victim), rng.choice([*faults.DiskDamage])
+        self._inject_fault(faults.DamageDisk(index, damage, dies=False))
+        self._wait_until(
+            lambda: victim.is_under_repair or not victim.is_damaged, _FILE_CHECK_TURNS_MAX
+        )
 
     @action(share=1)
     def set_clock(self, rng: Random) -> None:
         """Make the wall clock of one machine or of all of them jump, if the walk allows it."""
-        if self.scenario.option("has_bad_clocks"):
-            by_ms = rng.choice((-1, 1)) * rng.choice((100, 5_000, 60_000))
-            if rng.randrange(3):
-                self._inject_at_victim(rng, faults.JumpClock, by_ms)
-            else:  # their common time server was wrong
-                for index in range(len(self._cluster.machines)):
-                    self._inject_fault(faults.JumpClock(index, by_ms))
+        by_ms = rng.choice((-1, 1)) * rng.choice((100, 5_000, 60_000))
+        if rng.randrange(3):
+            self._inject_at_victim(rng, faults.JumpClock, by_ms)
+        else:  # their common time server was wrong
+            for index in range(len(self._cluster.machines)):
+                self._inject_fault(faults.JumpClock(index, by_ms))
 
     @action(share=0.6, weight=1.5)
     def heal(self, _rng: Random) -> None:

@@ -1,6 +1,4 @@
-"""The limits and options that a seed chooses for a random walk (a short randomized test run).
-This module also converts them to a `ServerScenario`, which configures the simulated servers.
-"""
+"""The limits and options that a seed chooses for a walk, and their conversion to a scenario."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, TypeAlias
@@ -20,6 +18,7 @@ from leto_sim.systems.servers.network import StreamConditions
 from leto_sim.systems.servers.process import MachineClock
 from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.systems.servers.sharding.splits import PlannedSplit
+from leto_sim.systems.servers.work import WorkCosts
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
@@ -44,18 +43,29 @@ _COMMON_LIMITS: Final[_Choices] = {
     "names_hosts": (None, 1, 1),
     "round_us": (None, 100, MS, 3 * MS),
     "entry_us": (None, None, 200),
+    "costs.command_us": (None, None, 100),
+    "costs.step_us": (None, 20),
     # The world.
     "network.delay_tail_us": (None, MS, 5 * MS),
     "network.window_bytes": (None, None, 200),
     "network.unreachable_us": (MS, 200 * MS),
+    "network.bytes_per_second": (None, None, None, 500_000),
     "splits_packets": (None, None, 1),
     "disk.sync_tail_us": (None, 100, 5 * MS),
     "disk.search_us": (None, None, 5 * MS),
     # Settings.
+    "raft.election_timeout_max_us": (None, None, 4 * HEARTBEAT_US),
+    "raft.hand_back_after_us": (None, None, 2 * HEARTBEAT_US),
+    "raft.bytes_in_flight_max": (None, None, 500),
+    "raft.snapshot_bytes_in_flight_max": (None, None, 400),
+    "raft.snapshot_after_bytes": (*[None] * 5, 2_000),
+    "raft.snapshot_amplification_max": (*[None] * 5, 4),
+    "raft.trailing_bytes": (None, None, 300),
     "raft.commit_delay_us": (None, 10 * MS),
     "raft.append_bytes_max": (None, 1, 300),
     "raft.appends_in_flight_max": (None, 1, 2),
     "raft.uncommitted_bytes_max": (None, None, 1_000),
+    "raft.unapplied_bytes_max": (None, None, 30),
     "raft.apply_bytes_max": (None, 1),
     "raft.log_memory_bytes": (None, 1, 500),
     "raft.snapshot_chunk_bytes": (None, 200, 1_000),
@@ -66,6 +76,13 @@ _COMMON_LIMITS: Final[_Choices] = {
     "server.time_entry_interval_us": (None, 4 * HEARTBEAT_US),
     "server.pipeline_commands_max": (None, None, 2, 8),
     "server.pipeline_bytes_max": (None, None, 200),
+    "server.pending_bytes_max": (None, None, 2_000),
+    "server.link_ping_interval_us": (None, 2 * HEARTBEAT_US),
+    "server.dial_backoff_min_us": (None, HEARTBEAT_US),
+    "server.dial_backoff_max_us": (None, 2 * HEARTBEAT_US),
+    "server.handshake_within_us": (None, 40 * HEARTBEAT_US),
+    "server.disk_reserve_bytes": (None, 100_000),
+    "server.log_ahead_bytes": (None, 4_000),
     "server.output_soft_bytes": (None, 10, 300),
     "server.batch_bytes_max": (None, 100),
     "server.batch_commands_max": (None, 1, 5),
@@ -80,6 +97,7 @@ _COMMON_LIMITS: Final[_Choices] = {
     "server.apply_bytes_per_call": (None, 1, 300),
     # What counts as long work, which is done in steps.
     "STEP_PAUSE_US": (None, MS, 5 * MS),
+    "WORK_PER_STEP": (None, None, 100),
     "ELEMENTS_AT_ONCE": (None, 8),
     "ELEMENTS_PER_STEP": (None, 4),
     "LONG_BYTES": (None, 300),
@@ -111,22 +129,33 @@ _COMMON_LIMITS: Final[_Choices] = {
 _LIMITS_THAT_FAIL_REQUESTS: Final = (
     *("is_calm", "has_bad_clocks", "server.reply_within_us", "raft.uncommitted_bytes_max"),
     *("raft.snapshot_after_entries", "server.link_backlog_bytes_max", "APPEND_TIMEOUT_MS"),
+    *("raft.snapshot_after_bytes", "raft.hand_back_after_us"),
 )
-_MEMBERSHIP_LIMITS: Final[_Choices] = {
-    "loses_data": (None, None, 1),  # disks are destroyed, so the operator is careful
-    "starts_unformed": (None, None, None, 1),
-    "joins_all": (None, 1),
-    "bootstraps_without_last": (None, None, 1),  # only with `joins_all`
+_DAMAGE_LIMITS: Final[_Choices] = {
+    "loses_data": (None, None, None, 1, 1),  # disks are damaged and destroyed
     "repairs": (None, 1, 1, 1),  # only where disks are damaged
     "REPAIR_POLL_INTERVAL_US": (None, 2 * HEARTBEAT_US),
     "FILE_CHECK_INTERVAL_US": (None, 6 * HEARTBEAT_US, 20 * HEARTBEAT_US),
     "FILE_CHECK_READ_BYTES": (None, 500),
     "FILE_CHECK_PAUSE_US": (None, 100),
+}
+_MEMBERSHIP_LIMITS: Final[_Choices] = {
+    **_DAMAGE_LIMITS,
+    "keeps_two_voters": (None, None, None, 1),  # so that the third node can suffer anything
+    "damages_quorum_in_the_end": (*[None] * 7, 1),
+    "starts_unformed": (None, None, None, 1),
+    "joins_all": (None, 1),
+    "bootstraps_without_last": (None, None, 1),  # only with `joins_all`
     # How often another cluster at a member's address is probed, and when it counts as gone.
     "OTHER_CLUSTER_PROBE_INTERVAL_US": (2 * HEARTBEAT_US,),
     "GONE_AFTER_US": (8 * HEARTBEAT_US,),
 }
 _KEY_VALUE_LIMITS: Final[_Choices] = {
+    "load_percent": (None, 3, 8),  # of the turns, before which some client sends more
+    "write_mode": (*[None] * 7, 1, 2, 3),  # an index into `_WRITE_MODES`
+    "is_standalone": (None, None, None, 1),
+    # The effects of a few scripts then fill an entry, so that a batch is logged only in part.
+    "server.write_bytes_max": (None, None, None, 500),
     "hang_up_percent": (None, None, 15),  # of the clients that have just sent something
     "restarts_in_the_end": (*[None] * 7, 1),
     "waits_for_memory": (*[None] * 30, 1),
@@ -141,14 +170,12 @@ SERVER_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,
     **_MEMBERSHIP_LIMITS,
     **_KEY_VALUE_LIMITS,
-    # The effects of a few scripts then fill an entry, so that a batch is logged only in part.
-    "server.write_bytes_max": (None, None, None, 500),
-    "write_mode": (*[None] * 7, 1, 2, 3),  # an index into `_WRITE_MODES`
     "older_level": (*[None] * 30, *range(1, COMMAND_LEVEL)),
 }
 SHARD_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,
     **_KEY_VALUE_LIMITS,
+    **_DAMAGE_LIMITS,
     "splitting_nodes": (1, 1, 2, 3),
     # At and next to the slots of the clients' keys, which are 15495, 3300, 7365 and 11298.
     "first_slot": (3_301, 7_365, 7_366, 15_495, 15_495),
@@ -207,20 +234,26 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
     older_level = walk.option("older_level") if walk.nodes >= _NODES_WITH_OLDER_MIN else 0
     # With `joins_all`, each node gets the list of all nodes to join. That needs the careful
     # operator of `loses_data`: otherwise a removed node could find the list outdated.
-    may_join_all = walk.option("loses_data") and walk.nodes > 1 and not older_level
+    is_careful = walk.option("loses_data") and not walk.option("keeps_two_voters")
+    may_join_all = is_careful and walk.nodes > 1 and not older_level
+    writes = _WRITE_MODES[walk.option("write_mode")]
     return ServerScenario(
         seed=walk.seed,
         nodes=walk.nodes,
         config=walk.settings("raft", _CONFIG),
         limits=walk.settings("server", limits),
         reads=ReadMode.LEASE if walk.option("lease_us") else ReadMode.LINEARIZABLE,
-        writes=_WRITE_MODES[walk.option("write_mode")],
+        writes=writes,
+        standalone=bool(walk.option("is_standalone"))
+        and writes is WriteMode.FORWARD
+        and not older_level,
         names_hosts=bool(walk.option("names_hosts")),
         joins_all=bool(walk.option("joins_all") and may_join_all),
         weather=walk.settings("network", network),
         disk=walk.settings("disk", DiskTiming()),
         round_us=walk.option("round_us"),
         entry_us=walk.option("entry_us"),
+        costs=walk.settings("costs", WorkCosts()),
         clocks=tuple(MachineClock(zero=rng.randrange(10**12)) for _ in range(walk.nodes)),
         secret="secret" if walk.option("has_secret") and not older_level else "",
         repairs=bool(walk.option("loses_data") and walk.option("repairs") and not older_level),
@@ -246,5 +279,4 @@ def sharded_scenario(walk: WalkScenario) -> ServerScenario:
     return attrs.evolve(
         server_scenario(walk),
         divisions=splits[: 1 + walk.option("splits_again")],
-        standalone=bool(walk.option("is_standalone")),
     )

@@ -9,11 +9,19 @@ from leto.resp import ErrorReply, Reply
 from leto.server.world import Stop
 from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
 from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
-from leto_sim.systems.servers.operator import NO_UNEXPECTED_EXIT, REMOVED_MESSAGE, ServerOperator
+from leto_sim.systems.servers.operator import (
+    DAMAGED_MESSAGE,
+    NO_UNEXPECTED_EXIT,
+    REMOVED_MESSAGE,
+    ServerOperator,
+)
+from leto_sim.systems.servers.sharding.cluster import ShardedCluster
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 
 MISTAKES_REJECTED: Final = "an administrative command with a wrong argument is rejected"
+_VOTERS_TO_LOSE_ONE: Final = 3
 _REMOVAL_CHECK_INTERVAL_US: Final = 10 * SECOND
 # `name`, `host` and `peer_address` are those of an existing machine. Nothing listens on port 1.
 _MISTAKES: Final = (
@@ -26,8 +34,8 @@ _MISTAKES: Final = (
 class RecklessOperator(ServerOperator):
     """An operator who waits for nothing. A node that has been removed joins again, empty.
 
-    The inherited methods that destroy data rely on a stable membership, so a walk uses either those
-    or `remove` and changes of roles.
+    The inherited methods that destroy data rely on a quorum that stays intact. A walk that also
+    uses `remove` and changes of roles must see to that.
     """
 
     def __init__(self, cluster: ServerCluster) -> None:
@@ -150,6 +158,7 @@ class RecklessOperator(ServerOperator):
                 and leader.status.committed_configuration.member(status.node_id) is None
                 and status.configuration.member(leader.status.node_id) is None
             ):
+                cluster.journal.count_exemption(Exemption.REMOVAL_NOT_NOTICED)
                 cluster.kill(machine)
                 self._rejoin_empty(machine)
         cluster.scheduler.after(_REMOVAL_CHECK_INTERVAL_US, lambda: self._watch_removal(machine))
@@ -159,7 +168,8 @@ class RecklessOperator(ServerOperator):
 
         Fail the run if it exits as removed while it is still a committed member.
         """
-        if machine.name not in self._leave_requested or REMOVED_MESSAGE not in stop.message:
+        is_removed = REMOVED_MESSAGE in stop.message and DAMAGED_MESSAGE not in stop.message
+        if machine.name not in self._leave_requested or not is_removed:
             super()._on_stop(machine, stop)
             return
         cluster = self._cluster
@@ -183,3 +193,36 @@ class RecklessOperator(ServerOperator):
         ]
         cluster.wipe(machine, ",".join(join_addresses))
         cluster.start(machine)
+
+
+class ShardOperator(RecklessOperator):
+    """The operator of a cluster that splits, who judges the safety of a fault by its shard."""
+
+    _cluster: ShardedCluster
+
+    def may_lose_disk(self, machine: ServerMachine) -> bool:
+        """Return whether the machine is one of three intact voters that no split will separate."""
+        cluster, shard = self._cluster, self._cluster.shard_of(machine)
+        leader = cluster.leader_of(shard)
+        if leader is None or not leader.status.is_ready or not self.has_no_pending_change:
+            return False
+        status = leader.status
+        staying = [
+            mate
+            for mate in cluster.machines_of(shard)
+            if shard is not cluster.first_shard or mate not in cluster.extra_machines
+        ]
+        return (
+            machine in staying
+            and len(staying) >= _VOTERS_TO_LOSE_ONE
+            and status.configuration == status.committed_configuration
+            and all(
+                mate.node_id
+                and status.configuration.is_voter(mate.node_id)
+                and not mate.needs_repair
+                for mate in staying
+            )
+        )
+
+    def may_damage(self, machine: ServerMachine) -> bool:
+        return self.may_lose_disk(machine)

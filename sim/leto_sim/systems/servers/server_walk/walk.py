@@ -1,12 +1,13 @@
 """The walks over key-value servers, shards and embedded servers, with their clients' steps."""
 
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Mapping
+from functools import cache, partial
 from random import Random
 from typing import Final
 
 import attrs
 
+from leto.server.admin.parameters import INDEPENDENT_SHARDS
 from leto.server.clients.client_modes import ClientMode
 from leto_sim import faults
 from leto_sim.runs.level import CLUSTER_CHECKS
@@ -15,8 +16,9 @@ from leto_sim.runs.system_under_test import (
     keys_and_values,
     replicated_object,
 )
-from leto_sim.runs.walk import action
+from leto_sim.runs.walk import Frequency, action
 from leto_sim.runs.walk_scenario import WalkScenario
+from leto_sim.systems.servers.checks import duties
 from leto_sim.systems.servers.checks.eviction import draw_eviction_command
 from leto_sim.systems.servers.clients.groups import Fuzzers, KeyClients
 from leto_sim.systems.servers.cluster import ServerMachine
@@ -27,8 +29,10 @@ from leto_sim.systems.servers.model.connection import ClientCall, words
 from leto_sim.systems.servers.model.one_store import SharedLibraries, SharedUsers
 from leto_sim.systems.servers.model.operations import Wrapping
 from leto_sim.systems.servers.model.reference import GRANT
+from leto_sim.systems.servers.observer import ServerIncarnation
 from leto_sim.systems.servers.program_systems import MachineSystem, ObjectSystem
 from leto_sim.systems.servers.server_walk.faults import ServerClusterWalk, create_servers
+from leto_sim.systems.servers.server_walk.in_flight import WORK_IN_FLIGHT
 from leto_sim.systems.servers.server_walk.limits import (
     PROGRAM_LIMITS,
     SERVER_LIMITS,
@@ -36,8 +40,10 @@ from leto_sim.systems.servers.server_walk.limits import (
     server_scenario,
     sharded_scenario,
 )
+from leto_sim.systems.servers.server_walk.parameters import ParameterChanges
 from leto_sim.systems.servers.sharding.system import ShardedSystem
 from leto_sim.systems.servers.system import NODES_TO_OUTVOTE_ONE, ServerSystem
+from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
 # Commands whose replies only the general rules judge: there is one, and it comes in time.
@@ -48,6 +54,20 @@ _OTHER_COMMANDS: Final = (
     *("INFO everything", "RAFT STATUS", "CLUSTER SHARDS", "CLUSTER NODES", "PUBSUB NUMPAT"),
     *("WAITAOF 1 1 10", "MEMORY STATS", "CONFIG GET *max*", "CLIENT PAUSE 20 WRITE", "RANDOMKEY"),
 )
+# The actions that a walk under load also takes between its steps, if it has them at all.
+_PRODUCERS: Final = (
+    *("send_commands", "send_transactions", "send_watched_transactions", "send_scripts"),
+    *("send_in_session", "push_or_pop", "send_other_commands", "send_failing_scripts", "list_keys"),
+)
+# The actions that are more frequent with shards, where they reach more code.
+_SHARES_WITH_SHARDS: Final = {
+    "list_keys": 0.5,
+    "send_failing_scripts": 0.4,
+    "push_and_unblock": 0.5,
+    "change_shared_user": 0.3,
+    "change_shared_library": 0.3,
+}
+_LOAD_ACTIONS_MAX: Final = 60
 _KEY_PIPELINE_COUNT: Final = 4
 _FUZZER_BURST_SIZE: Final = 2
 _ALL_REQUESTS: Final = 100
@@ -68,12 +88,17 @@ class ServerWalk(ServerClusterWalk):
         self._clients = ModelClients(
             self.system, trusts_clocks=not scenario.option("has_bad_clocks")
         )
-        self._clients.may_lose_pops = not self._is_fault_free
         self._key_clients, self._fuzzers = KeyClients(self.system), Fuzzers(self.system)
         self._key_clients.was_evicted = self._clients.was_evicted
         self.system.clients += (self._key_clients, self._fuzzers, self._clients)
         # The rules for clients that hang up are strictest if nothing else goes wrong.
         self._hang_up_percent = scenario.option("hang_up_percent", 25 * self._is_fault_free)
+        self._parameter_changes = ParameterChanges()
+        self._shared_users, self._shared_libraries = SharedUsers(), SharedLibraries()
+        self._load_rng, self._load_left = stream(scenario.seed, "load"), _LOAD_ACTIONS_MAX
+        self._load_share = scenario.option("load_percent") / 100
+        planned_actions = {step.action for step in scenario.plan}
+        self._producers = [name for name in _PRODUCERS if name in planned_actions]
 
     def _create_system(self, scenario: WalkScenario, *, traced: bool) -> KeyValueSystem:
         """Create the simulated servers for the scenario."""
@@ -93,16 +118,48 @@ class ServerWalk(ServerClusterWalk):
         """Heal all faults, and run the final checks. Some damage shows only after a restart."""
         system = self.system
         system.recover()
+        duties.await_eviction(system)
+        duties.await_compaction(system, self._write_to_all_shards)
         system.quiesce()
+        duties.await_expiry(system)
         if self.scenario.option("restarts_in_the_end"):
-            # With full memory, a node may still have to put a pop back.
-            self._clients.may_lose_pops |= system.may_limit_memory
+            self._clients.check_jobs()  # before the power cut excuses the pops
             self._nemesis.log_and_inject(faults.CutAllPower(1))
             system.await_progress()
             system.settle()
         system.check()
+        if not self._cluster.reply_checker.has_forced_recovery:
+            self._await_shared_state()
+        self._damage_quorum()
+
+    def _write_to_all_shards(self) -> None:
+        for leader in self.system.leaders():
+            self._operator.send(leader, "PUBLISH unused message")
+
+    def _await_shared_state(self) -> None:
+        """Run until all shards have the acknowledged users, functions and parameters."""
+        states = self._clients.committed_states
+
+        def running_nodes() -> list[ServerIncarnation]:
+            return [each.incarnation for each in self._cluster.machines if each.incarnation]
+
+        conditions: dict[str, Callable[[], bool]] = {
+            "users": lambda: self._shared_users.are_settled(states),
+            "functions": lambda: self._shared_libraries.are_settled(states),
+            "parameters": lambda: self._parameter_changes.are_in_effect(running_nodes()),
+        }
+        for name, is_settled in conditions.items():
+            self.system.run_until(is_settled, f"the nodes do not agree on the acknowledged {name}")
 
     # --- Clients ---
+
+    def _run_next_turn(self) -> frozenset[object]:
+        """Let some client send more before the turn, if the walk is under load."""
+        rng = self._load_rng
+        if self._producers and self._load_left and rng.random() < self._load_share:
+            self._load_left -= 1
+            getattr(self, rng.choice(self._producers))(rng)
+        return super()._run_next_turn()
 
     def _send(self, rng: Random, queue_requests: Callable[[Random, ModelClient], None]) -> None:
         """Choose a client, call `queue_requests` for it a few times, and send the requests.
@@ -191,9 +248,8 @@ class ServerWalk(ServerClusterWalk):
 
     @action(share=0.15)
     def fuzz(self, rng: Random) -> None:
-        """Send a few random commands of any kind to one node of a cluster without shards."""
-        if not self.system.scenario.planned_splits:
-            self._fuzzers.send_burst(self._choose_server(rng), _FUZZER_BURST_SIZE)
+        """Send a few random commands of any kind to one node."""
+        self._fuzzers.send_burst(self._choose_server(rng), _FUZZER_BURST_SIZE)
 
     @action(share=0.4, weight=2)
     def hang_up(self, rng: Random) -> None:
@@ -213,6 +269,32 @@ class ServerWalk(ServerClusterWalk):
         client = self._clients.choose(rng, self._choose_server(rng))
         if client.is_ready:
             client.connection.leave(quits=bool(rng.randrange(2)))
+
+    @action(share=0.1, weight=3)
+    def list_keys(self, rng: Random) -> None:
+        """Send KEYS or SCAN, if the nodes answer for all keys."""
+        if self._cluster.scenario.standalone or not self._cluster.scenario.planned_splits:
+            self._send(rng, self._clients.queue_key_listing)
+
+    @action(share=0.1, weight=3)
+    def send_failing_scripts(self, rng: Random) -> None:
+        """Send scripts that write and then return an error that looks like a rejection."""
+        self._send(rng, self._clients.queue_failing_push)
+
+    @action(share=0.1, weight=6)
+    def push_and_unblock(self, rng: Random) -> None:
+        """Push a job, and at about the same time send CLIENT UNBLOCK for each blocked client.
+
+        A new client starts a blocking pop, so that the next call has one to unblock.
+        """
+        for machine in self._cluster.machines:
+            node = machine.incarnation
+            for client in list(node.server.status.clients.connected.values()) if node else ():
+                if client.blocked is not None and client.client_mode is ClientMode.PLAIN:
+                    self._clients.push_job(self._choose_server(rng))
+                    unblock = partial(self._operator.send, machine, f"CLIENT UNBLOCK {client.id}")
+                    self._cluster.scheduler.after(rng.randrange(4 * MS), unblock)
+        self._clients.pop_job(rng, self._choose_server(rng))
 
     @action(share=0.1, weight=0.3)
     def corrupt_key(self, rng: Random) -> None:
@@ -241,6 +323,28 @@ class ServerWalk(ServerClusterWalk):
         if self._clients.has_guests:
             rule = rng.choice((GRANT.decode(), "resetkeys"))
             self._operator.send(self._choose_server(rng), f"ACL SETUSER guest {rule}")
+
+    @action(share=0.1, weight=3)
+    def change_shared_user(self, rng: Random) -> None:
+        """Create or delete a user through any node."""
+        command, on_replies = self._shared_users.draw_change(rng)
+        self._operator.send(self._choose_server(rng), command, on_replies=on_replies)
+
+    @action(share=0.1, weight=4)
+    def change_shared_library(self, rng: Random) -> None:
+        """Load or delete a library through any node, in a transaction."""
+        self._clients.send_call(self._shared_libraries.draw_change(rng), self._choose_server(rng))
+
+    @action(share=0.3, weight=2)
+    def change_parameter(self, rng: Random) -> None:
+        """Send CONFIG SET for any parameter."""
+        machine = self._choose_server(rng)
+        if machine.incarnation is not None:
+            name, value, on_replies = self._parameter_changes.draw(rng, machine.incarnation)
+            if name == INDEPENDENT_SHARDS:
+                self._clients.allow_independent_shards()
+            command = f"CONFIG SET {name.decode()} {value.decode()}"
+            self._operator.send(machine, command, on_replies=on_replies)
 
     @action(share=0.1)
     def limit_memory(self, rng: Random) -> None:
@@ -274,24 +378,16 @@ class ShardWalk(ServerWalk):
     level = "shard-walk"
     node_counts = (1, 1, 2, 3)  # of the first shard
     limit_choices = SHARD_LIMITS
+    aims = (*WORK_IN_FLIGHT, *["a proxied write"] * 6, "a split")
     system: ShardedSystem
 
-    def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
-        super().__init__(scenario, system, traced=traced)
-        self._shared_users = SharedUsers()
-        self._shared_libraries = SharedLibraries()
-
-    def finish(self) -> None:
-        """Run the final checks. All shards must also have the acknowledged users and functions."""
-        super().finish()
-        self.system.run_until(
-            lambda: self._shared_users.are_settled(self._clients.committed_states),
-            "the shards do not agree on the acknowledged users",
-        )
-        self.system.run_until(
-            lambda: self._shared_libraries.are_settled(self._clients.committed_states),
-            "the shards do not agree on the acknowledged functions",
-        )
+    @classmethod
+    @cache
+    def actions(cls) -> Mapping[str, Frequency]:
+        return {
+            name: attrs.evolve(frequency, share=_SHARES_WITH_SHARDS.get(name, frequency.share))
+            for name, frequency in super().actions().items()
+        }
 
     def _create_system(self, scenario: WalkScenario, *, traced: bool) -> KeyValueSystem:
         """Create simulated servers that will be split into shards."""
@@ -314,43 +410,6 @@ class ShardWalk(ServerWalk):
             if not self.system.is_waiting_for_split:
                 return
             self._run_next_turn()
-
-    @action(share=0.3, weight=3)
-    def change_shared_user(self, rng: Random) -> None:
-        """Create or delete a user through any node."""
-        command, on_replies = self._shared_users.draw_change(rng)
-        self._operator.send(self._choose_server(rng), command, on_replies=on_replies)
-
-    @action(share=0.3, weight=4)
-    def change_shared_library(self, rng: Random) -> None:
-        """Load or delete a library through any node, in a transaction."""
-        self._clients.send_call(self._shared_libraries.draw_change(rng), self._choose_server(rng))
-
-    @action(share=0.5, weight=3)
-    def list_keys(self, rng: Random) -> None:
-        """Send KEYS or SCAN, if the nodes answer for all shards."""
-        if self._cluster.scenario.standalone:
-            self._send(rng, self._clients.queue_key_listing)
-
-    @action(share=0.4, weight=3)
-    def send_failing_scripts(self, rng: Random) -> None:
-        """Send scripts that write and then return an error that looks like a rejection."""
-        self._send(rng, self._clients.queue_failing_push)
-
-    @action(share=0.5, weight=6)
-    def push_and_unblock(self, rng: Random) -> None:
-        """Push a job, and at about the same time send CLIENT UNBLOCK for each blocked client.
-
-        A new client starts a blocking pop, so that the next call has one to unblock.
-        """
-        for machine in self._cluster.machines:
-            node = machine.incarnation
-            for client in list(node.server.status.clients.connected.values()) if node else ():
-                if client.blocked is not None and client.client_mode is ClientMode.PLAIN:
-                    self._clients.push_job(self._choose_server(rng))
-                    unblock = partial(self._operator.send, machine, f"CLIENT UNBLOCK {client.id}")
-                    self._cluster.scheduler.after(rng.randrange(4 * MS), unblock)
-        self._clients.pop_job(rng, self._choose_server(rng))
 
     @action(share=0.3)
     def change_splitting_node(self, rng: Random) -> None:
@@ -386,6 +445,7 @@ class ProgramWalk(ServerClusterWalk):
         """Heal the cluster, and run the final checks. In some walks, one program then diverges."""
         system = self.system
         system.recover()
+        duties.await_compaction(system, system.await_progress)
         if isinstance(system, MachineSystem) and self.scenario.option("diverges_in_the_end"):
             self._turn_recorder.expected_errors += ("",)
             system.check_divergence_stops_node()

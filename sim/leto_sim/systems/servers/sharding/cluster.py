@@ -74,6 +74,9 @@ class ShardedCluster(ServerCluster):
     def machines_of(self, shard: Shard) -> Sequence[ServerMachine]:
         return [machine for machine in self.machines if self.shard_of(machine) is shard]
 
+    def shard_mates(self, machine: ServerMachine) -> Sequence[ServerMachine]:
+        return self.machines_of(self.shard_of(machine))
+
     def leader_of(self, shard: Shard) -> ServerIncarnation | None:
         return leader_among(self.machines_of(shard))
 
@@ -88,9 +91,10 @@ class ShardedCluster(ServerCluster):
         return False
 
     def wipe(self, machine: ServerMachine, join: str) -> None:
-        """Give the machine an empty disk, which no longer belongs to any new shard."""
+        """Give the machine an empty disk, and count it to the shard that it will join."""
         super().wipe(machine, join)
-        self.shard_on_disk.pop(machine.name, None)
+        contact = self.machine_at(join.partition(":")[0])
+        self.shard_on_disk[machine.name] = self.shard_of(contact) if contact else self.first_shard
 
     def _new_incarnation(
         self, machine: ServerMachine, user_state_machine: UserStateMachine | None

@@ -175,7 +175,8 @@ class SplitNemesis(ServerNemesis):
 
         Fail the run if no injected fault explains the removal.
         """
-        if REMOVED_MESSAGE not in stop.message:
+        is_expected = machine.needs_repair or self.operator.is_removing(machine)
+        if is_expected or REMOVED_MESSAGE not in stop.message:
             self._previous_on_stop(machine, stop)
         elif machine.name in self._may_be_removed:
             self.to_replace[machine.name], machine.is_gone = None, True

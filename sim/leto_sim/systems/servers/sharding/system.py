@@ -123,7 +123,8 @@ class ShardedSystem(KeyValueSystem):
         """
         shards = self.cluster.shards
         has_split = len(shards) == 1 + len(self.scenario.planned_splits)
-        return has_split and not self.nemesis.to_replace and all(map(self._is_settled, shards))
+        is_stable = not self.nemesis.to_replace and self.operator.has_no_pending_change
+        return has_split and is_stable and all(map(self._is_settled, shards))
 
     def _is_settled(self, shard: Shard) -> bool:
         """Return whether a shard's members are exactly its machines, all caught up and swept."""

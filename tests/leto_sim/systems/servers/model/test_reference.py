@@ -8,8 +8,9 @@ from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto.resp import ErrorReply, encode_request
 from leto_sim.systems.servers.model.connection import words
+from leto_sim.systems.servers.model.logs import LogReplay
 from leto_sim.systems.servers.model.operations import ClientOperation, Wrapping
-from leto_sim.systems.servers.model.reference import LogReplay, ReferenceModel
+from leto_sim.systems.servers.model.reference import ReferenceModel
 
 READS = (words("GET a"), words("GET b"))
 
@@ -35,7 +36,7 @@ def test_below_level_3_a_script_that_a_full_disk_stops_keeps_its_earlier_writes(
         )
         for token, commands in scripts.items()
     }
-    workload = SimpleNamespace(db_indexes=(0,), keys=(b"a", b"b"), reads=READS)
+    workload = SimpleNamespace(db_indexes=(0,), keys=(b"a", b"b"), reads=READS, expiring_keys=())
     model, log = ReferenceModel(workload, operations.get, true_clock=None), LogReplay()
 
     model.apply(log_entry(1, operations[b"<#1>"]), log)

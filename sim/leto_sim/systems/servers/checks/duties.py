@@ -1,0 +1,111 @@
+"""Checks that the background duties of a healed cluster get done, under the run's own settings.
+
+No client waits for such a duty, so one that never runs would break no other rule. Repairs and the
+deletion of another shard's keys are part of `ServerSystem.settle`.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from leto.kv import KeyValueMachine
+from leto_sim.systems.servers.checks.bounds import obsolete_files
+from leto_sim.systems.servers.checks.eviction import is_evictable
+from leto_sim.systems.servers.cluster import ServerMachine
+from leto_sim.systems.servers.system import ServerSystem
+from leto_sim.world.result import PropertyViolated
+from leto_sim.world.time import MS, SECOND, format_duration
+
+EVICTS: Final = "keys are evicted until the data fits into maxmemory"
+EXPIRED_IS_GONE: Final = "expired keys are deleted even in an idle cluster"
+COMPACTS: Final = "the log is compacted when it has reached its limit"
+_TIMEOUT_US: Final = 15 * SECOND
+_POLL_INTERVAL_US: Final = 20 * MS
+_POLLS_PER_WRITE: Final = 10
+_EXPIRY_HORIZON_MS: Final = 250  # later expiry times are not worth waiting for
+
+
+def await_eviction(system: ServerSystem) -> None:
+    """Run until each node's data fits into `maxmemory`, or has no key that may be evicted."""
+
+    def find_backlog(machine: ServerMachine) -> str:
+        store = _store_of(machine)
+        limit = b"" if store is None else store.settings.get(b"maxmemory", b"")
+        if store is None or not limit.isdigit() or not 0 < int(limit) < store.memory_bytes:
+            return ""
+        evictable = [
+            key
+            for db_index, keyspace in store.keyspaces()
+            for key in keyspace
+            if keyspace.get(key) is not None and is_evictable(store, db_index, key)
+        ]
+        excess = f"has {store.memory_bytes} bytes of data with maxmemory {int(limit)}"
+        return f"{excess}, and could evict {evictable}" if evictable else ""
+
+    _await_duty(system, EVICTS, find_backlog)
+
+
+def await_expiry(system: ServerSystem) -> None:
+    """Run until no node has a key or a field that is about to expire. No client may write."""
+    horizons_ms: dict[str, int] = {}
+
+    def find_backlog(machine: ServerMachine) -> str:
+        store, node = _store_of(machine), machine.incarnation
+        if store is None or node is None or (expiry_ms := store.next_expiry_ms) is None:
+            return ""
+        horizon_ms = node.server.status.log_clock.unix_time_ms() + _EXPIRY_HORIZON_MS
+        is_due = expiry_ms <= min(horizon_ms, horizons_ms.setdefault(machine.name, horizon_ms))
+        return f"still stores data that expires at {expiry_ms}" if is_due else ""
+
+    _await_duty(system, EXPIRED_IS_GONE, find_backlog)
+
+
+def await_compaction(system: ServerSystem, write: Callable[[], None]) -> None:
+    """Run until each node's disk has no more of its present log than the settings allow.
+
+    A node that has postponed a snapshot takes it after a later entry, which `write` must add to
+    the log of each shard.
+    """
+    config = system.scenario.config
+    applied_indexes: dict[str, int] = {}
+    first_files: dict[str, list[str]] = {}
+
+    def find_backlog(machine: ServerMachine) -> str:
+        if machine.incarnation is None or not machine.has_started or machine.needs_repair:
+            return ""
+        applied_index = machine.incarnation.status.last_applied
+        applied_index = min(applied_index, applied_indexes.setdefault(machine.name, applied_index))
+        kept_count = applied_index - machine.disk.durable_state.log.before_log.index
+        has_limit = not config.snapshot_amplification_max  # which depends on the snapshot's size
+        if has_limit and kept_count >= config.snapshot_after_entries + config.trailing_entries:
+            return f"keeps {kept_count} entries up to entry {applied_index} in its log"
+        files = [*obsolete_files(machine)]  # these include the snapshot that is being written
+        files = [name for name in first_files.setdefault(machine.name, files) if name in files]
+        return f"keeps the obsolete files {', '.join(files)}" if files else ""
+
+    _await_duty(system, COMPACTS, find_backlog, write)
+
+
+def _await_duty(
+    system: ServerSystem,
+    rule: str,
+    find_backlog: Callable[[ServerMachine], str],
+    write: Callable[[], None] = lambda: None,
+) -> None:
+    """Run until each node has had no backlog at some moment; fail the run on a timeout."""
+    machines, poll_count = list(system.cluster.machines), 0
+    deadline = system.scheduler.now + _TIMEOUT_US
+    while machines := [machine for machine in machines if find_backlog(machine)]:
+        if system.scheduler.now > deadline:
+            name, backlog = machines[0].name, find_backlog(machines[0])
+            explanation = f"after {format_duration(_TIMEOUT_US)} without faults, {name} {backlog}"
+            raise PropertyViolated(rule, explanation, node=name)
+        poll_count += 1
+        if not poll_count % _POLLS_PER_WRITE:
+            write()
+        system.run_for(_POLL_INTERVAL_US)
+
+
+def _store_of(machine: ServerMachine) -> KeyValueMachine | None:
+    """Return the key-value store of a machine's server, if it has one that is loaded."""
+    status = machine.incarnation and machine.incarnation.server.status
+    return None if not status or status.is_loading else status.store
