@@ -48,9 +48,8 @@ class OwnMembership:
         self._log = log
         self._start_joiner = start_joiner
         self._is_member = self._is_member_of(status.committed_configuration)
-        self._exit_timer = Timer(
-            host.timers, lambda: self._exit_as_removed("this node was removed from the cluster")
-        )
+        self._exit_timer = Timer(host.timers, self._exit_unless_catching_up)
+        self._applied_before_delay = 0  # the applied index when that timer was set
         self._joiner = start_joiner() if start_joiner and self.is_blank else None
 
     @property
@@ -134,7 +133,7 @@ class OwnMembership:
             self._finish_joining_if_member()
             self._exit_timer.set(None)  # cancel the exit if the node has been added again
         elif was_member:
-            self._exit_timer.set_in(_EXIT_DELAY_US)
+            self._schedule_exit()
 
     def on_removal_notice(self, sender: Hello, text: str) -> None:
         """Exit because a peer reports this node's removal, or rejoin if it was never a member.
@@ -164,6 +163,17 @@ class OwnMembership:
         if self._joiner is not None and self._is_member_of(self._status.committed_configuration):
             self._joiner.finish()
             self._joiner = None
+
+    def _schedule_exit(self) -> None:
+        self._applied_before_delay = self._status.last_applied
+        self._exit_timer.set_in(_EXIT_DELAY_US)
+
+    def _exit_unless_catching_up(self) -> None:
+        """Exit as removed, unless this node still receives entries that may admit it again."""
+        if self._status.lag and self._status.last_applied > self._applied_before_delay:
+            self._schedule_exit()
+        else:
+            self._exit_as_removed("this node was removed from the cluster")
 
     def _exit_as_removed(self, reason: str) -> None:
         """Stop the node with a message that explains its removal and how to rejoin."""
