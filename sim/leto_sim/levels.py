@@ -30,6 +30,8 @@ ALL_LEVELS: Final[Mapping[str, str]] = {
     "shard-walk": "leto_sim.systems.servers.server_walk.walk:ShardWalk",
     "disaster-walk": "leto_sim.systems.servers.disaster_walk.walk:DisasterWalk",
     "program-walk": "leto_sim.systems.servers.server_walk.walk:ProgramWalk",
+    "archive-walk": "leto_sim.adapter_walks.archive_walk:ArchiveWalk",
+    "sqlite-walk": "leto_sim.adapter_walks.sqlite_walk:SqliteWalk",
 }
 """The `Level`, or the subclass of `Walk`, that defines each level."""
 

@@ -19,6 +19,8 @@ SEEDS_IN_CI = {
     "shard-walk": 3,
     "disaster-walk": 2,
     "program-walk": 6,
+    "archive-walk": 1,
+    "sqlite-walk": 1,
 }
 """How many seeds each walk runs: up to three seconds of processor time."""
 
@@ -36,7 +38,8 @@ def test_the_first_seeds_pass(name):
 @pytest.mark.parametrize("name", WALKS)
 def test_tracing_does_not_change_a_walk(name, seed):
     level = level_named(name)
-    scenario = level.scenario_for_seed(seed, nodes=None, events_max=10_000)
+    is_shortened = seed == 1 and SEEDS_IN_CI[name] == 1  # a whole run takes seconds
+    scenario = level.scenario_for_seed(seed, nodes=None, events_max=40 if is_shortened else 10_000)
 
     plain, traced = (level.create_run(scenario, traced=flag).run() for flag in (False, True))
 
