@@ -99,7 +99,7 @@ imports:
 
 # These tests cover most compiled modules in half a minute. The manual's examples run on one event loop only.
 ON_COMPILED ?= tests/released tests/traces/test_traces.py \
-	tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_tutorial.py \
+	tests/examples/test_disk.py tests/examples/test_peers.py tests/examples/test_machine_of_bytes.py \
 	tests/leto/kv/lua/test_numbers.py tests/leto/kv/lua/test_sandbox.py \
 	tests/leto/kv/storage/test_packed_dict.py tests/leto/kv/storage/test_packed_scores.py \
 	tests/leto/kv/types/test_expiring_hashes.py tests/properties/test_redis_packed_values.py \
