@@ -28,6 +28,7 @@ from leto.server.admin.condition import Condition
 from leto.server.admin.health import clock_skew_ms, find_conditions, is_serving, spare_voter_count
 from leto.server.admin.status import ServerStatus
 from leto.server.log.latency_histogram import BUCKET_BOUNDS_US, LatencyHistogram
+from leto.server.log.overload import OverloadControl
 from leto_adapters.http.status_document import member_views
 
 METRICS_TYPE: Final = CONTENT_TYPE_LATEST
@@ -102,6 +103,7 @@ class _NodeCollector(Collector):
         )
         conditions = find_conditions(server)
         yield _condition_gauge(conditions)
+        yield _slow_command_gauge(server.admission.overload)
         for gauge_name, value in _gauge_values(server, conditions):
             yield GaugeMetricFamily(gauge_name, _GAUGES[gauge_name], value)  # None yields no sample
         yield from self._member_metrics()
@@ -180,6 +182,18 @@ def _condition_gauge(conditions: list[Condition]) -> Metric:
     )
     for condition in conditions:
         gauge.add_metric([condition.name, condition.severity.value, condition.subject], 1)
+    return gauge
+
+
+def _slow_command_gauge(overload: OverloadControl) -> Metric:
+    """Return a gauge that names the slowest command, and has no sample without overload."""
+    gauge = GaugeMetricFamily(
+        "leto_slow_command_seconds",
+        "While the node is overloaded, how long its slowest `command` has run",
+        labels=["command"],
+    )
+    if overload.is_overloaded and (slowest := overload.slowest) is not None:
+        gauge.add_metric([slowest.name], slowest.duration_us / 1_000_000)
     return gauge
 
 

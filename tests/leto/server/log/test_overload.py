@@ -12,7 +12,9 @@ from leto.resp import OK, ErrorReply, encode_requests
 from leto.server import Limits, OverloadPolicy, WriteMode
 from leto.server.admin.health import find_conditions
 from leto.server.log import errors
+from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.world import DiskSpaceMeasured
+from leto_adapters.http.metrics import render_metrics
 
 SECOND = 1_000_000
 SCAN_US = 50_000
@@ -324,7 +326,7 @@ def test_many_slow_reads_neither_stop_the_event_loop_nor_waste_work(world):
     assert max(turns_us) < SECOND // 4
 
 
-def test_the_log_and_the_health_checks_name_the_slow_command(world):
+def test_the_log_the_metrics_and_the_health_checks_name_the_slow_command(world):
     slow = Slow(world, 1)
     (machine,) = slow.nodes
     slow.start_transaction(5 * SECOND)
@@ -335,8 +337,12 @@ def test_the_log_and_the_health_checks_name_the_slow_command(world):
     assert "a transaction with LREM has run for 3." in texts["overloaded"]
     assert not any("disk" in text for text in texts.values())
     assert "a transaction with LREM" in machine.messages("overloaded")[0]["cause"]
+    metrics = render_metrics(machine.node.status, LatencyHistogram())
+    assert b"leto_overloaded 1.0" in metrics
+    assert b'leto_slow_command_seconds{command="a transaction with LREM"} 3.' in metrics
     world.run(10_000)
     assert [] == find_conditions(machine.node.status)
+    assert b"LREM" not in render_metrics(machine.node.status, LatencyHistogram())
 
 
 @pytest.mark.parametrize("duration_us,is_taken", [(SECOND // 2, False), (3 * SECOND, True)])
