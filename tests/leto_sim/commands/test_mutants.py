@@ -9,7 +9,7 @@ import pytest
 
 from leto_sim import command_line
 from leto_sim.commands.mutants import MATRIX_BEGIN, MATRIX_END
-from leto_sim.search.mutants import runner
+from leto_sim.search.mutants import seed_search
 from leto_sim.search.mutants.catalog import LevelSettings, MutantError, read_catalog
 from leto_sim.search.mutants.runner import CORE_ASSERTION_PROPERTY, run_mutant
 from leto_sim.systems.cores.process import CORE_ASSERTIONS_HOLD
@@ -84,6 +84,36 @@ def test_a_seed_that_is_red_without_the_bug_proves_nothing(folder):
     )
 
 
+def test_the_search_continues_after_a_seed_that_fails_without_the_bug(folder):
+    write_bug(folder, "late", "    return count\n", "    return count if count < 280 else 0\n")
+    catalog = read_catalog(folder)
+    bug = next(bug for bug in catalog.mutants if bug.name == "late")
+    bug = attrs.evolve(bug, level=attrs.evolve(bug.level, nodes=(1,)))
+
+    outcome = run_mutant(catalog, bug, seeds=30)
+
+    assert (28, 29, True) == (outcome.finding.seed, outcome.finding.seeds, outcome.is_killed)
+
+
+def test_a_known_survivor_is_reported_but_does_not_fail(folder, capsys):
+    file = folder / "survivor.toml"
+    file.write_text(f'survives = "No check reads the message."{file.read_text()}')
+
+    assert 0 == mutants("--directory", str(folder), "--only", "survivor")
+    assert "| survives | may survive |" in capsys.readouterr().out
+
+
+def test_the_seeds_of_an_earlier_report_are_tried_first(folder, tmp_path, capsys):
+    report = tmp_path / "report.json"
+    finding = {"level": "counter", "seed": 77, "nodes": 5}
+    report.write_text(json.dumps({"bugs": {"lost": {"killed": 1, "finding": finding}}}))
+
+    mutants("--directory", str(folder), "--only", "lost", "--seeds-from", str(report), "--json")
+
+    again = json.loads(capsys.readouterr().out)["bugs"]["lost"]["finding"]
+    assert (77, 5, 1) == (again["seed"], again["nodes"], again["seeds"])
+
+
 def test_an_interrupted_hunt_shows_what_it_has(folder, monkeypatch, capsys):
     def hunt_lost(collection, bug, **limits):
         if bug.name == "survivor":
@@ -129,6 +159,9 @@ def test_the_bugs_of_the_working_copy_are_found_from_any_folder_in_it(
     [
         ("--only", "nemo", "no planted bug is called nemo"),
         ("--level", "node", "has the level 'node'; the levels are counter"),
+        ("--from", "counting", "--from and --draw-seed need --draw"),
+        ("--seeds-from", "none.json", "none.json: No such file"),
+        ("--seeds-from", "bugs/lost.toml", "was not written by leto-sim mutants --json"),
         ("--json", "no/report.json", "there is no folder"),
         ("--markdown", "no/page.md", "there is no folder"),
         ("--markdown", "bugs/lost.toml", "there is no '<!--"),
@@ -219,15 +252,15 @@ def dawdle(seed, nodes, events):
 @pytest.mark.parametrize(
     "first_seed,seconds,seeds,violated",
     [
-        (0, 60.0, 3, runner.RUN_COMPLETES),  # a run that stumbles is red
+        (0, 60.0, 3, seed_search.RUN_COMPLETES),  # a run that stumbles is red
         (7, 60.0, 2, "small"),
         (4, 0.05, 1, None),  # a seed that takes too long is broken off
         (5, 1e-6, 0, None),
     ],
 )
 def test_a_hunt_ends_with_the_first_red_seed_or_in_time(first_seed, seconds, seeds, violated):
-    finding = runner.run_seeds(
-        runner.SearchJob(
+    finding = seed_search.run_seeds(
+        seed_search.SearchJob(
             level=LEVEL, packages=(), within="/", first_seed=first_seed, seconds=seconds
         )
     )
@@ -250,7 +283,9 @@ def test_a_level_that_covers_the_changed_file_hunts_first_and_with_any_property(
 
 @pytest.mark.parametrize("package", ["leto", "no_such_package"])
 def test_a_package_from_elsewhere_is_an_error(package, tmp_path):
-    orders = runner.SearchJob(level=LEVEL, packages=(package,), within=str(tmp_path), seconds=60.0)
+    orders = seed_search.SearchJob(
+        level=LEVEL, packages=(package,), within=str(tmp_path), seconds=60.0
+    )
 
     with pytest.raises(SystemExit, match=f"{package} would be imported from"):
-        runner.main(json.dumps(attrs.asdict(orders)))
+        seed_search.run_job(attrs.asdict(orders))

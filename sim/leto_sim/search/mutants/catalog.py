@@ -37,11 +37,22 @@ class LevelSettings:
 
 @attrs.frozen(kw_only=True)
 class HuntSettings:
-    """The settings that all mutants of a folder share. `root` is relative to that folder."""
+    """The settings that all mutants of a folder share.
+
+    Attributes:
+        root: The folder of the source, relative to that of the mutants.
+        packages: The folders of the packages in which bugs are planted, relative to `root`.
+        levels: The levels that search for bugs, by name.
+        output_files: The starts of the paths of files that only format logs, metrics or help.
+            Mechanical mutations leave them out.
+        output_calls: The names of functions that only do so. Their calls are left out, too.
+    """
 
     root: str
     packages: tuple[str, ...]
     levels: dict[str, LevelSettings]
+    output_files: tuple[str, ...] = ()
+    output_calls: tuple[str, ...] = ()
 
 
 @attrs.frozen(kw_only=True)
@@ -65,6 +76,7 @@ class MutantSpec:
     replacements: tuple[SourceEdit, ...]
     nodes: tuple[int, ...] | None = None
     events: int | None = None
+    survives: str = ""  # why the simulator does not find it yet, if that is known to be so
 
 
 @attrs.frozen(kw_only=True)
@@ -75,6 +87,7 @@ class Mutant:
     description: MutantSpec
     level: LevelSettings
     covering_levels: tuple[LevelSettings, ...] = ()  # the other levels that cover its files
+    is_mechanical: bool = False
 
     @property
     def changed_files(self) -> tuple[str, ...]:
@@ -86,8 +99,12 @@ class MutantCatalog:
     """The mutants of a folder, and the source packages in which they are planted."""
 
     root: Path
-    packages: tuple[str, ...]
+    settings: HuntSettings
     mutants: tuple[Mutant, ...]
+
+    @property
+    def packages(self) -> tuple[str, ...]:
+        return self.settings.packages
 
     def find_mismatches(self) -> list[str]:
         """Return a message for each replacement that no longer fits the source."""
@@ -118,6 +135,7 @@ def read_catalog(folder: Path) -> MutantCatalog:
         raise MutantError(f"{folder} has no {SETTINGS}: it is not a folder of planted bugs")
     settings = _read_toml(path, HuntSettings)
     levels = {name: attrs.evolve(level, name=name) for name, level in settings.levels.items()}
+    settings = attrs.evolve(settings, levels=levels)
     mutants: list[Mutant] = []
     for file in sorted(file for file in folder.rglob("*.toml") if file.name != SETTINGS):
         spec = _read_toml(file, MutantSpec)
@@ -137,7 +155,7 @@ def read_catalog(folder: Path) -> MutantCatalog:
             Mutant(name=file.stem, description=spec, level=level, covering_levels=covering)
         )
     root = (folder / settings.root).resolve()
-    return MutantCatalog(root=root, packages=settings.packages, mutants=tuple(mutants))
+    return MutantCatalog(root=root, settings=settings, mutants=tuple(mutants))
 
 
 def _read_toml(file: Path, cls: type[ValueT]) -> ValueT:

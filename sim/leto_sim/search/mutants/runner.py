@@ -1,62 +1,44 @@
-"""The search for a simulation seed that kills (detects) a mutant, a deliberately planted bug.
+"""The search for a seed that kills a mutant.
 
 1. The bug is planted in a copy of the source, where a subprocess runs seeds until a property is
    violated. The seeds are those of the bug's own level, and of each level that covers its files.
-2. That seed is rerun without the bug, and must pass.
-3. If an assertion of the mutated code failed, the search is repeated without assertions (`python
+2. That seed is rerun without the bug. If it fails there too, the search continues after it.
+3. A seed also fails if the time is up while it runs, and it ends far sooner without the bug.
+4. If an assertion of the mutated code failed, the search is repeated without assertions (`python
    -O`), because the checkers should also catch the bug from outside.
-
-This module is also the subprocess's program. Its argument and its output are JSON.
 """
 
 import json
 import math
 import os
-import signal
 import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import suppress
-from functools import partial
-from importlib.util import find_spec
-from operator import attrgetter
+from functools import cache
 from pathlib import Path
-from pkgutil import resolve_name
 from tempfile import TemporaryDirectory
-from types import FrameType
 from typing import Final
 
 import attrs
 import cattrs
 
 from leto_sim.aliases import property_title
-from leto_sim.levels import WALKS
-from leto_sim.search.mutants.catalog import LevelSettings, Mutant, MutantCatalog, MutantError
-from leto_sim.search.mutants.seeds import run_level_seed
-from leto_sim.search.process_pool import collect_garbage_rarely
-from leto_sim.world.time import signal_timer
+from leto_sim.search.mutants import sandbox
+from leto_sim.search.mutants.catalog import Mutant, MutantCatalog, MutantError
+from leto_sim.search.mutants.seed_search import (
+    RUN_COMPLETES,
+    SECONDS_MAX,
+    SearchJob,
+    SearchResult,
+)
+from leto_sim.world.time import TIME_ADVANCES
 
 CORE_ASSERTION_PROPERTY: Final = "no assertion fails in the Raft core"
-# Violated if the mutated code makes the simulator itself raise an exception.
-RUN_COMPLETES: Final = "the simulation finishes without an exception"
-_HEAD_START_SECONDS: Final = 3.0  # a walk finds most of its bugs before one long seed would end
-_OWN_WALK_HEAD_START_SECONDS: Final = 30.0  # that walk is known to find the bug
-_SECONDS_MAX: Final = 1_800.0
+_NO_HANG: Final = property_title(TIME_ADVANCES)
 _SECONDS_MIN: Final = 1e-6  # a timeout of 0 would disable the timer
-
-
-@attrs.frozen(kw_only=True)
-class SearchResult:
-    """The result of a search for a failing seed. `violated` is None if all seeds passed."""
-
-    seeds: int = 0  # the number of seeds that ran to completion
-    cpu_seconds: float = 0.0
-    violated: str | None = None
-    explanation: str = ""
-    level: str = ""  # the level of the failing seed
-    seed: int | None = None  # the failing seed; `nodes` is its cluster size
-    nodes: int | None = None
+_HANG_SECONDS_MIN: Final = 5.0
+_HANG_FACTOR: Final = 4  # a seed hangs if it ends this many times sooner without the bug
 
 
 @attrs.frozen(kw_only=True)
@@ -75,18 +57,25 @@ class MutantOutcome:
 
     @property
     def was_run(self) -> bool:
-        return self.finding.seeds > 0
+        """False if the time was up before one seed had ended, although there are seeds to run."""
+        return self.finding.seeds > 0 or self.bug.level.seeds == 0
 
     @property
     def is_expected(self) -> bool:
         """True if the mutant was killed by one of the properties that its file lists.
 
         That list applies to the simulation level that the file names. If another level found the
-        bug, any property counts.
+        bug, or the list is empty, any property counts.
         """
-        violated = {finding.violated for finding in self.findings}
-        is_listed = not violated.isdisjoint(map(property_title, self.bug.description.caught_by))
+        listed = {property_title(name) for name in self.bug.description.caught_by}
+        is_listed = not listed or any(finding.violated in listed for finding in self.findings)
         return self.is_killed and (is_listed or self.finding.level != self.bug.level.name)
+
+    @property
+    def is_regression(self) -> bool:
+        """True if the simulator is known to find this bug, but has not found it as expected."""
+        may_survive = self.bug.is_mechanical or self.bug.description.survives
+        return not self.was_run or not (self.is_expected or may_survive)
 
     @property
     def findings(self) -> Sequence[SearchResult]:
@@ -102,22 +91,28 @@ def run_mutant(
     asserts: bool = True,
     seconds: float = math.inf,
     until: float = math.inf,
+    earlier_finding: SearchResult | None = None,
 ) -> MutantOutcome:
     """Plant a bug, search for a failing seed, and check that the seed passes without the bug.
 
-    The search ends after `seconds` of processor time, or at the Unix time `until`. Raise
-    `MutantError` if the bug cannot be planted or its seeds cannot be run.
+    Args:
+        catalog: The catalog that locates the source.
+        bug: The bug to plant.
+        seeds: The most seeds to try at each level.
+        asserts: Whether the mutated code runs with its assertions.
+        seconds: The processor time after which the search ends.
+        until: The Unix time at which it ends.
+        earlier_finding: The result of an earlier search for this bug. Its seed is tried first.
 
-    `seeds` limits the number of seeds at each simulation level. If `asserts` is true and an
-    assertion of the mutated code catches the bug, search again without assertions.
+    Raises:
+        MutantError: The bug cannot be planted, or its seeds cannot be run.
     """
-    if seconds <= 0 or time.time() > until:
+    if seconds <= 0 or time.time() > until or bug.level.seeds == 0:
         return MutantOutcome(bug=bug, finding=SearchResult())
     own_level, *covering_levels = (
         attrs.evolve(level, seeds=seeds or level.seeds)
         for level in (bug.level, *bug.covering_levels)
     )
-    fails_without_mutant, without_asserts = False, None
     with TemporaryDirectory(prefix="leto-mutant-") as directory:
         source = Path(directory).resolve()
         catalog.copy_with_mutant(bug, source)
@@ -126,163 +121,153 @@ def run_mutant(
             covering_levels=tuple(covering_levels),
             packages=catalog.packages,
             within=str(source),
+            prefers_own_level=not bug.is_mechanical,
+            earlier_finding=earlier_finding,
+            is_confined=bug.is_mechanical,
         )
-        finding = _run_in_subprocess(job, seconds, until, asserts=asserts)
-        if asserts and finding.violated == CORE_ASSERTION_PROPERTY:
-            seconds -= finding.cpu_seconds
-            without_asserts = _run_in_subprocess(job, seconds, until, asserts=False)
-    if finding.seed is not None and finding.nodes is not None:
-        level = next(
-            level for level in (own_level, *covering_levels) if level.name == finding.level
-        )
-        job = SearchJob(
-            level=attrs.evolve(level, nodes=(finding.nodes,), seeds=1),
-            packages=catalog.packages,
-            within=str(catalog.root),
-            first_seed=finding.seed,
-        )
-        # This confirmation ignores the time limits.
-        fails_without_mutant = _run_in_subprocess(job, math.inf, math.inf).violated is not None
-    return MutantOutcome(
-        bug=bug,
-        finding=finding,
-        fails_without_mutant=fails_without_mutant,
-        without_asserts=without_asserts,
-    )
+        hunt = _Hunt(catalog, bug, seconds, until)
+        outcome = hunt.find_killing_seed(job, asserts=asserts)
+        if (
+            asserts
+            and outcome.finding.violated == CORE_ASSERTION_PROPERTY
+            and not bug.is_mechanical
+        ):
+            outcome = attrs.evolve(outcome, without_asserts=hunt.search(job, asserts=False))
+    return outcome
 
 
-# --- The subprocess -----------------------------------------------------------------------------
-
-
-@attrs.frozen(kw_only=True)
-class SearchJob:
-    """The parameters of a search, as passed to the subprocess."""
-
-    level: LevelSettings
-    covering_levels: tuple[LevelSettings, ...] = ()
-    packages: tuple[str, ...]  # must be imported from the directory `within`
-    within: str
-    first_seed: int = 0
-    # The limits on processor time and on real time. Both are above 0, and interrupt a seed.
-    seconds: float = _SECONDS_MAX
-    wall_seconds: float = _SECONDS_MAX
-
-
-def _run_in_subprocess(
-    job: SearchJob, seconds: float, until: float, *, asserts: bool = True
-) -> SearchResult:
-    """Run a search in a subprocess that imports from `job.within`, within both time limits.
-
-    `seconds` is processor time, and `until` is a Unix time. If `asserts` is false, the subprocess
-    runs with `-O`.
-    """
-    seconds, wall_seconds = (
-        max(_SECONDS_MIN, min(_SECONDS_MAX, limit)) for limit in (seconds, until - time.time())
-    )
-    # -P keeps the working directory, which has the unmodified code, off `sys.path`.
-    flags = ["-P"] if asserts else ["-P", "-O"]
-    path = os.pathsep.join(filter(None, (job.within, os.environ.get("PYTHONPATH"))))
-    job_json = json.dumps(
-        attrs.asdict(attrs.evolve(job, seconds=seconds, wall_seconds=wall_seconds))
-    )
-    process = subprocess.run(  # noqa: S603 - runs this module
-        [sys.executable, *flags, "-m", "leto_sim.search.mutants.runner", job_json],
-        env={**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": "0"},
-        capture_output=True,
-        text=True,
-        timeout=2 * _SECONDS_MAX,
-        check=False,
-    )
-    if process.returncode != 0:
-        raise MutantError(f"the search process failed: {process.stderr.strip()[-2000:]}")
-    return cattrs.structure(json.loads(process.stdout), SearchResult)
-
-
-class _TimeIsUp(BaseException):
-    """A timeout raised from a signal handler. The simulation must not catch it."""
+class _ProcessFailed(MutantError):
+    """Raised if a search's process ends without a result."""
 
 
 @attrs.define
-class _LevelSearch:
-    """The progress of a search at one level."""
+class _Hunt:
+    """The searches for one bug, which share `seconds` of processor time and end at `until`."""
 
-    level: LevelSettings
-    cpu_seconds: float  # the level that has had the least runs the next seed
-    seeds: int = 0
+    catalog: MutantCatalog
+    bug: Mutant
+    seconds: float
+    until: float
 
-    def run_next(self, first_seed: int) -> SearchResult | None:
-        """Run one more seed. If it fails, return a result that lacks only the totals.
+    def find_killing_seed(self, job: SearchJob, *, asserts: bool) -> MutantOutcome:
+        """Search, and skip the seeds that also fail without the bug.
 
-        `level.run` is the import path of a custom function that runs a seed, if there is one. The
-        level's cluster sizes (`nodes`) are used in rotation.
+        If no other seed fails, the outcome has the last of those.
         """
-        level, seed = self.level, first_seed + self.seeds
-        run_seed = resolve_name(level.run) if level.run else partial(run_level_seed, level.name)
-        nodes, started = level.nodes[self.seeds % len(level.nodes)], time.process_time()
+        seeds, cpu_seconds, false_finding = 0, 0.0, None
+        while True:
+            finding = self.search(job, asserts=asserts)
+            seeds, cpu_seconds = seeds + finding.seeds, cpu_seconds + finding.cpu_seconds
+            if finding.seed is None or not self._fails_without_bug(job, finding):
+                break
+            false_finding, job = finding, _after_seed(job, finding.seed)
+        is_false = finding.violated is None and false_finding is not None
+        shown = false_finding if is_false and false_finding else finding
+        is_reached = shown.is_reached or finding.is_reached
+        return MutantOutcome(
+            bug=self.bug,
+            finding=attrs.evolve(
+                shown, seeds=seeds, cpu_seconds=cpu_seconds, is_reached=is_reached
+            ),
+            fails_without_mutant=is_false,
+        )
+
+    def search(self, job: SearchJob, *, asserts: bool) -> SearchResult:
+        """Run one search in the time that is left."""
+        seconds, wall_seconds = (
+            max(_SECONDS_MIN, min(SECONDS_MAX, limit))
+            for limit in (self.seconds, self.until - time.time())
+        )
+        job = attrs.evolve(job, seconds=seconds, wall_seconds=wall_seconds)
         try:
-            violation = run_seed(seed, nodes, level.events).violation
-            failure = (
-                None if violation is None else (violation.property_name, violation.explanation)
+            result = _run_in_subprocess(job, asserts=asserts)
+        except _ProcessFailed as error:
+            if not self.bug.is_mechanical:
+                raise
+            # The mutation broke an import, or exceeded a limit. This raises if it is not to blame.
+            _run_unmutated(self._original(job, SearchResult(level=job.level.name)))
+            return SearchResult(
+                seeds=1, violated=RUN_COMPLETES, explanation=str(error), is_reached=True
             )
-        except Exception as error:  # noqa: BLE001 - mutated code can raise anything
-            failure = RUN_COMPLETES, f"{type(error).__name__}: {error}"
-        self.seeds += 1
-        self.cpu_seconds += time.process_time() - started
-        if failure is None:
-            return None
-        property_name, explanation = failure
-        return SearchResult(
-            violated=property_title(property_name),
-            explanation=explanation,
-            level=level.name,
-            seed=seed,
-            nodes=nodes,
+        self.seconds -= result.cpu_seconds
+        return self._judge_interrupted(job, result) if result.violated is None else result
+
+    def _judge_interrupted(self, job: SearchJob, result: SearchResult) -> SearchResult:
+        """Count the seed that was running when the time was up as a failure, if it hangs."""
+        seconds = result.interrupted_after_seconds
+        if seconds >= _HANG_SECONDS_MIN:
+            original = attrs.evolve(self._original(job, result), seconds=seconds / _HANG_FACTOR)
+            if _run_unmutated(original).seeds:
+                explanation = f"the seed has not ended after {seconds:.0f} s"
+                return attrs.evolve(
+                    result, seeds=result.seeds + 1, violated=_NO_HANG, explanation=explanation
+                )
+        return attrs.evolve(result, level="", seed=None, nodes=None)
+
+    def _fails_without_bug(self, job: SearchJob, finding: SearchResult) -> bool:
+        return _run_unmutated(self._original(job, finding)).violated is not None
+
+    def _original(self, job: SearchJob, finding: SearchResult) -> SearchJob:
+        """Return the job that runs a finding's seed on the original source, without time limits."""
+        level = next(level for level in job.levels if level.name == finding.level)
+        nodes = level.nodes[0] if finding.nodes is None else finding.nodes
+        return SearchJob(
+            level=attrs.evolve(level, nodes=(nodes,), seeds=1),
+            packages=job.packages,
+            within=str(self.catalog.root),
+            first_seed=finding.seed or 0,
         )
 
 
-def run_seeds(job: SearchJob) -> SearchResult:
-    """Run seeds until a property is violated, or the seeds or the time run out.
-
-    The mutant's own simulation level shares the processor time equally with the covering levels
-    (others that exercise its files). The walks get a head start, and the mutant's own the longest.
-    """
-    searches = [_LevelSearch(level, -_HEAD_START_SECONDS) for level in job.covering_levels]
-    own_head_start = _OWN_WALK_HEAD_START_SECONDS if job.level.name in WALKS else 0
-    searches.append(_LevelSearch(job.level, -own_head_start))
-    cpu_start, failure = time.process_time(), None
-    # With mutated code, a single seed may take minutes or never end.
-    with (
-        suppress(_TimeIsUp),
-        signal_timer(signal.ITIMER_PROF, signal.SIGPROF, _raise_time_is_up, job.seconds),
-        signal_timer(signal.ITIMER_REAL, signal.SIGALRM, _raise_time_is_up, job.wall_seconds),
-    ):
-        while failure is None and (
-            unfinished := [search for search in searches if search.seeds < search.level.seeds]
-        ):
-            failure = min(unfinished, key=attrgetter("cpu_seconds")).run_next(job.first_seed)
+def _after_seed(job: SearchJob, seed: int) -> SearchJob:
+    """Return the job that continues a search in which `seed` has failed."""
+    if job.earlier_finding is not None and job.earlier_finding.seed == seed:
+        return attrs.evolve(job, earlier_finding=None)
+    done = seed + 1 - job.first_seed
+    level, *covering_levels = (
+        attrs.evolve(level, seeds=level.seeds - done) for level in (job.level, *job.covering_levels)
+    )
     return attrs.evolve(
-        failure or SearchResult(),
-        seeds=sum(search.seeds for search in searches),
-        cpu_seconds=round(time.process_time() - cpu_start, 2),
+        job,
+        level=level,
+        covering_levels=tuple(covering_levels),
+        first_seed=seed + 1,
+        earlier_finding=None,
     )
 
 
-def _raise_time_is_up(signal_number: int, frame: FrameType | None) -> None:
-    del signal_number, frame
-    raise _TimeIsUp
+@cache  # the first few seeds kill most mutants
+def _run_unmutated(job: SearchJob) -> SearchResult:
+    return _run_in_subprocess(job, asserts=True)
 
 
-def main(job_json: str) -> None:
-    """Check that the right copy of the source is imported, run the job, and print its result."""
-    job = cattrs.structure(json.loads(job_json), SearchJob)
-    for package in job.packages:
-        spec = find_spec(package)
-        origin = None if spec is None else spec.origin
-        if origin is None or not Path(origin).is_relative_to(job.within):
-            sys.exit(f"{package} would be imported from {origin}, not from {job.within}")
-    collect_garbage_rarely()
-    json.dump(attrs.asdict(run_seeds(job)), sys.stdout)
+def _run_in_subprocess(job: SearchJob, *, asserts: bool) -> SearchResult:
+    """Run a search in a subprocess that imports from `job.within`.
 
-
-if __name__ == "__main__":
-    main(sys.argv[1])
+    For a confined job, that is also its working directory, and holds its temporary files.
+    """
+    # -P keeps the working directory, which may have the unmodified code, off `sys.path`.
+    flags = ["-P"] if asserts else ["-P", "-O"]
+    folders = [
+        *(Path(job.within, package).parent for package in job.packages),
+        *map(Path, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))),
+    ]
+    path = os.pathsep.join(str(folder.absolute()) for folder in folders)
+    environment = {**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": "0"}
+    try:
+        process = subprocess.run(  # noqa: S603 - runs a module of this package
+            [sys.executable, *flags, "-m", sandbox.__name__, json.dumps(attrs.asdict(job))],
+            cwd=job.within if job.is_confined else None,
+            env={**environment, "TMPDIR": job.within} if job.is_confined else environment,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=2 * SECONDS_MAX,
+            check=False,
+        )
+    except subprocess.TimeoutExpired as error:
+        raise _ProcessFailed("the search process hangs") from error
+    if process.returncode != 0 or not process.stdout:
+        reason = process.stderr.strip()[-2000:] or f"exit code {process.returncode}"
+        raise _ProcessFailed(f"the search process failed: {reason}")
+    return cattrs.structure(json.loads(process.stdout), SearchResult)

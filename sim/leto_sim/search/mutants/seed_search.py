@@ -1,0 +1,187 @@
+"""The search for a failing seed at several levels, within limits of time."""
+
+import signal
+import sys
+import time
+from functools import partial
+from importlib.util import find_spec
+from operator import attrgetter
+from pathlib import Path
+from pkgutil import resolve_name
+from types import FrameType
+from typing import Any, Final
+
+import attrs
+import cattrs
+
+from leto_sim.aliases import property_title
+from leto_sim.levels import WALKS
+from leto_sim.search.mutants.catalog import LevelSettings
+from leto_sim.search.mutants.seeds import run_level_seed
+from leto_sim.search.process_pool import collect_garbage_rarely
+from leto_sim.world.time import signal_timer
+
+# Violated if the mutated code makes the simulator itself raise an exception.
+RUN_COMPLETES: Final = "the simulation finishes without an exception"
+SECONDS_MAX: Final = 1_800.0
+_HEAD_START_SECONDS: Final = 3.0  # a walk finds most of its bugs before one long seed would end
+_OWN_WALK_HEAD_START_SECONDS: Final = 30.0  # that walk is known to find the bug
+
+
+@attrs.frozen(kw_only=True)
+class SearchResult:
+    """The result of a search for a failing seed. `violated` is None if all seeds passed."""
+
+    seeds: int = 0  # the number of seeds that ran to completion
+    cpu_seconds: float = 0.0
+    violated: str | None = None
+    explanation: str = ""
+    level: str = ""  # the level of the failing seed
+    seed: int | None = None  # the failing seed; `nodes` is its cluster size
+    nodes: int | None = None
+    is_reached: bool = False  # whether a mechanical mutation was executed
+    # If the time was up during `seed`, which then has not failed: how long that seed had run.
+    interrupted_after_seconds: float = 0.0
+
+
+@attrs.frozen(kw_only=True)
+class SearchJob:
+    """The parameters of a search.
+
+    Attributes:
+        level: The bug's own level.
+        covering_levels: The other levels that cover its files.
+        packages: The folders of the packages that must be imported from `within`.
+        within: The root of the source.
+        prefers_own_level: Whether the bug's own level is known to find it.
+        earlier_finding: A seed that has failed before, which is tried first.
+        is_confined: Whether the process may change only the files below `within`.
+        first_seed: The seed with which each level starts.
+        seconds: The limit on processor time. It is above 0, and interrupts a seed.
+        wall_seconds: The same for real time.
+    """
+
+    level: LevelSettings
+    covering_levels: tuple[LevelSettings, ...] = ()
+    packages: tuple[str, ...]
+    within: str
+    prefers_own_level: bool = True
+    earlier_finding: SearchResult | None = None
+    is_confined: bool = False
+    first_seed: int = 0
+    seconds: float = SECONDS_MAX
+    wall_seconds: float = SECONDS_MAX
+
+    @property
+    def levels(self) -> tuple[LevelSettings, ...]:
+        return (*self.covering_levels, self.level)
+
+
+def run_job(job_fields: dict[str, Any]) -> dict[str, Any]:
+    """Check that the right copy of the source is imported, and run a job that is given as JSON."""
+    job = cattrs.structure(job_fields, SearchJob)
+    for package in (Path(folder).name for folder in job.packages):
+        spec = find_spec(package)
+        origin = None if spec is None else spec.origin
+        if origin is None or not Path(origin).is_relative_to(job.within):
+            sys.exit(f"{package} would be imported from {origin}, not from {job.within}")
+    collect_garbage_rarely()
+    return attrs.asdict(run_seeds(job))
+
+
+def run_seeds(job: SearchJob) -> SearchResult:
+    """Run seeds until a property is violated, or the seeds or the time run out."""
+    searches = [
+        _LevelSearch(level, job.first_seed, -_head_start(job, level)) for level in job.levels
+    ]
+    earlier = job.earlier_finding
+    for level in job.levels:
+        if earlier and earlier.level == level.name and earlier.seed is not None:
+            one_seed = attrs.evolve(level, nodes=(earlier.nodes or 0,), seeds=1)
+            searches.append(_LevelSearch(one_seed, earlier.seed, -SECONDS_MAX))
+    cpu_start, failure, current = time.process_time(), None, None
+    # With mutated code, a single seed may take minutes or never end.
+    try:
+        with (
+            signal_timer(signal.ITIMER_PROF, signal.SIGPROF, _raise_time_is_up, job.seconds),
+            signal_timer(signal.ITIMER_REAL, signal.SIGALRM, _raise_time_is_up, job.wall_seconds),
+        ):
+            while failure is None and (
+                unfinished := [search for search in searches if search.seeds < search.level.seeds]
+            ):
+                current = min(unfinished, key=attrgetter("cpu_seconds"))
+                failure = current.run_next()
+    except _TimeIsUp:
+        if failure is None and current is not None:
+            failure = current.interrupted()
+    return attrs.evolve(
+        failure or SearchResult(),
+        seeds=sum(search.seeds for search in searches),
+        cpu_seconds=round(time.process_time() - cpu_start, 2),
+    )
+
+
+def _head_start(job: SearchJob, level: LevelSettings) -> float:
+    """Return for how many seconds a level runs before it shares the time equally with the rest."""
+    if not job.prefers_own_level:
+        return 0.0
+    if level is not job.level:
+        return _HEAD_START_SECONDS
+    return _OWN_WALK_HEAD_START_SECONDS if level.name in WALKS else 0.0
+
+
+class _TimeIsUp(BaseException):
+    """A timeout raised from a signal handler. The simulation must not catch it."""
+
+
+def _raise_time_is_up(signal_number: int, frame: FrameType | None) -> None:
+    del signal_number, frame
+    raise _TimeIsUp
+
+
+@attrs.define
+class _LevelSearch:
+    """The progress of a search at one level."""
+
+    level: LevelSettings
+    first_seed: int
+    cpu_seconds: float  # the level that has had the least runs the next seed
+    seeds: int = 0
+    _seed_started: float = attrs.field(init=False, factory=time.process_time)
+
+    def run_next(self) -> SearchResult | None:
+        """Run one more seed. If it fails, return a result that lacks only the totals."""
+        self._seed_started = time.process_time()
+        level, (seed, nodes) = self.level, self._current_seed()
+        run_seed = resolve_name(level.run) if level.run else partial(run_level_seed, level.name)
+        try:
+            violation = run_seed(seed, nodes, level.events).violation
+            failure = (
+                None if violation is None else (violation.property_name, violation.explanation)
+            )
+        except Exception as error:  # noqa: BLE001 - mutated code can raise anything
+            failure = RUN_COMPLETES, f"{type(error).__name__}: {error}"
+        self.seeds += 1
+        self.cpu_seconds += time.process_time() - self._seed_started
+        if failure is None:
+            return None
+        property_name, explanation = failure
+        return SearchResult(
+            violated=property_title(property_name),
+            explanation=explanation,
+            level=level.name,
+            seed=seed,
+            nodes=nodes,
+        )
+
+    def interrupted(self) -> SearchResult:
+        """Return the result for a search whose time was up during `run_next`."""
+        seed, nodes = self._current_seed()
+        seconds = round(time.process_time() - self._seed_started, 2)
+        return SearchResult(
+            level=self.level.name, seed=seed, nodes=nodes, interrupted_after_seconds=seconds
+        )
+
+    def _current_seed(self) -> tuple[int, int]:
+        """Return the seed that is next, and its cluster size."""
+        return self.first_seed + self.seeds, self.level.nodes[self.seeds % len(self.level.nodes)]
