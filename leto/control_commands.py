@@ -21,10 +21,7 @@ def control_command(*args: bytes) -> tuple[bytes, ...]:
 
 
 def level_command(level: int) -> tuple[bytes, ...]:
-    """Build the log command that declares that all nodes support the command level `level`.
-
-    The command level is the version of the log entries' behaviour.
-    """
+    """Build the log command that declares that all nodes support the command level `level`."""
     return control_command(LEVEL, b"%d" % level)
 
 

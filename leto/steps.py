@@ -1,6 +1,7 @@
 """Long operations as generators that yield between *steps*, so that the event loop can run.
 
-Steps are bounded by element counts, never by a clock, so they are deterministic.
+The server serves other clients between two steps. A command that runs in steps returns an
+`Incremental`. Steps are bounded by element counts, never by a clock, so they are deterministic.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator

@@ -1,5 +1,4 @@
 """Access control lists (ACL): users and their permissions, with Redis's rule syntax.
-The *command level* is the cluster-wide version of the commands that all nodes support.
 
 This module applies rules to users, formats users for ACL LIST and ACL GETUSER, and checks a
 request's command, keys and channels. Users are replicated like keys: each one is stored as text in

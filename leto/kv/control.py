@@ -1,6 +1,6 @@
 """The handlers of control commands, which servers (not clients) write into the log.
-Each handler gets the arguments after the command's name. An `Incremental` is a reply that is
-computed in short steps, between which other clients are served.
+
+Each handler gets the arguments after the command's name.
 
 `leto.control_commands` and `leto.kv.requests.envelope` give their formats. The machine itself
 dispatches the three that contain other requests: TRANSACTION, OUTCOME and FORWARDED.
@@ -33,7 +33,7 @@ ControlHandler: TypeAlias = Callable[[KeyValueState, Request], Reply | Increment
 
 
 def _raise_level(state: KeyValueState, args: Request) -> Reply:
-    """Raise the cluster's command level (its feature version) to `args[0]`; never lower it."""
+    """Raise the cluster's command level to `args[0]`; never lower it."""
     state.set_command_level(max(int(args[0]), state.command_level))
     state.track_deviations()
     return OK

@@ -1,6 +1,6 @@
 """Redis's keyspace notifications (CONFIG SET notify-keyspace-events).
-An event *class* is one of that setting's letters, such as `g` for generic or `h` for hash. A long
-command runs in *steps*, as a generator that yields so that other clients are served.
+
+An event *class* is one of that setting's letters, such as `g` for generic or `h` for hash.
 
 Events have the same names and Pub/Sub channels as in Redis. While they are enabled, a node applies
 the log through `KeyspaceEvents`; otherwise this module costs nothing.

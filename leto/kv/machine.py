@@ -1,8 +1,7 @@
 """The key-value state machine, which executes Redis requests in log order and returns replies.
-A *stamp* is a log entry's timestamp. The *command level* is the cluster-wide feature version. A
-long command returns an `Incremental`, whose short *steps* let other clients be served in between. A
-*fork* is a temporary copy-on-write copy, on which the leader runs scripts before it logs their
-writes.
+
+A *fork* of the machine is a temporary copy-on-write copy, on which the leader runs scripts before
+it logs their writes.
 
 The machine dispatches commands, scripts, transactions, session commands (§6.3) and the server's
 control commands to the modules that implement them.
@@ -125,7 +124,8 @@ class KeyValueMachine(KeyValueState):
     # The properties that `leto.server.log.machine` requires.
     newest_level = COMMAND_LEVEL
     supports_levels = True
-    upgrades_itself = False  # a higher level rules out a downgrade, so the operator must raise it
+    # A higher level rules out a downgrade, so the operator must raise it.
+    raises_level_automatically = False
     tickets_level = 1
     keeps_unix_time = True
 

@@ -1,12 +1,10 @@
 """The leader's check that a request fits in memory, before its log entry is proposed.
-A risky request gets a *trial*: a dry run on a *fork* (a temporary copy-on-write copy of the state
-machine), whose *meter* counts work and enforces memory limits.
 
 Every node applies every entry, and again after each restart, so an entry must never need more
 memory than the nodes have. For most writes, the size of the request bounds that memory. The others,
-such as SETBIT, SUNIONSTORE and scripts, get a trial (see `leto.kv.storage.meter`).
-`leto.kv.script_effects` replaces a request that fails its trial with the error reply, and discards
-a transaction that contains it.
+such as SETBIT, SUNIONSTORE and scripts, get a *trial*: a dry run on a fork of the state machine,
+whose meter (`leto.kv.storage.meter`) enforces memory limits. `leto.kv.script_effects` replaces a
+request that fails its trial with the error reply, and discards a transaction that contains it.
 
 Invariant: only the leader reads a limit or a memory estimate, and only before it proposes an entry.
 """

@@ -1,10 +1,9 @@
-"""Effects replication: a script runs once, at the leader, on a *fork* (a temporary copy of its
-state machine), and the log stores its reply and writes as an OUTCOME request.
+"""Effects replication: a script runs once, at the leader, and the log stores its effects.
 
 A script's behaviour can depend on the node's processor, C library, locale and free memory, so
 running it on several nodes could make them diverge. Before the leader proposes an entry, it runs
-the entry's scripts on the fork, at the entry's stamp. Each script is replaced with its reply and
-the ordinary commands that reproduce its changes:
+the entry's scripts on a fork of its state machine, at the entry's stamp. Each script is replaced
+with its reply and the ordinary commands that reproduce its changes:
 
     DATABASE 0 OUTCOME has-read reply writes [session number waiting-from [user]]
 
@@ -138,8 +137,7 @@ class ScriptEffects:
         fail. The result ends before it or its transaction, and `is_partial` is set. The same
         happens after the first request once `is_out_of_time` returns True.
 
-        A *trial* is a dry run on the fork (a temporary copy of the machine) that rejects a request
-        if it needs too much memory. `growth_error` is given while memory or a disk is full.
+        `growth_error` is given while memory or a disk is full.
         """
         self._may_reject, self.is_partial = may_reject, False
         may_postpone = may_postpone and self._machine.command_level >= PARTIAL_BATCHES_LEVEL
@@ -167,10 +165,9 @@ class ScriptEffects:
 
         A request without a script is returned unchanged, unless it fails its trial.
 
-        A *trial* is a dry run on the fork that checks the request's memory use. Requests that need
-        none are *deferred*: the fork applies them only if a later request must run there.
-        `growth_error`, or else the request's `DENY_GROWTH` prefix, is the error for a script's
-        commands that add data while memory or a disk is full.
+        Requests that need none are *deferred*: the fork applies them only if a later request must
+        run there. `growth_error`, or else the request's `DENY_GROWTH` prefix, is the error for a
+        script's commands that add data while memory or a disk is full.
         """
         is_script = has_script(request)
         if not is_script and not self._needs_trial(request):
@@ -208,9 +205,9 @@ class ScriptEffects:
     def _needs_trial(self, request: Request) -> bool:
         """Return whether a request without scripts may be rejected for the memory that it needs.
 
-        If so, it gets a *trial*: a dry run under memory limits. `_transaction_start` is set while
-        the commands of a transaction are being processed. `_may_reject` is false if the sender of
-        the requests cannot handle a replacement.
+        If so, it gets a trial. `_transaction_start` is set while the commands of a transaction are
+        being processed. `_may_reject` is false if the sender of the requests cannot handle a
+        replacement.
         """
         if not self._may_reject:
             return False
@@ -270,7 +267,6 @@ class ScriptEffects:
         If a watched key has changed, the commands are dropped. If a rejected command discards the
         transaction, the fork is rolled back and the result is an EXECABORT outcome.
 
-        A *trial* is a dry run on the fork that rejects a command if it needs too much memory.
         `growth_error` is the error for scripts that add data while memory or a disk is full.
         """
         command_name, watched, commands, *rest = request

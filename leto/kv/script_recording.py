@@ -1,6 +1,4 @@
-"""Script effects replication: the leader runs a script on a *fork* (a temporary copy-on-write copy
-of its state) and records the writes, which every node then replays from an OUTCOME request in the
-log. Long replays run in *steps*, yielding so that other clients are served.
+"""The recording of a script's writes on the leader's fork, and their replay on every node.
 
 `leto.kv.script_effects` explains effects replication, and builds the OUTCOME request that carries
 the recorded writes.

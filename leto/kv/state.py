@@ -1,7 +1,6 @@
 """The state of the key-value machine: its databases, users, sessions and time.
-Time comes from *stamps*, the timestamps of log entries, plus a replicated correction that gives
-Unix time. The *command level* is the cluster-wide feature version. Long work runs in *steps*,
-yielding so that other clients are served.
+
+Time comes from the timestamps of log entries, plus a replicated correction that gives Unix time.
 
 This module handles everything that concerns the state as a whole: statistics, advancing time, and
 taking and restoring snapshots. `leto.kv.machine` executes requests on it.
@@ -129,8 +128,7 @@ class KeyValueState:
         self._on_settings_changed()
 
     def evict_if_allowed(self, db_index: int, key: bytes, token: bytes) -> None:
-        """Evict a key if the eviction policy allows it, and the key is unchanged since it was
-        chosen.
+        """Evict a key if the eviction policy allows it, and it is unchanged since it was chosen.
 
         `token` is the fingerprint of its value and expiry time at that moment, as for WATCH.
         """
@@ -532,7 +530,7 @@ class KeyValueState:
     def session_table(self) -> SessionTable:
         """Return the session table, after advancing its time to the latest log timestamp.
 
-        A fork (a temporary copy of the machine) copies its parent's table here on first use.
+        A fork copies its parent's table here on first use.
         """
         if self._parent_sessions is not None:
             self._sessions, self._parent_sessions = self._parent_sessions.fork(), None

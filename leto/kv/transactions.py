@@ -1,7 +1,6 @@
 """The execution of MULTI/EXEC transactions.
-A *WATCH token* is a fingerprint of a key's value and expiry when it was watched. Long work runs in
-*steps*: a generator yields so that other clients are served. `leto.kv.requests.transactions` has
-the format in the log.
+
+`leto.kv.requests.transactions` has the format in the log.
 
 No command runs if a watched key has changed, or if the keys are not all in one slot of this shard.
 """

@@ -1,5 +1,4 @@
-"""An adapter from `Machine` (a class with replicated fields and `@command` methods) to the
-byte-level `StateMachine` interface.
+"""An adapter from `Machine` to the byte-level `StateMachine` interface.
 
 The simulator and custom drivers need that interface. Build commands with `encode_call`, and decode
 their results with `decode_response`.

@@ -1,5 +1,6 @@
-"""The `Codec` type, validators for JSON's scalar types, and helpers for type annotations. *Plain
-data* means JSON values and `bytes`, and `NotPlain` is the error for anything that cannot be
+"""The `Codec` type, validators for JSON's scalar types, and helpers for type annotations.
+
+*Plain data* means JSON values and `bytes`, and `NotPlain` is the error for anything that cannot be
 converted to it.
 """
 

@@ -1,6 +1,6 @@
-"""The cattrs converters between values and plain data (JSON values and bytes).
-There is one for each *command level*, the cluster-wide version of the encoding. The *legacy level*
-is the encoding of earlier releases.
+"""The cattrs converters between values and plain data.
+
+There is one for each command level. The *legacy level* is the encoding of earlier releases.
 
 The hooks here cover the types that cattrs does not support, or would not restore exactly. For
 example, it would turn a member of a string enum into a plain string.

@@ -1,5 +1,7 @@
-r"""Serialization of plain data (JSON values and bytes): JSON with a placeholder for each `bytes`
-value, followed by a zero byte and those values.
+r"""Serialization of plain data.
+
+The format is JSON with a placeholder for each `bytes` value, followed by a zero byte and those
+values.
 
 JSON has no binary type, and encodings such as base64 are slow and large. The placeholder is
 `{"\0": length}`. Data without bytes is just JSON.

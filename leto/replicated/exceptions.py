@@ -1,6 +1,6 @@
 """Serialization of the exception that a command raised, so that its caller can re-raise it.
-`NotPlain` is raised for a value that cannot be serialized. The *legacy* format is that of earlier
-releases, which lacks the exception's attributes.
+
+The *legacy* format is that of earlier releases, which lacks the exception's attributes.
 
 The class, message and attributes are preserved. The class's own constructor is bypassed, because
 its parameters are unknown. Builtin exceptions keep some values outside their attributes, such as

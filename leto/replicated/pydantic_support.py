@@ -1,6 +1,6 @@
-"""The conversion of pydantic's models and `ValidationError` to and from plain data (JSON values and
-bytes). The *command level* is the cluster-wide version of that encoding; `PYDANTIC_LEVEL` added
-support for field aliases.
+"""The conversion of pydantic's models and `ValidationError` to and from plain data.
+
+`PYDANTIC_LEVEL` added support for field aliases.
 
 Leto does not depend on pydantic, so this module recognizes its classes without importing it.
 """

@@ -1,6 +1,6 @@
 """Type tags for values whose annotation is ambiguous: unions, subclasses and `Any`.
-The tag lets the decoder restore the original type from *plain data* (JSON values and bytes).
-`NotPlain` is raised for a value that cannot be encoded.
+
+The tag lets the decoder restore the original type from plain data.
 
 The formats are:
 

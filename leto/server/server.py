@@ -1,6 +1,6 @@
 """The `Server` class, which assembles a complete Leto node.
-The server does no I/O: it consumes events and returns actions. A *turn* is one
-iteration of the event loop; the `Turn` object provides the clock.
+
+The server does no I/O: it consumes events and returns actions.
 
 The state machine determines which frontend the node gets. `leto.server.server_loop` implements the
 event processing.

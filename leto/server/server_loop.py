@@ -1,7 +1,6 @@
 """The main loop of a node: it turns I/O events into I/O actions.
-A *turn* is one iteration of the event loop; the `Turn` object provides the clock and the logger.
 
-Each call of `handle_all` is one *turn*, which has four phases:
+Each call of `handle_all` is one turn, which has four phases:
     1. Pass each event to the component that it concerns, such as a connection or the disk queue.
     2. Run the timers that have expired.
     3. Run the log and the frontends until both are idle.
@@ -310,9 +309,8 @@ class ServerLoop(LogListener):
     def _run_until_idle(self) -> None:
         """Run the expired timers, then run the log and flush output until no work is left.
 
-        `_program` is the API for an application that embeds the node. `peers_with_readers` are the
-        peers whose clients read stale data. Sending replies can let clients' next requests run, so
-        the loop repeats until nothing was sent and no Raft event is queued.
+        Sending replies can let clients' next requests run, so the loop repeats until nothing was
+        sent and no Raft event is queued.
         """
         self._timers.run()
         member, links = self._member, self._links
@@ -321,7 +319,7 @@ class ServerLoop(LogListener):
         while not self._has_stopped:
             if member is not None:
                 member.run()
-                if links.peers_with_readers:
+                if links.peers_with_stale_reads:
                     # Flush to peers before replying: a client's next read may go to another node.
                     links.flush()
             has_replied = self._frontend.flush_replies()

@@ -1,6 +1,7 @@
-"""The client's side of exactly-once sessions (Raft thesis §6.3): pure functions that encode
-commands for the `Sessions` state machine and decode its replies. The caller proposes the encoded
-bytes to Raft.
+"""The client's side of exactly-once sessions (§6.3).
+
+These pure functions encode commands for the `Sessions` state machine and decode its replies. The
+caller proposes the encoded bytes to Raft.
 
 command   kind (1 byte) | timestamp in ms (8) | session id (8) | sequence number (8)
           | lowest unanswered sequence number (8) | the wrapped machine's command

@@ -1,4 +1,5 @@
 """Deduplication of calls by an idempotency key: a unique name that the caller gives to a call.
+
 A call with a given key is executed at most once. Timestamps (`stamp_ms`) come from the log entries,
 so they are the same on every node.
 
@@ -21,6 +22,7 @@ _EVICTIONS_PER_CALL_MAX: Final = 2  # more than one, so that keys expire faster 
 
 class NamedAnswers:
     """A cache from the names of calls (their idempotency keys) to their answers (encoded results).
+
     Each entry is a (timestamp, result) pair, and a result of None marks a cancelled call.
     """
 
@@ -46,8 +48,7 @@ class NamedAnswers:
         return self._results[name][1]
 
     def settle(self, name: str, stamp_ms: int) -> bytes | None:
-        """Decide a call's outcome: return its cached result, or else cancel it so that it never
-        runs.
+        """Return a call's cached result, or else cancel the call, so that it never runs.
 
         Args:
             name: The call's idempotency key.

@@ -1,4 +1,5 @@
 """The serialization of a session table, as one section of a state machine's snapshot.
+
 A session's `waiting_from` is its lowest unanswered sequence number, and its owner is the user who
 may use it.
 
@@ -52,6 +53,7 @@ def write_sessions(frozen: FrozenSessions, *, with_owners: bool = False) -> Iter
 
 class SessionsReader:
     """An incremental parser that restores a session table from a snapshot.
+
     `wanted_bytes` is the number of input bytes that it needs before it can parse the next item.
     """
 

@@ -115,6 +115,7 @@ class FrozenSessions:
 
 class SessionTable:
     """The client sessions of one state machine, with the cached results of their commands.
+
     Sessions are ordered from least to most recently used.
 
     Args:

@@ -126,9 +126,8 @@ class Recovery:
         self._chain = SegmentChain()
         self._reader = SegmentReader(0)
         self._size_bytes = self._offset = 0
-        self._partial_snapshot: tuple[PartialSnapshotReader, Recovered] | None = (
-            None  # Set in the last phase, while a partly received snapshot is read.
-        )
+        # Set in the last phase, while a partly received snapshot is read.
+        self._partial_snapshot: tuple[PartialSnapshotReader, Recovered] | None = None
         self.outcome: Recovered | Corrupt | None = None
         self._open_next_segment()
 

@@ -35,11 +35,10 @@ class LogWriter:
         self._path = None
 
     def append(self, batches: Iterable[Batch]) -> None:
-        """Append the batches to the log files and sync them, skipping entries that are there
-        already.
+        """Append the batches to the log files and sync them; skip entries that are there.
 
-        A run is a sequence of entries without a gap. A new file begins after a gap, or when the
-        current one is full; its header records where the run began.
+        A new file begins after a gap, or when the current one is full; its header records where the
+        run began.
 
         Raises:
             OSError: A file cannot be written.

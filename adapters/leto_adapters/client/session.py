@@ -25,8 +25,11 @@ from leto.sessions.epochs import token_floor
 RETRY_S: Final = 0.05
 COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # per session
 TOKEN_FLOOR: Final = object()
-"""An argument of `Session.write` that stands for a number above all fencing tokens from before the
-last recovery. It is derived from the session's id, because no session survives a recovery."""
+"""A placeholder argument of `Session.write`.
+
+It stands for a number above all fencing tokens from before the last recovery. The number is derived
+from the session's id, because no session survives a recovery.
+"""
 
 # Errors that a retry, on this node or another, may not get. redis-py raises its own exception
 # classes for some of them and strips their prefix; the others are recognized by prefix.

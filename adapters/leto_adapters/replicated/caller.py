@@ -127,9 +127,8 @@ class Caller:
         earlier call with the same `idempotency_key`.
         """
         if idempotency_key is not None:
-            idempotency_key = (
-                f"{command_name} {idempotency_key}"  # idempotency keys are scoped to their command
-            )
+            # Idempotency keys are scoped to their command.
+            idempotency_key = f"{command_name} {idempotency_key}"
         if arguments is None:
             assert idempotency_key is not None, "looking up an outcome requires its key"
             return lambda on_result: self._calls.settle(idempotency_key, on_result)

@@ -69,7 +69,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
     summary = "a state machine on disk"
     newest_level = DISK_MACHINE_LEVEL
     supports_levels = True
-    upgrades_itself = True
+    raises_level_automatically = True
     run_in_next_turn: Callable[[Callable[[], None]], None]
 
     def __init__(

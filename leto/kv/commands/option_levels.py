@@ -1,6 +1,4 @@
 """The command levels of options that were added to a command after the command itself.
-A *command level* is a cluster-wide feature version, starting at 1, which is raised only when all
-nodes support it.
 
 One declaration serves both purposes: the leader derives from it the level that a request needs, and
 the command's parser rejects the option in a log that has not reached that level.

@@ -43,8 +43,7 @@ class Options:
         self._numbers[name] = number
 
     def resolve_conflicts(self, conflicts: Iterable[str], *, last_wins: bool) -> bool:
-        """Return whether an option may be added, given the names of the options that conflict with
-        it.
+        """Return whether an option may be added, given the names of those that conflict with it.
 
         If `last_wins` is set, remove those conflicting options and return True.
         """

@@ -1,6 +1,6 @@
-"""Helpers for commands that process many elements, and therefore run in *steps*: a generator,
-wrapped in an `Incremental`, yields so that other clients are served. Work and memory are charged to
-the keyspace's *meter*, which enforces their limits.
+"""Helpers for commands that process many elements, and therefore run in steps (`leto.steps`).
+
+They charge their work and memory to the keyspace's meter.
 
 A write may be applied between two steps of a read. These helpers protect the values that the
 command has already fetched, so that such a write changes a copy.

@@ -1,6 +1,8 @@
 """The table of Redis commands: how they are declared and looked up.
-A *container* is a command with subcommands, which are named like `client|list`. A *command level*
-is a cluster-wide feature version.
+
+A *container* is a command with subcommands, which are named like `client|list`. A command gets the
+current time as `stamp_ms`: for a write, that is the timestamp of its log entry, which is the same
+on every node; for a read, it is the reader's clock.
 
 A declaration decorates the command's function:
 

@@ -19,13 +19,13 @@ class TimeFormat:
     is_relative: bool  # true if counted from the request's time, false for a Unix time
 
     def to_unix_ms(self, time: int, stamp_ms: int) -> int:
-        """Convert a time in this format to Unix milliseconds. `stamp_ms` is the current time."""
+        """Convert a time in this format to Unix milliseconds."""
         return time * self.unit_ms + (stamp_ms if self.is_relative else 0)
 
     def from_unix_ms(self, expires_at_ms: int, stamp_ms: int, rounding_ms: int) -> int:
         """Convert an expiry time in Unix milliseconds to this format, with a minimum of 0.
 
-        `stamp_ms` is the current time. `rounding_ms` is added before rounding down to the unit.
+        `rounding_ms` is added before rounding down to the unit.
         """
         time_ms = expires_at_ms - stamp_ms if self.is_relative else expires_at_ms
         return (max(time_ms, 0) + rounding_ms) // self.unit_ms

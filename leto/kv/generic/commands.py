@@ -1,7 +1,4 @@
-"""The basic commands on keys of any type: DEL, RENAME, EXISTS, EXPIRE, TTL, TYPE and KEYS.
-`stamp_ms` is the current time: the log entry's timestamp for a write, and the reader's clock for a
-read. Long commands run in *steps*, between which other clients are served.
-"""
+"""The basic commands on keys of any type: DEL, RENAME, EXISTS, EXPIRE, TTL, TYPE and KEYS."""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,7 @@
 """DUMP and RESTORE, which serialize a single value.
-A payload is in Redis's RDB format, or in Leto's own older format, depending on the *command level*
-(the cluster-wide feature version). Long work runs in *steps*: a generator yields so that other
-clients are served. A *chunk* is a batch of a value's strings.
+
+A payload is in Redis's RDB format, or in Leto's own older format, depending on the command level. A
+*chunk* is a batch of a value's strings.
 
 There are two payload formats. Redis's format is a value in RDB encoding (`leto.kv.rdb`), followed
 by a 2-byte RDB version and a CRC-64. Below command level 3, only Leto's own format is used. RESTORE

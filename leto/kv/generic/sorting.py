@@ -1,6 +1,4 @@
 """The SORT and SORT_RO commands, which sort the elements of a list, set or sorted set.
-Sorting runs in *steps*: a generator yields so that other clients are served. `release` iterates
-over a list while it frees it.
 
 The patterns of BY and GET look up other keys. In `weight_*`, the star is replaced with each element
 to give a string key. `user_*->name` gives the field `name` of such a hash.

@@ -1,4 +1,5 @@
 """Compilation of Lua source code within limits on time and memory, and a cache for the results.
+
 A long source is compiled in *pieces* of `PIECE_BYTES`, and the clock is checked between them.
 
 Lua's compiler takes quadratic time for some sources, such as an expression with thousands of `or`

@@ -1,8 +1,9 @@
 """A Lua runtime that runs scripts and functions one at a time, within resource limits.
-*Steps* measure a script's work, in units of about one Lua instruction. The *prelude* is the Lua
-side of the sandbox, which calls back into Python through lupa; a callback's *control code* tells it
-to pause, wait or abort. The *host* executes the script's Redis commands. A script that pauses, so
-that other clients are served, returns an `Incremental` that resumes it.
+
+The *prelude* is the Lua side of the sandbox, which calls back into Python through lupa; a
+callback's *control code* tells it to pause, wait or abort. The *host* executes the script's Redis
+commands. A script that pauses, so that other clients are served, returns an `Incremental` that
+resumes it.
 
 The interpreter passes values between Python and Lua, and limits the memory, steps and time of a
 script.

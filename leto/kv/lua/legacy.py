@@ -1,6 +1,8 @@
-"""The Lua engine for legacy scripts: those that earlier releases (command level 2 or less) wrote
-into the log. Replaying them must give the same results, so this module reproduces the old
-libraries' quirks, including the Python function names in their error messages.
+"""The Lua engine for scripts in old logs.
+
+A *legacy* script is one that an earlier release (command level 2 or less) wrote into the log.
+Replaying it must give the same result, so this module reproduces the old libraries' quirks,
+including the Python function names in their error messages.
 
 Every node runs such a script, and runs it again when it replays the log. This module overrides the
 parts of the current libraries and conversions that have changed since. It can be removed once

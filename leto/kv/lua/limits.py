@@ -1,6 +1,6 @@
 """The limits on a script's work, time and memory, and the results for exceeding them.
-Work is counted in *steps* of about one Lua instruction. A *turn* is one iteration of the node's
-event loop.
+
+Work is counted in *steps* of about one Lua instruction.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,6 @@
 """Compilation of scripts, and management of the interpreters that run them.
-Work is counted in *steps* of about one Lua instruction. After enough of them, the node ends its
-*turn* (one iteration of its event loop) to serve other clients. A *legacy* script is one that an
-earlier release wrote into the log, which every node runs.
+
+A long script pauses, so that the node can serve other clients.
 
 Creating an interpreter takes longer than running most scripts, so each state machine keeps one for
 reuse. `prelude.lua` ensures that a script cannot observe earlier ones. Only interpreters of the

@@ -1,8 +1,7 @@
 """EVAL, EVALSHA and SCRIPT: Lua scripts that run atomically.
-The leader runs a script on a *fork* (a temporary copy of the data), and a `ScriptRecord` collects
-its writes for the log. A *legacy* script was logged by an earlier release, and runs on every node.
-Work is counted in *steps* of about one Lua instruction, which decide when to pause and serve other
-clients.
+
+The leader runs a script on a fork of the machine, and a `ScriptRecord` collects its writes for the
+log.
 
 This module manages the script cache, decides which commands a script may call, and rolls back a
 script that exceeds a limit. `sandbox` and `interpreter` run the Lua code.
@@ -329,6 +328,7 @@ class PausesNeeded(Exception):
 
 class ScriptContext(ScriptHost):
     """The environment of one run of a script or function, which executes its `redis.call`s.
+
     It tracks the selected database, checks each command, and counts its cost in steps.
     """
 

@@ -1,4 +1,5 @@
 """The CRC-64 checksum that Redis appends to RDB files and DUMP payloads.
+
 For speed, a long message is first *folded*: multiples of the CRC polynomial are XORed in to cancel
 its leading bits, which shortens it without changing its checksum.
 

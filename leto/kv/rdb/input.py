@@ -1,4 +1,5 @@
 """A sequential reader for the primitives of the RDB format: lengths, strings and LZF data.
+
 A generator here yields an empty list wherever its caller may pause to serve other clients.
 
 The input arrives in chunks that may be split at any byte. Consumed bytes are discarded, so a file

@@ -1,4 +1,5 @@
 """Redis's compact encodings, which pack the elements of a small collection into one string.
+
 In a listpack, each element is followed by its *back length*: its size, for traversal in reverse.
 
 This module decodes listpacks, intsets, and the ziplists and zipmaps that Redis wrote before 7.0.

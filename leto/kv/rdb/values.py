@@ -1,11 +1,9 @@
 """Reading and writing values in the RDB format, for every type and encoding since Redis 2.
-A reader yields a value in *chunks*, which are lists of its strings. An empty chunk only lets the
-caller pause.
 
 This module maps each RDB type number to a collection type and a reader. A value may be larger than
-memory, so a reader yields chunks, which are in the format of `Collection.dump`.
-`Collection.is_valid_dump` checks their meaning, for example that members are unique and ids are
-ascending.
+memory, so a reader yields *chunks*, which are lists of its strings in the format of
+`Collection.dump`. An empty chunk only lets the caller pause. `Collection.is_valid_dump` checks
+their meaning, for example that members are unique and ids are ascending.
 """
 
 import struct

@@ -1,5 +1,6 @@
-"""Execution of requests with very many arguments as a sequence of smaller requests, whose replies
-are merged. Each runs in its own *step*, and other clients are served between steps.
+"""Execution of requests with very many arguments as a sequence of smaller requests.
+
+Each runs in its own step, and their replies are merged.
 
 This works for commands such as DEL, MSET and SADD.
 

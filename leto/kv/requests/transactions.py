@@ -1,6 +1,6 @@
-"""The log format of transactions, and the tokens that implement WATCH: fingerprints of a key's
-value and expiry time. Large inputs are processed in *steps*, by generators that yield so that other
-clients are served.
+"""The log format of transactions, and the tokens that implement WATCH.
+
+A WATCH *token* is a fingerprint of a key's value and expiry time.
 
 The commands between MULTI and EXEC are encoded as a single request. WATCH gives each key a token,
 which stays the same as long as the key's value and expiry time do. The tokens are compared when the

@@ -1,4 +1,5 @@
 """The shard map: which shard owns which hash slots, and the addresses of its nodes.
+
 Each shard is a Raft cluster, and has one *row* (a `Shard`) in the map, identified by its first
 slot.
 

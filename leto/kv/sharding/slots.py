@@ -1,4 +1,5 @@
 """Hash slots as in Redis Cluster: each key belongs to one of 16,384 slots.
+
 A request's slot is `NO_SLOT` if it has no keys, and `SEVERAL_SLOTS` if its keys are in different
 slots.
 

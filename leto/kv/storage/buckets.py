@@ -1,4 +1,5 @@
 """A copy-on-write dictionary with linear hashing, which stores the elements of hashes and sets.
+
 The high bits of a key's CRC-32 checksum select its bucket. The first `_split_count` buckets of the
 current round have already been split in two, by one more bit.
 

@@ -24,6 +24,7 @@ ELEMENT_OVERHEAD_BYTES: Final = 90  # a bytes object, and its references in a di
 
 class Collection:  # not an `ABC`: its compiled subclasses would share one cache for `isinstance`
     """The abstract base class of values that have elements.
+
     A *dump* is a value serialized as a flat sequence of byte strings.
 
     Only `Keyspace` writes `generation`, `counted_bytes`, `indexed_expiry_ms` and `version`.

@@ -1,7 +1,7 @@
-"""The numbered Redis databases of a state machine: one keyspace for each, all with the same clock.
-Clients can select the first sixteen, and *internal* ones after those hold scripts, users and
-settings. A *fork* is a temporary copy-on-write copy, on which the leader runs a script to record
-its writes.
+"""The numbered Redis databases of a state machine.
+
+Each has its own keyspace, and all have the same clock. Clients can select the first sixteen, and
+*internal* ones after those hold scripts, users and settings.
 
 Function libraries and the shard map have internal databases too. This module also has the
 operations on all databases, and the record of a script's writes.
@@ -134,6 +134,7 @@ class ScriptRecord:
 
 class Databases:
     """The keyspaces of a machine, by database index.
+
     Database 0 always exists, and the others are created on first use.
     """
 

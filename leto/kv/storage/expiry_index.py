@@ -1,5 +1,4 @@
 """The expiry times of one keyspace in order, so that the next to expire is found at once.
-An expired key is *unswept* while it is still stored, although clients no longer see it.
 
 The index stores no values and has no clock. `Keyspace` keeps it up to date, and passes the time.
 """

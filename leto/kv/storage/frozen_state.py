@@ -1,4 +1,5 @@
 """A frozen view of the machine's state at one log entry, for consistency checks and snapshots.
+
 To locate differences between replicas, the keys are partitioned by hash into *parts*, each with its
 own digest.
 

@@ -1,8 +1,4 @@
 """The keyspace of one database: its keys, values and expiry times, with copy-on-write views.
-Keys are hashed into *buckets*, which are grouped in *rows*. Taking a view or a *fork* (a temporary,
-writable copy) shares them, and anything from an older *generation* is copied before it is written.
-Expired keys are hidden at once, and are *unswept* until a *sweep* deletes them. `stamp_ms` is the
-current time, taken from the log.
 
 This module stores data and expires it, in such a way that no call takes long only because the
 keyspace is large. It does not implement any commands.
@@ -13,9 +9,10 @@ keyspace copies only the list of rows and starts a new generation. A write to a 
 generation first copies the bucket and its row. (Copying one dict with a million keys takes 40 ms;
 copying one bucket of such a keyspace takes 2 µs.) Collections are copied by the same rule.
 
-Expired keys become invisible immediately, however many there are, and a *sweep* deletes them a few
-at a time. The buckets that FLUSHALL leaves behind and the elements of large deleted collections are
-also freed incrementally. `expiry_index` and `lazy_free` hold the state for these two jobs.
+Expired keys become invisible immediately, however many there are, and are *unswept* until a *sweep*
+deletes them, a few at a time. The buckets that FLUSHALL leaves behind and the elements of large
+deleted collections are also freed incrementally. `expiry_index` and `lazy_free` hold the state for
+these two jobs.
 
 Invariants:
     1. A key is visible exactly until the time reaches its expiry time, or the end of an expiry
@@ -184,6 +181,7 @@ class FrozenKeyspace:
 
 class Keyspace:
     """The keys, values and expiry times of one database.
+
     A key is *visible* if it is stored and has not expired. A *collection* is a value with elements,
     such as a hash, whose elements may expire too.
     """

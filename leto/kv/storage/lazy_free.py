@@ -1,5 +1,6 @@
 """Lazy freeing: deleted data is freed a little at a time, so that no deletion takes long.
-A *bucket* is one dict of a keyspace's keys and values, and a *step* is about 0.5 ms of work.
+
+Each step takes about 0.5 ms.
 """
 
 from collections.abc import Iterable

@@ -1,5 +1,4 @@
-"""Resource accounting for commands: a count of their CPU work, and limits on the memory that they
-may allocate. A *step* is the amount of work after which the server pauses to serve other clients.
+"""Accounting for commands: a count of their CPU work, and limits on their memory.
 
 A command *charges* the work that its number of arguments does not explain. Whoever runs many
 commands yields to other clients when enough work has accumulated.

@@ -24,6 +24,7 @@ _ZERO_GROUP: Final = (_ZERO_PAGE,) * _PAGES_PER_GROUP
 
 class PagedString:
     """An immutable byte string, stored as a tuple of groups, each a tuple of fixed-size pages.
+
     All pages and groups are full, padded with zero bytes.
     """
 

@@ -250,6 +250,7 @@ class _PartialString:
 
 class SnapshotReader:
     """An incremental reader that loads a snapshot into the databases and the session table.
+
     Its `_read_*` methods consume as much of the data as they can, and return the offset of the
     first unconsumed byte. They set `_needed_bytes` to the number of bytes that the next read needs.
     """
@@ -333,7 +334,7 @@ class SnapshotReader:
         """Read the snapshot's header, set up the reader for its version, and return its size.
 
         The header's last field is the number of entries in versions 1 and 2. In later versions it
-        packs the end of the expiry pause and the command level (the cluster's feature version).
+        packs the end of the expiry pause and the command level.
         """
         magic, self._stamp_ms, self._remaining_entries = _HEADER.unpack_from(data)
         _check_magic(magic)

@@ -1,6 +1,6 @@
 """Bitmap commands on string values: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP and BITFIELD.
-A long string is processed one *window* (range of bits) at a time, by a generator of *steps* that
-yields so that other clients are served.
+
+A long string is processed one *window* (range of bits) at a time, in steps.
 
 Bit 0 is the most significant bit of the first byte. Bits beyond the end of a string read as 0.
 

@@ -1,6 +1,7 @@
 """INCREX: a counter with bounds and an expiry, as used for rate limiting.
+
 Floating-point numbers are represented as scaled integers (`leto.kv.types.floats`), so BYINT and
-BYFLOAT share the same arithmetic. `stamp_ms` is the current time, from the log.
+BYFLOAT share the same arithmetic.
 """
 
 from collections.abc import Callable

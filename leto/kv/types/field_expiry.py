@@ -1,4 +1,5 @@
 """Commands for the expiry of hash fields: the HEXPIRE and HTTL families, HGETEX, HSETEX, HGETDEL.
+
 Relative times count from `stamp_ms`, the log entry's timestamp, so all nodes compute the same
 expiry time.
 """
@@ -109,6 +110,7 @@ class _Options:
 @attrs.frozen(kw_only=True)
 class _Syntax:
     """The option parser for HEXPIRE, HGETEX or HSETEX, configured for one of these commands.
+
     `non_time_expiry_option` is PERSIST for HGETEX, KEEPTTL for HSETEX, and empty for HEXPIRE.
     """
 
@@ -398,7 +400,7 @@ def httl(
 ) -> Reply | Incremental[Reply]:
     """Reply with each field's expiry in `time_format`: -2 if it is missing, -1 if it has none.
 
-    `stamp_ms` is the current time. Adding `unit_ms - 1` rounds up to the format's unit.
+    Adding `unit_ms - 1` rounds up to the format's unit.
     """
     editor = _HashEditor(
         keyspace, arguments[1], keyspace.get_collection(arguments[1], Hash) or Hash()

@@ -1,4 +1,5 @@
 """An emulation of x86 long double arithmetic, for INCRBYFLOAT and HINCRBYFLOAT.
+
 A number is represented as an integer multiple of the smallest long double, 2**-`_SMALLEST_BITS`.
 
 Redis adds in long doubles with 64 bits of precision, which Python lacks. Every long double is a

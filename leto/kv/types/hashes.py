@@ -113,9 +113,7 @@ class Hash(Scannable):
         return len(strings) % 2 == 0
 
     def shrink(self, count: int) -> None:
-        """Free about `count` fields of a deleted hash, so that a large one is freed in small
-        batches.
-        """
+        """Free about `count` fields of a deleted hash, so that a large one is freed gradually."""
         self.fields.shrink(count)
 
     def scan(self, cursor: int, count: int) -> tuple[int, Sequence[tuple[bytes, ...]]]:

@@ -1,4 +1,5 @@
 """HyperLogLog, which estimates a number of distinct elements in 12 KB: PFADD, PFCOUNT, PFMERGE.
+
 Values use Redis's dense or sparse format. An element's hash selects a register, which keeps the
 highest *rank* (position of the first 1 bit) seen so far.
 

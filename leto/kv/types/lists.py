@@ -1,6 +1,4 @@
 """The list type, a sequence of strings with fast access at both ends, and its commands.
-Long commands run in *steps*: a generator, wrapped in an `Incremental`, yields so that other clients
-are served.
 
 LTRIM and LREM remove many elements by building a new list of the remaining ones. The old list is
 then freed incrementally, like any discarded value.

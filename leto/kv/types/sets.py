@@ -1,7 +1,4 @@
-"""The set type, a collection of unique members, and its commands.
-Long commands run in *steps*: a generator, wrapped in an `Incremental`, yields so that other clients
-are served.
-"""
+"""The set type, a collection of unique members, and its commands."""
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain

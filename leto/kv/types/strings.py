@@ -1,7 +1,7 @@
 """Commands on string values: GET, SET and their variants, counters, APPEND, MGET and MSET.
-`stamp_ms` is the log entry's timestamp, from which all nodes count relative expiry times. The
-*command level* is the cluster-wide feature version. A long string may be stored in pages
-(`PagedString`).
+
+`stamp_ms` is the log entry's timestamp, from which all nodes count relative expiry times. A long
+string may be stored in pages (`PagedString`).
 """
 
 from collections.abc import Sequence

@@ -1,5 +1,4 @@
 """RAFT BACKUP and SYNC: streaming a copy of all data while the node keeps serving clients.
-`Turn` (the current iteration of the event loop) provides the clock.
 
 The node freezes a view of the state machine, and sends it in chunks: as a Leto snapshot for `leto
 backup`, or as an RDB dump for `leto export`. These clients request each chunk with RAFT BACKUP
@@ -75,8 +74,7 @@ class BackupCommands:
     ) -> None:
         """Serve RAFT BACKUP BEGIN, RAFT BACKUP NEXT, RAFT BACKUP DONE, or SYNC.
 
-        Except with LOCAL, a backup starts after a read barrier, so that it is up to date. `member`
-        is this node's Raft side. `pending` is the placeholder for the reply.
+        Except with LOCAL, a backup starts after a read barrier, so that it is up to date.
         """
         args = [arg.upper() for arg in request]
 

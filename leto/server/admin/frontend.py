@@ -1,6 +1,4 @@
 """The base frontend, which accepts client connections and serves the commands that need no keys.
-A *frontend* is the layer that serves requests on top of the replicated log. A *turn* is one
-iteration of the event loop; the `Turn` object provides the clock.
 
 It wires together the parts in `leto.server.clients` and `leto.server.admin`. A node that is
 embedded in a program uses it directly. A key-value node uses the subclass in

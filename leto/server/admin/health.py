@@ -362,10 +362,7 @@ def _check_followers(server: ServerStatus, cluster_view: ClusterView) -> Iterato
 
 
 def _check_upgrade(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
-    """Yield a warning if all nodes run the new release, but RAFT UPGRADE has not been sent.
-
-    `COMMAND_LEVEL` is the version of the log's features that this release supports.
-    """
+    """Yield a warning if all nodes run the new release, but RAFT UPGRADE has not been sent."""
     if is_half_upgraded(server) and not cluster_view.members_below_level(COMMAND_LEVEL):
         is_sharded = len(server.shard_fields()) > 1
         nodes, group = (
@@ -530,13 +527,12 @@ def _format_lag(lag_entries: int, lag_us: Micros) -> str:
 def is_half_upgraded(server: ServerStatus) -> bool:
     """Return whether the log still uses an older release's features, and awaits RAFT UPGRADE.
 
-    `COMMAND_LEVEL` is the highest level of this release. No RAFT UPGRADE is needed if nothing was
-    ever written to the log (`stamp_ms`, the time of the last entry, is 0), if the state machine has
-    no levels, or if it raises its level automatically.
+    No RAFT UPGRADE is needed if nothing was ever written to the log (`stamp_ms`, the time of the
+    last entry, is 0), if the state machine has no levels, or if it raises its level automatically.
     """
     machine = server.machine
     has_old_level = machine.stamp_ms > 0 and machine.command_level < COMMAND_LEVEL
-    return has_old_level and machine.supports_levels and not machine.upgrades_itself
+    return has_old_level and machine.supports_levels and not machine.raises_level_automatically
 
 
 def certificate_days_left(server: ServerStatus) -> int | None:

@@ -126,7 +126,7 @@ def role(server: ServerStatus) -> Reply:
     if cluster_view is None:
         return (b"slave", b"", 0, b"connect", 0)
     status = cluster_view.raft
-    if cluster_view.is_master:
+    if cluster_view.is_serving_as_leader:
         replicas = tuple(
             (host.encode(), str(port).encode(), str(match_index).encode())
             for _, host, port, match_index in _replica_rows(cluster_view)
@@ -383,7 +383,7 @@ def _replication_fields(server: ServerStatus) -> InfoFields:
     if server.settings.standalone:
         yield "role", "master"
         yield "connected_slaves", 0  # a client that looked them up would find more masters
-    elif cluster_view.is_master:
+    elif cluster_view.is_serving_as_leader:
         yield "role", "master"
         replicas = list(_replica_rows(cluster_view))
         yield "connected_slaves", sum(cluster_view.links.is_up(node_id) for node_id, *_ in replicas)

@@ -1,5 +1,4 @@
 """Admin commands that only the leader can execute: LEAVE, and most subcommands of RAFT.
-`LocalMember` is this node's Raft side, which exists once the node has booted.
 
 The leader executes them directly. A follower forwards them to the leader if it is configured to
 forward writes. JOIN is never forwarded, because the joining node needs the leader's address.

@@ -1,5 +1,4 @@
 """The Redis configuration parameters that CONFIG GET reports and CONFIG SET changes.
-A *turn* is one iteration of the event loop; the `Turn` object collects its I/O actions.
 
 Clients and tools adapt their behaviour to these parameters, so Leto offers those that have a
 meaning here. There are four kinds:
@@ -341,7 +340,7 @@ def _current_parameters(status: ServerStatus) -> dict[bytes, bytes]:
         status.runtime_config,
         status.cluster_view,
     )
-    is_follower = cluster_view is not None and not cluster_view.is_master
+    is_follower = cluster_view is not None and not cluster_view.is_serving_as_leader
     is_replica = is_follower and not settings.standalone
     leader_address = (status.leader_address or "") if is_replica else ""
     has_password = not status.access_control.default_user.needs_no_password

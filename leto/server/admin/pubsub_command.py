@@ -1,5 +1,4 @@
 """The PUBSUB command, which reports the subscriptions on all nodes together.
-`Turn` (the current iteration of the event loop) provides the clock.
 
 The node queries the other members and merges their responses (scatter-gather), because applications
 use PUBSUB to count their own processes. A node that does not respond in time is left out.

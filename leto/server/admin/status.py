@@ -1,5 +1,4 @@
 """A view of the whole node, for INFO, ROLE, the web page, metrics and the simulator's checkers.
-`Turn` (the current iteration of the event loop) provides the clock.
 
 The view holds references to the node's parts, so each value is current when it is read.
 """

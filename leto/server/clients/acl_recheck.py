@@ -1,7 +1,4 @@
-"""The second permission check, for requests that were still pending when the ACL changed.
-A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
-client has none.
-"""
+"""The second permission check, for requests that were still pending when the ACL changed."""
 
 from leto.kv import command_for, unwrap_envelope
 from leto.resp import ErrorReply, Request
@@ -14,13 +11,13 @@ def check_pending(client: ClientState, pending: PendingReply) -> ErrorReply | No
     """Return the denial of any of the pending requests, or None if all are still allowed.
 
     A connection that is closing may have lost its user, and its guard is then out of date.
-    `pending.transform` is set if the server has replaced the client's request by another one.
+    `pending.reply_hook` is set if the server has replaced the client's request by another one.
     """
     if client.close_after_reply:
         return errors.USERS_CHANGED
     if client.guard is None:
         return None
-    if pending.transform is not None:
+    if pending.reply_hook is not None:
         # The server has rewritten this request (a transaction or an ACL change), so it cannot be
         # checked again. The client can retry it.
         return errors.USERS_CHANGED
@@ -34,10 +31,10 @@ def check_pending(client: ClientState, pending: PendingReply) -> ErrorReply | No
 def check_read(client: ClientState, pending: PendingRead, request: Request) -> ErrorReply | None:
     """Return the denial of one request of a pending read, or None if it is still allowed.
 
-    If the client has no guard, or the server has rewritten the request (`transform` is set), there
+    If the client has no guard, or the server has rewritten the request (`reply_hook` is set), there
     is nothing to check per request, and `check_pending` decides for the whole read.
     """
-    if client.guard is None or pending.transform is not None:
+    if client.guard is None or pending.reply_hook is not None:
         return check_pending(client, pending)
     return _check_request(client.guard, request)
 

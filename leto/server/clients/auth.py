@@ -1,8 +1,4 @@
 """Authentication and ACL enforcement for client connections.
-A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
-client has none. A denial is final once the request has passed a read barrier, which brings this
-node's users up to date. `Turn` (the current iteration of the event loop) provides the clock and the
-logger.
 
 Users are replicated through the log, and `leto.kv.acl` defines their rules. Each node checks its
 own clients. A restricted connection has a *guard*: a function that checks each request, and returns
@@ -101,10 +97,7 @@ class AccessControl:
         repair_state: RepairState,
         users: Users | None = None,
     ) -> None:
-        """Set up the ACL for the `connected` clients; `users` is the replicated user table.
-
-        `bootstrap_password` is the hash of `-requirepass`, or empty if that flag is not set.
-        """
+        """Set up the ACL for the `connected` clients; `users` is the replicated user table."""
         settings = host.settings
         password = settings.requirepass
         self._is_protected = settings.protected_mode
@@ -118,7 +111,7 @@ class AccessControl:
         self._are_users_loaded = False
         self._connected = connected
         self._runtime_config = runtime_config
-        self.bootstrap_password = hash_password(password.encode()) if password else b""
+        self.requirepass_hash = hash_password(password.encode()) if password else b""
         # A copy, by name, because `_user_source` is empty while a snapshot is being restored.
         self.users = self._load_users()
         self.acl_log: list[AclLogEntry] = []  # newest first
@@ -325,12 +318,12 @@ class AccessControl:
         snapshot. `author` is the client of this node that has sent the change, if any. It has
         logged in before the change, even if this node's clock is ahead of the log's.
 
-        If the replicated default user does not have this node's `-requirepass`
-        (`bootstrap_password`), the flag is ignored from now on, with a warning.
+        If the replicated default user does not have this node's `-requirepass`, the flag is
+        ignored from now on, with a warning.
         """
         old_users, self.users = self.users, self._load_users()
-        if self.bootstrap_password and self.bootstrap_password not in self.default_user.passwords:
-            self.bootstrap_password = b""
+        if self.requirepass_hash and self.requirepass_hash not in self.default_user.passwords:
+            self.requirepass_hash = b""
             self._turn.log_warning(
                 "-requirepass is not the password of this cluster, and is ignored"
             )
@@ -357,8 +350,8 @@ class AccessControl:
             if self._user_source is None
             else dict(self._user_source)
         )
-        if self.are_users_unchanged and self.bootstrap_password:
-            password_hash = self.bootstrap_password
+        if self.are_users_unchanged and self.requirepass_hash:
+            password_hash = self.requirepass_hash
             users[DEFAULT_USER] = attrs.evolve(
                 UNRESTRICTED_USER, needs_no_password=False, passwords=(password_hash,)
             )
@@ -422,9 +415,8 @@ def recheck_permissions(
 ) -> Sequence[CheckedRequest]:
     """Check a transaction's commands again, because the ACL may have changed since MULTI.
 
-    In the result, each denied command is replaced by its error. A request's *envelope* is an
-    internal prefix that names its user or database; it is removed for the check, and the user is
-    added again where the request needs one.
+    In the result, each denied command is replaced by its error. A request's envelope is removed for
+    the check, and the user is added again where the request needs one.
     """
     guard = connection.guard
     if guard is None:

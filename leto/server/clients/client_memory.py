@@ -1,6 +1,4 @@
 """The accounting of the memory that a node uses on behalf of its clients.
-*State* is what a client builds up between commands, such as transactions and subscriptions. The
-*budget* is the memory that the process can spare for all clients.
 
 Three kinds of memory are counted: the connections themselves, their large buffers, and the state
 that clients build up between commands, such as transactions and subscriptions. Two limits apply.

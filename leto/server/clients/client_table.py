@@ -1,5 +1,4 @@
 """The table of all client connections of this node.
-A *turn* is one iteration of the event loop; the `Turn` object provides the clock and the logger.
 
 The table accepts connections, flushes their replies at the end of each turn, and enforces the
 limits of `client_memory` on connections and buffers. When a limit is exceeded, the client that most
@@ -233,7 +232,7 @@ class ClientTable(ConnectionOwner):
 
         If the total grows beyond the limit, the newest large request that is still arriving is
         rejected. A client that is the only one with a large buffer may exceed `maxmemory-clients`,
-        but not the *budget*: the memory that the process can spare for all clients.
+        but not the budget.
         """
         previous_bytes = self._buffered_bytes_by_client.get(connection, 0)
         self.memory.buffered_bytes += size_bytes - previous_bytes
@@ -259,10 +258,9 @@ class ClientTable(ConnectionOwner):
     def must_evict(self, connection: ClientConnection) -> bool:
         """Return whether to disconnect a client for its unread output; if so, count the eviction.
 
-        The *budget* is the memory that the process can spare for all clients. A client is evicted
-        if unread output alone makes the clients exceed the budget, and this client has at least the
-        average amount. Other buffers do not count: neither incomplete requests, nor the unsent rest
-        of a large reply, which is sent only as the client reads it.
+        A client is evicted if unread output alone makes the clients exceed the budget, and this
+        client has at least the average amount. Other buffers do not count: neither incomplete
+        requests, nor the unsent rest of a large reply, which is sent only as the client reads it.
         """
         memory = self.memory
         if memory.free_budget_bytes >= 0:

@@ -1,6 +1,4 @@
 """Statistics of completed commands for INFO: latencies, keyspace hits and misses, and traffic.
-An *envelope* is a prefix that adds the database or the user to a request. A *turn* is one iteration
-of the event loop.
 
 Completed commands are recorded together at the end of each turn. Latency is measured from the
 arrival of the request, so it includes replication but not the network to the client. Commands that

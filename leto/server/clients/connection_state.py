@@ -1,6 +1,4 @@
 """The state that a client connection keeps between commands.
-A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
-client has none.
 
 This module only defines the data. Each docstring or comment names the module that updates it.
 """

@@ -143,12 +143,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._deferred_requests: list[Request] = []  # parsed, but not served yet
         # The requests being served, if the parser still has their raw bytes.
         self._current_requests: list[Request] | None = None
-        self._accounted_bytes = 0  # buffered bytes reported to the owner; 0 below the threshold
+        self._reported_buffer_bytes = 0  # 0 below `_ACCOUNTING_THRESHOLD_BYTES`
         self._has_yielded_turn = False
-        self._work = 0  # estimated CPU cost of the requests served since the last yield
-        self.has_spent_cpu_allowance = (
-            False  # this turn's CPU allowance is spent, so requests must wait
-        )
+        self._work_since_yield = 0
+        self.has_spent_cpu_allowance = False  # requests must wait for the next turn
 
     @property
     def is_receiving_large_request(self) -> bool:
@@ -194,7 +192,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Parse bytes from the client, and serve the requests that are complete.
 
         Input is ignored once the connection is closing. Large buffers are reported to the owner,
-        which limits the memory of all clients; `_accounted_bytes` is the size last reported.
+        which limits the memory of all clients.
         """
         self._last_seen_at = self._turn.now
         stats = self._command_stats
@@ -210,7 +208,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self._backpressure.on_input()
         self._process_requests()
         if (
-            self._accounted_bytes
+            self._reported_buffer_bytes
             or self._parser.buffered_bytes + len(data) >= _ACCOUNTING_THRESHOLD_BYTES
         ):
             self._update_memory_use()
@@ -226,10 +224,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Record how many bytes are still in the output buffer, and schedule a flush.
 
         The memory use is reported to the owner if the buffers are large now, or were large at the
-        last report (`_accounted_bytes`).
+        last report.
         """
         self.replies.unsent_bytes = unsent_bytes
-        if self._accounted_bytes or unsent_bytes >= _ACCOUNTING_THRESHOLD_BYTES:
+        if self._reported_buffer_bytes or unsent_bytes >= _ACCOUNTING_THRESHOLD_BYTES:
             self._update_memory_use()
         self.schedule_flush()
 
@@ -266,9 +264,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         This renews the connection's CPU allowance, and lets a partly sent reply continue. By now
         the I/O layer has reported how much output is still buffered.
         """
-        self._has_yielded_turn = self.replies.awaits_next_turn = self.has_spent_cpu_allowance = (
-            False
-        )
+        self._has_yielded_turn = self.has_spent_cpu_allowance = False
+        self.replies.awaits_next_turn = False
         if self.pending or self._has_more_requests:
             self.schedule_flush()
 
@@ -278,9 +275,9 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         `work` is in abstract units, and `WORK_PER_STEP` is the allowance between two yields.
         Once that is spent, this connection serves no requests until the next turn.
         """
-        self._work += work
-        if self._work >= WORK_PER_STEP:
-            self._work, self.has_spent_cpu_allowance = 0, True
+        self._work_since_yield += work
+        if self._work_since_yield >= WORK_PER_STEP:
+            self._work_since_yield, self.has_spent_cpu_allowance = 0, True
             self._yield_turn()
 
     def reply(self, reply: Reply) -> None:
@@ -345,8 +342,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Put reads back into `unbatched_reads` in request order, for the next write's batch.
 
         A read that precedes a pipelined write is attached to that write's batch, so that it
-        executes just before the write. `unbatched_reads` holds the reads that are not attached to
-        any batch.
+        executes just before the write.
         """
         self.replies.restore_unbatched_reads(reads)
 
@@ -413,13 +409,13 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def reject_large_request(self) -> None:
         """Discard an incomplete large request and close, because clients use too much memory.
 
-        Replacing the parser frees its buffer. `_accounted_bytes`, the size last reported to the
-        owner, is reset so that the next report can be lower.
+        Replacing the parser frees its buffer. The reported size is reset so that the next report
+        can be lower.
         """
         self._parser = _new_parser(self._limits)
         self.reply(errors.CLIENT_MEMORY_EXCEEDED)
         self.close_after_replies()
-        self._accounted_bytes = 0
+        self._reported_buffer_bytes = 0
         self._update_memory_use()
 
     def drain_and_close(self) -> None:
@@ -471,7 +467,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """
         if not self._can_accept_requests():
             return
-        if self._accounted_bytes >= _LARGE_REQUEST_BYTES and not self._claim_large_parse():
+        if self._reported_buffer_bytes >= _LARGE_REQUEST_BYTES and not self._claim_large_parse():
             return
         capacity = self._limits.pipeline_commands_max - self.replies.command_count
         if self._budget.command_count or self._overload.is_busy:
@@ -526,19 +522,18 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Report this connection's buffered bytes to the owner; small amounts count as zero.
 
         First free the parsed input and truncate `last_command`, because an idle client would
-        otherwise keep a large request in memory for ever. `_accounted_bytes` is the size last
-        reported.
+        otherwise keep a large request in memory for ever.
         """
         self._parser.release_parsed_bytes()
         self.last_command = tuple([arg[:_COMMAND_NAME_BYTES_MAX] for arg in self.last_command])
         buffered_bytes = self._parser.buffered_bytes + self.replies.buffered_bytes
         buffered_bytes += self._backpressure.stalled_bytes
         if self.pending:  # parsed requests still use memory in a write batch
-            buffered_bytes = max(buffered_bytes, self._accounted_bytes)
-        self._accounted_bytes = (
+            buffered_bytes = max(buffered_bytes, self._reported_buffer_bytes)
+        self._reported_buffer_bytes = (
             buffered_bytes if buffered_bytes >= _ACCOUNTING_THRESHOLD_BYTES else 0
         )
-        self._owner.set_buffered_bytes(self, self._accounted_bytes)
+        self._owner.set_buffered_bytes(self, self._reported_buffer_bytes)
 
     def _start_closing(self, stage: Closing) -> None:
         """Move on to this stage of closing, unless the connection is already further."""
@@ -567,8 +562,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Send the ready replies at the head of the queue in one write.
 
         A large reply is sent one chunk per turn, and is `partly_sent` meanwhile. If large buffers
-        were reported to the owner (`_accounted_bytes`), the report is updated when the queue is
-        empty.
+        were reported to the owner, the report is updated when the queue is empty.
         """
         replies = self.replies
         if replies.partly_sent is not None:
@@ -578,7 +572,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self._release_budget()
         if not self.pending:
             self._backpressure.pending_input_bytes = self._parser.buffered_bytes
-            if self._accounted_bytes:
+            if self._reported_buffer_bytes:
                 self._update_memory_use()
         elif replies.awaits_next_turn:
             self._yield_turn()
@@ -623,8 +617,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def _apply_backpressure(self) -> None:
         """Pause or resume reading from the client, or disconnect it at the hard output limit.
 
-        A client with large buffers (`_accounted_bytes` is not 0) is also disconnected if the node
-        needs their memory.
+        A client with large buffers is also disconnected if the node needs their memory.
         """
         receives_pushes = self.subscriptions or self.is_monitoring
         unsent_bytes_max = (
@@ -632,7 +625,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         )
         if self.replies.unsent_bytes > unsent_bytes_max:
             self._owner.disconnect(self, "its output buffer exceeds the limit")
-        elif self._accounted_bytes and self._owner.must_evict(self):
+        elif self._reported_buffer_bytes and self._owner.must_evict(self):
             self._owner.disconnect(self, "the node has no memory for its unread replies")
         else:
             self._backpressure.update(

@@ -1,6 +1,4 @@
 """Dispatch from a command's name to its handler, for the commands that need no keys.
-A connection's *guard* is the function that checks its requests against the ACL; an unrestricted
-client has none.
 
 Other modules fill the handler tables. The subclass in `leto.server.keys.routing` adds reads and
 writes of keys.
@@ -73,8 +71,8 @@ class CommandDispatcher:
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
         """Check and dispatch requests in order, until one is exclusive or the connection closes.
 
-        Glob patterns count against the connection's CPU allowance for this event loop iteration.
-        Once that is spent (`has_spent_cpu_allowance`), the remaining requests are deferred.
+        Glob patterns count against the connection's CPU allowance for this turn. Once that is spent
+        (`has_spent_cpu_allowance`), the remaining requests are deferred.
         """
         remaining = iter(requests)
         for request in remaining:

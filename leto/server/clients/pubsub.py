@@ -87,7 +87,7 @@ class PubSub:
             kind: {} for kind in SubscriptionKind
         }
         self._compiled_patterns = dict[bytes, Glob]()
-        self._cost_per_byte = 0  # of matching a channel against all patterns
+        self._pattern_cost_per_byte = 0  # of matching a channel against all of them
         self.handlers: Final[dict[str, CommandHandler]] = {}
         for kind in SubscriptionKind:
             self.handlers[f"{kind.value}subscribe"] = partial(self._subscribe, kind)
@@ -110,9 +110,8 @@ class PubSub:
         """Deliver a message to this node's matching subscribers, and return their number.
 
         `is_sharded` is true for SPUBLISH, which patterns never match. The estimated CPU cost of
-        matching is reported through `_charge_work`; `_cost_per_byte` is that of all patterns for
-        one byte of the channel name. If matching would stall the node, the subscribers of the slow
-        patterns are disconnected first.
+        matching is reported through `_charge_work`. If matching would stall the node, the
+        subscribers of the slow patterns are disconnected first.
         """
         kind = SubscriptionKind.SHARD if is_sharded else SubscriptionKind.CHANNEL
         message_type = kind.value.encode() + b"message"
@@ -123,9 +122,9 @@ class PubSub:
             return receiver_count
         self._charge_work(
             _WORK_PER_PATTERN * len(self._compiled_patterns)
-            + self._cost_per_byte * len(channel) // COST_PER_WORK_UNIT
+            + self._pattern_cost_per_byte * len(channel) // COST_PER_WORK_UNIT
         )
-        if self._cost_per_byte * len(channel) > _MATCHING_COST_MAX:
+        if self._pattern_cost_per_byte * len(channel) > _MATCHING_COST_MAX:
             self._close_subscribers_of_slow_patterns(channel)
         for pattern, glob in self._compiled_patterns.items():
             if channel.startswith(glob.prefix) and glob.matches(channel):
@@ -191,7 +190,7 @@ class PubSub:
         for pattern, glob in globs.items():
             if pattern not in self._compiled_patterns:
                 self._compiled_patterns[pattern] = glob
-                self._cost_per_byte += glob.cost_per_byte
+                self._pattern_cost_per_byte += glob.cost_per_byte
         connection.subscriptions[kind] = subscribed
         for name in request[1:]:
             subscribed[name] = None
@@ -231,7 +230,7 @@ class PubSub:
         if not subscribers:
             del self.subscribers[kind][name]
             if kind is SubscriptionKind.PATTERN:
-                self._cost_per_byte -= self._compiled_patterns.pop(name).cost_per_byte
+                self._pattern_cost_per_byte -= self._compiled_patterns.pop(name).cost_per_byte
 
     def pubsub_reply(self, request: Request) -> Reply:
         """Build the reply to a PUBSUB subcommand, counting only this node's clients."""

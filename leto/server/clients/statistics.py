@@ -1,6 +1,4 @@
-"""Counters of connections, commands and errors, for INFO.
-`Turn` (the current iteration of the event loop) provides the clock.
-"""
+"""Counters of connections, commands and errors, for INFO."""
 
 from collections import defaultdict
 from typing import Final

@@ -1,5 +1,4 @@
 """Writes that a follower of an old release forwards over a client connection.
-Each carries a *ticket*: an id that names the only term in which the write may be accepted.
 
 Such a follower sends `FORWARDED ticket command ...`. The *ticket* names the only term in which the
 write may be accepted. It stays with the command in the log, where the follower looks for it if the

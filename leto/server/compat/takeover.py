@@ -1,5 +1,4 @@
 """Takeover of leadership from an old release that cannot accept forwarded writes.
-`Turn` (the current iteration of the event loop) provides the clock and the logger.
 
 During an upgrade from wire version 1.0, a follower with writes to forward sends `RAFT TRANSFER` to
 such a leader, as an operator would. The writes wait in the meantime.
@@ -24,18 +23,17 @@ class LeadershipRequester:
     """The sender of `RAFT TRANSFER` requests, with at most one in flight."""
 
     def __init__(self, host: Host) -> None:
-        """Start idle. `_not_before` is the earliest time for the next attempt."""
+        """Start without an attempt in progress."""
         self._host = host
         self._probe: Probe | None = None
-        self._not_before: Micros = 0
+        self._next_attempt_at: Micros = 0
 
     def request_transfer(self, leader_address: str) -> None:
         """Request leadership from the node at `leader_address`, unless an attempt is too recent.
 
-        A `Probe` is a client connection to another node. It first sends `INFO raft`, and
-        `_on_response` then sends the transfer request.
+        It first sends `INFO raft`, and `_on_response` then sends the transfer request.
         """
-        if self._probe is None and self._host.turn.now >= self._not_before:
+        if self._probe is None and self._host.turn.now >= self._next_attempt_at:
             self._probe = Probe(self._host, leader_address, self._on_response, self._finish)
 
     def _on_response(self, reply: Reply) -> None:
@@ -50,7 +48,7 @@ class LeadershipRequester:
     def _finish(self, reason: str) -> None:
         """End the attempt and delay the next one. Log `reason` as a warning unless it is empty."""
         self._probe = None
-        self._not_before = self._host.turn.now + _RETRY_US
+        self._next_attempt_at = self._host.turn.now + _RETRY_US
         if reason:
             remedy = "upgrade the leader, or transfer leadership to this node"
             self._host.turn.log_warning(

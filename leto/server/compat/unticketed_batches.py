@@ -1,5 +1,4 @@
 """Batches without tickets, for a cluster in which some member lacks ticket support.
-A *ticket* is the header by which a node recognises its own batch of writes in a log entry.
 
 A node normally recognises its own batch in the log by its ticket (`leto.server.log.entries`).
 Without tickets, nothing is forwarded and each entry holds one batch of the leader. So the leader
@@ -18,9 +17,9 @@ from leto.server.log.machine import LoggedMachine
 def all_support_tickets(machine: LoggedMachine, cluster_view: ClusterView | None) -> bool:
     """Return whether every member supports tickets, according to the log or their handshakes.
 
-    The log's command level (its feature version) proves this once it has reached `tickets_level`.
-    Otherwise each member must have reported support for write forwarding, which came in the same
-    release. `cluster_view` is None while the node is booting.
+    The log's command level proves this once it has reached `tickets_level`. Otherwise each member
+    must have reported support for write forwarding, which came in the same release. `cluster_view`
+    is None while the node is booting.
     """
     if machine.command_level >= machine.tickets_level:
         return True

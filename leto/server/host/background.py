@@ -1,9 +1,8 @@
 """Cooperative scheduling of long jobs, so that they do not block other clients.
-A job is a generator, and a *step* is its work up to the next `yield`. A *turn* is one iteration of
-the event loop.
 
-The node runs one step of one job per turn, in round-robin order. Any state may change between two
-steps, so a job reads frozen views, and uses the node's live state only in its last step.
+A job is a generator (`leto.steps`). The node runs one step of one job per turn, in round-robin
+order. Any state may change between two steps, so a job reads frozen views, and uses the node's live
+state only in its last step.
 """
 
 from collections import deque

@@ -1,5 +1,4 @@
 """The addresses at which the other nodes accept clients.
-A `Hello` is the handshake message in which a node introduces itself.
 
 Each peer reports its client address in its `Hello` handshake message. If the peer does not know its
 own host, the host comes from the Raft configuration.

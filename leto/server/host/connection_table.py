@@ -1,5 +1,4 @@
 """The table that routes the events of each connection to its handler.
-A *turn* is one iteration of the event loop; the `Turn` object collects its I/O actions.
 
 The handlers, called endpoints, serve clients, links to peers, and probes of other nodes. The table
 does not interpret any bytes.

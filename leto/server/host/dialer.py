@@ -1,16 +1,13 @@
 """The schedule on which this node dials (connects to) the other members.
-A member that has just closed its link is *suspect*: it may have crashed, and is redialled quickly
-to find out. Its *incarnation* counts its restarts. `Turn` (the current iteration of the event loop)
-provides the clock and the logger.
 
 Of two members, the one with the smaller id dials immediately. The other one dials only if there is
 still no link after a delay. An unreachable member is retried with exponential backoff.
 
-This module also detects crashed peers quickly. When a member closes its link, it becomes *suspect*,
-and is redialled at short intervals. A refused connection shows that its process is dead, so the
-Raft core need not wait for an election timeout. Several attempts may be needed: the OS closes the
-sockets of a killed process one by one, and connections are reset, not refused, until the listening
-socket is closed.
+This module also detects crashed peers quickly. When a member closes its link, it may have crashed.
+It becomes *suspect*, and is redialled at short intervals. A refused connection shows that its
+process is dead, so the Raft core need not wait for an election timeout. Several attempts may be
+needed: the OS closes the sockets of a killed process one by one, and connections are reset, not
+refused, until the listening socket is closed.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,6 +1,6 @@
 """The ordered queue of a node's disk jobs.
-A job is a sequence of *steps*, which are file operations. A *turn* is one iteration of the event
-loop; the `Turn` object collects its I/O actions.
+
+A job is a sequence of file operations, its steps.
 
 The queue numbers the jobs, and passes the result of each job to its callback. After a failure the
 contents of the disk are unknown, so no further job is submitted (fail-stop).

@@ -1,10 +1,8 @@
 """The policy that decides whether the disk has enough space for more writes.
-The *reserve* is space that is kept free for Raft's own writes and for commands that delete data.
-`Turn` (the current iteration of the event loop) provides the clock and the logger.
 
 The I/O layer measures the free space, and the Raft core rejects proposals while there is too
-little. A reserve is kept free for Raft's own writes, along with space for the next snapshot: only a
-snapshot can shorten the log, so one must always fit. Commands that delete data may use three
+little. A *reserve* is kept free for Raft's own writes, along with space for the next snapshot: only
+a snapshot can shorten the log, so one must always fit. Commands that delete data may use three
 quarters of the reserve. Deleted data leaves the disk only with the next snapshot, so a node with a
 full disk takes one as soon as that would help.
 

@@ -1,6 +1,4 @@
-"""The bundle of a node's basic services: time, connections, the disk and the cluster secret.
-`Turn` is the current iteration of the event loop, with its clock and logger.
-"""
+"""The bundle of a node's basic services: time, connections, the disk and the cluster secret."""
 
 from collections.abc import Callable
 from typing import Final

@@ -81,8 +81,8 @@ class NodeIdentity:
     def build_hello(self, *, blank: bool) -> Hello:
         """Build the `Hello` that opens a link. `blank` means that this node has not joined yet.
 
-        `command_level` is the newest version of the log entries' behaviour that this release
-        supports, and `announced` is the client address from the -announce flag, if any.
+        `command_level` is the highest one that this release supports, and `announced` is the client
+        address from the -announce flag, if any.
         """
         return Hello(
             cluster_id=self.cluster_id,

@@ -1,6 +1,4 @@
 """A link: one connection between this node and a peer.
-A `Hello` is the handshake message in which a node introduces itself. `Turn` (the current iteration
-of the event loop) provides the clock.
 
 A link decodes incoming messages, and buffers outgoing bytes until the next flush.
 `leto.server.host.links` handles the messages and decides when to close the link.

@@ -1,7 +1,4 @@
 """The manager of links, which are the connections between this node and its peers.
-A `Hello` is the handshake message in which a node introduces itself. A *blank* node has no Raft
-configuration yet. A *turn* is one iteration of the event loop; the `Turn` object provides the clock
-and the logger.
 
 This module performs handshakes, detects dead links, and drops messages that cannot be sent, since
 Raft retransmits what it needs. `leto.server.host.dialer` schedules connection attempts, and
@@ -141,7 +138,6 @@ class Links(LinkOwner):
     def __init__(self, host: Host) -> None:
         """Create the link tables and the dialer. No peer is contacted until `open` is called.
 
-        `_newest_links` maps each connected peer to the link on which this node sends.
         `_seen_in_new_shard_at` concerns shard splits, in which some members leave to form a new
         Raft group.
         """
@@ -150,14 +146,14 @@ class Links(LinkOwner):
         self._timers = host.timers
         self._connection_table = host.connection_table
         self._limits = limits = host.settings.limits
-        self.peers_with_readers: dict[NodeId, None] = {}  # peers that serve stale reads
+        self.peers_with_stale_reads: dict[NodeId, None] = {}  # peers that serve stale reads
         self._links: dict[ConnectionId, Link] = {}  # in order of creation
         self._dialer = PeerDialer(
             self.turn, self._timers, limits, host.rng, self.is_up, self._dial_member
         )
         self.client_addresses = ClientAddresses()
         self.peer_versions = PeerVersions(self.client_addresses.hellos)
-        self._newest_links: dict[NodeId, Link] = {}
+        self._sending_links: dict[NodeId, Link] = {}
         self.rejection_reasons: dict[NodeId, str] = {}  # why members without a link were rejected
         self._rejection_counts = Counter[str]()  # keyed by reason
         self._ever_members: set[NodeId] = set()  # all nodes that have ever been members
@@ -194,7 +190,7 @@ class Links(LinkOwner):
         """
         for member in self._configuration.members:
             link, updated = (
-                self._newest_links.get(member.node_id),
+                self._sending_links.get(member.node_id),
                 configuration.member(member.node_id),
             )
             if link and link.hello and updated and link.hello.peer_address == member.address:
@@ -230,7 +226,7 @@ class Links(LinkOwner):
 
     def connection_to(self, node_id: NodeId) -> ConnectionId | None:
         """Return the connection that `send` uses for a peer, or None if there is no link."""
-        link = self._newest_links.get(node_id)
+        link = self._sending_links.get(node_id)
         return None if link is None else link.connection
 
     def send(self, to: NodeId, message: Message | ServerMessage | Ping) -> None:
@@ -240,7 +236,7 @@ class Links(LinkOwner):
 
         A bulky message carries log entries or snapshot data, which Raft retransmits, or statistics.
         """
-        link = self._newest_links.get(to)
+        link = self._sending_links.get(to)
         if link is None:
             return
         if link.unsent_bytes > self._limits.link_backlog_bytes_max and _is_bulky(message):
@@ -261,7 +257,7 @@ class Links(LinkOwner):
         `Hello.sought` is the id of the node that the peer meant to dial.
         """
         return any(
-            link.hello and link.hello.sought == own_id for link in self._newest_links.values()
+            link.hello and link.hello.sought == own_id for link in self._sending_links.values()
         )
 
     def accept(self, accepted: ConnectionAccepted) -> Endpoint:
@@ -272,7 +268,7 @@ class Links(LinkOwner):
 
     def hello_of(self, node_id: NodeId) -> Hello | None:
         """Return the `Hello` of a connected peer, or None if there is no link to it."""
-        link = self._newest_links.get(node_id)
+        link = self._sending_links.get(node_id)
         return None if link is None else link.hello
 
     def observed_address(self, node_id: NodeId) -> str:
@@ -280,7 +276,7 @@ class Links(LinkOwner):
 
         For an inbound link, this combines the remote host with the port that the peer reported.
         """
-        link = self._newest_links.get(node_id)
+        link = self._sending_links.get(node_id)
         if link is None or link.hello is None or link.is_outbound:
             return "" if link is None else link.resolved_address
         remote, reported = (
@@ -294,13 +290,13 @@ class Links(LinkOwner):
     def client_addresses_of_peers(self) -> list[str]:
         """Return the known client addresses of all connected peers."""
         addresses = [
-            self.client_addresses.public_address(node_id) for node_id in self._newest_links
+            self.client_addresses.public_address(node_id) for node_id in self._sending_links
         ]
         return [address for address in addresses if address is not None]
 
     def is_up(self, node_id: NodeId) -> bool:
         """Return whether there is an established link to the peer."""
-        return node_id in self._newest_links
+        return node_id in self._sending_links
 
     def is_alive(self, node_id: NodeId) -> bool:
         """Return whether a member is connected, or was recently seen in its new shard.
@@ -372,9 +368,9 @@ class Links(LinkOwner):
             case Ping():
                 self._listener.on_ping(link.hello.node_id, message)
                 if message.has_readers:
-                    self.peers_with_readers[link.hello.node_id] = None
+                    self.peers_with_stale_reads[link.hello.node_id] = None
                 else:
-                    self.peers_with_readers.pop(link.hello.node_id, None)
+                    self.peers_with_stale_reads.pop(link.hello.node_id, None)
             case (
                 ForwardedBatch()
                 | BatchRejected()
@@ -418,10 +414,10 @@ class Links(LinkOwner):
 
         A second link to that peer would only replace the first one.
 
-        A `Route` is a member's address with the state of the attempts to reach it. If a failed dial
-        shows that the member's process is dead, the Raft core is notified with `PeerGone`.
+        If a failed dial shows that the member's process is dead, the Raft core is notified with
+        `PeerGone`.
         """
-        for link in self._newest_links.values():
+        for link in self._sending_links.values():
             if link.hello is not None and link.hello.peer_address == route.address:
                 self._dialer.on_wrong_peer(route, link.hello.name)
                 return
@@ -598,9 +594,9 @@ class Links(LinkOwner):
         """Return the reason for rejecting a peer, or None if it is acceptable.
 
         A peer is rejected if its `Hello` does not match ours, if it is blank and was not dialled by
-        this node, if a process with its node id and a higher restart count (incarnation) is known,
-        or if its release does not support the log's command level (feature version). `is_joining`
-        means that the peer is still asking to become a member; JOIN then checks the level itself.
+        this node, if a process with its node id and a higher incarnation is known, or if its
+        release does not support the log's command level. `is_joining` means that the peer is still
+        asking to become a member; JOIN then checks the level itself.
         """
         # Accept any member, not just the expected one: the configuration has only the last known
         # address of each member, and another member may be there now.
@@ -659,7 +655,7 @@ class Links(LinkOwner):
         if not self.own_host and (local := parse_address(link.local_address)) is not None:
             self.own_host = local.host
         link.hello = peer_hello
-        self._newest_links[peer_hello.node_id] = link
+        self._sending_links[peer_hello.node_id] = link
         self.client_addresses.on_hello(peer_hello)
         self._dialer.on_connected(peer_hello.node_id)
         # Ping immediately, so that the peer has our clock before the next election.
@@ -724,7 +720,7 @@ class Links(LinkOwner):
         """Disconnect removed members, ping the other peers, and restart the timer."""
         self._disconnect_removed_peers()
         self.broadcast_ping()
-        if self._newest_links:
+        if self._sending_links:
             self._ping_timer.set_in(self._limits.link_ping_interval_us)
 
     def _disconnect_removed_peers(self) -> None:
@@ -745,8 +741,7 @@ class Links(LinkOwner):
     def _route_of(self, link: Link) -> Route | None:
         """Return the dialer's route to the member that a link leads to or was meant for, if any.
 
-        A `Route` is a member's address with the state of the attempts to reach it. `link.hello` is
-        None until the handshake is complete.
+        `link.hello` is None until the handshake is complete.
         """
         node_id = link.hello.node_id if link.hello is not None else link.expected_node_id
         return self._dialer.route_to(node_id) if node_id is not None else None
@@ -778,14 +773,14 @@ class Links(LinkOwner):
     def _remove_link(self, link: Link) -> None:
         """Remove a link from the tables, and fall back to another link to the same peer, if any."""
         self._links.pop(link.connection, None)
-        if link.hello is None or self._newest_links.get(link.hello.node_id) is not link:
+        if link.hello is None or self._sending_links.get(link.hello.node_id) is not link:
             return
         node_id = link.hello.node_id
-        del self._newest_links[node_id]
-        self.peers_with_readers.pop(node_id, None)
+        del self._sending_links[node_id]
+        self.peers_with_stale_reads.pop(node_id, None)
         for remaining_link in self._links.values():
             if remaining_link.hello is not None and remaining_link.hello.node_id == node_id:
-                self._newest_links[node_id] = remaining_link  # the last match is the newest
+                self._sending_links[node_id] = remaining_link  # the last match is the newest
 
 
 def _is_bulky(message: Message | ServerMessage | Ping) -> bool:

@@ -1,6 +1,4 @@
 """The versions and capabilities of the other nodes, for rolling upgrades.
-A `Hello` is the handshake message in which a node introduces itself. The *command level* is the
-version of the log entries' behaviour, which only rises.
 
 Each peer reports its command level and wire version in its `Hello`. A peer that has not connected
 since this process started is assumed to run the first release.
@@ -20,6 +18,8 @@ from leto.wire import Hello
 
 _FORWARDING_MINOR_VERSION: Final = 1  # the first wire minor version that forwards writes
 _WITHDRAWAL_MINOR_VERSION: Final = 2  # the first that can withdraw a forwarded write
+_PROXYING_MINOR_VERSION: Final = 2  # the first that serves the requests of a full follower
+_PING_TIME_MINOR_VERSION: Final = 2  # the first whose pings carry the log time
 _SLOT_CHECK_MINOR_VERSION: Final = 3  # the first that checks the slots of a proxied request
 _BATCH_LEVEL_MINOR_VERSION: Final = 4  # the first in which a batch states the level that it needs
 
@@ -31,21 +31,24 @@ class PeerVersions:
         self._hellos = hellos
 
     def supports_forwarding(self, node_id: NodeId) -> bool:
-        """Return whether the peer, as a leader, accepts writes forwarded by followers.
-
-        `Hello.minor` is the minor version of the peer's wire protocol.
-        """
+        """Return whether the peer, as a leader, accepts writes forwarded by followers."""
         hello = self._hellos.get(node_id)
         return hello is not None and hello.minor >= _FORWARDING_MINOR_VERSION
 
     def supports_withdrawal(self, node_id: NodeId) -> bool:
-        """Return whether the peer, as a leader, lets followers withdraw forwarded writes.
-
-        To withdraw a write is to tell the leader not to propose it, because its client has timed
-        out. `Hello.minor` is the minor version of the peer's wire protocol.
-        """
+        """Return whether the peer, as a leader, lets followers withdraw forwarded writes."""
         hello = self._hellos.get(node_id)
         return hello is not None and hello.minor >= _WITHDRAWAL_MINOR_VERSION
+
+    def supports_proxying(self, node_id: NodeId) -> bool:
+        """Return whether the peer, as a leader, serves requests for a follower with a full disk."""
+        hello = self._hellos.get(node_id)
+        return hello is not None and hello.minor >= _PROXYING_MINOR_VERSION
+
+    def sends_log_time(self, node_id: NodeId) -> bool:
+        """Return whether the peer, as a leader, sends the log time in its pings."""
+        hello = self._hellos.get(node_id)
+        return hello is not None and hello.minor >= _PING_TIME_MINOR_VERSION
 
     def supports_slot_check(self, node_id: NodeId) -> bool:
         """Return whether the peer, as a leader, checks which slots a proxied request expects."""

@@ -1,6 +1,4 @@
 """Mutual authentication of nodes by challenge and response, using the cluster's shared secret.
-A *link* is a connection between two nodes, and starts with a `Hello` handshake message from each
-side.
 
 On a link, each side sends a proof of the secret after its `Hello`. Nodes also connect to client
 ports, in order to join or, in earlier releases, to forward their clients' commands. There they use

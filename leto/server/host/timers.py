@@ -1,5 +1,4 @@
 """The node's timers, kept in one heap with a single next deadline.
-A *turn* is one iteration of the event loop; the `Turn` object provides the clock.
 
 Callbacks run in the order of their deadlines, and ties run in the order of scheduling. A timer that
 a callback schedules runs in a later turn.
@@ -77,14 +76,14 @@ class Timers:
 class Timer:
     """A one-shot timer that can be rescheduled and cancelled."""
 
-    __slots__ = ("_callback", "_scheduled_at", "_timers", "deadline")
+    __slots__ = ("_callback", "_heap_entry_time", "_timers", "deadline")
 
     def __init__(self, timers: Timers, callback: Callable[[], None]) -> None:
         """Create a timer that is not set. It calls `callback` when its deadline is reached."""
         self.deadline: Micros | None = None
         self._timers = timers
         self._callback = callback
-        self._scheduled_at: Micros | None = None  # its time in the heap; never after `deadline`
+        self._heap_entry_time: Micros | None = None  # its time in the heap; never after `deadline`
 
     def set(self, time: Micros | None) -> None:
         """Replace the deadline with `time`. None cancels the timer.
@@ -93,8 +92,8 @@ class Timer:
         is kept, and `fire` reschedules the timer when that entry expires.
         """
         self.deadline = time
-        if time is not None and (self._scheduled_at is None or time < self._scheduled_at):
-            self._scheduled_at = time
+        if time is not None and (self._heap_entry_time is None or time < self._heap_entry_time):
+            self._heap_entry_time = time
             self._timers.schedule(time, self)
 
     def set_if_earlier(self, time: Micros) -> None:
@@ -109,23 +108,22 @@ class Timer:
     def keep_entry_in_sweep(self, time: Micros) -> bool:
         """Return whether this timer's heap entry for `time` is still needed.
 
-        `Timers` calls this when it sweeps obsolete entries out of its heap. `_scheduled_at` is the
-        time of this timer's only valid entry. A cancelled timer resets it here, because the caller
-        is about to remove that entry.
+        `Timers` calls this when it sweeps obsolete entries out of its heap. A cancelled timer
+        resets it here, because the caller is about to remove that entry.
         """
-        if time == self._scheduled_at and self.deadline is None:
-            self._scheduled_at = None
-        return time == self._scheduled_at
+        if time == self._heap_entry_time and self.deadline is None:
+            self._heap_entry_time = None
+        return time == self._heap_entry_time
 
     def fire(self, time: Micros) -> None:
         """Handle an expired heap entry: run the callback, or reschedule a postponed timer.
 
-        `time` is the time of the expired entry, and `_scheduled_at` is that of this timer's only
-        valid entry. A cancelled timer has no `deadline`, and does nothing.
+        `time` is the time of the expired entry, which may be obsolete. A cancelled timer has no
+        `deadline`, and does nothing.
         """
-        if time != self._scheduled_at:
+        if time != self._heap_entry_time:
             return  # a stale entry: the timer was moved to an earlier time
-        self._scheduled_at = None
+        self._heap_entry_time = None
         if self.deadline is not None and self.deadline > time:
             self.set(self.deadline)
         elif self.deadline is not None:  # due, and not cancelled

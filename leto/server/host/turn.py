@@ -1,6 +1,8 @@
-"""The state of the current *turn*: one iteration of the server's event loop, which is one call of
-`Server.handle_all`. The server does no I/O itself, so components read the time from the `Turn`, and
-add their I/O actions, including log messages, to it.
+"""The state of the current turn.
+
+A *turn* is one iteration of the server's event loop, which is one call of `Server.handle_all`. The
+server does no I/O itself, so components read the time from the `Turn`, and add their I/O actions,
+including log messages, to it.
 
 The same object is reused for every turn.
 """
@@ -10,7 +12,7 @@ from leto.server.world import LogLevel, LogLine, ServerAction
 
 
 class Turn:
-    """The clock, logger and output queue of the current iteration of the event loop."""
+    """The clock, logger and output queue of the current turn."""
 
     __slots__ = ("_actions", "_last_actions", "now", "number", "unix_ms")
 

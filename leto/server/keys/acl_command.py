@@ -1,6 +1,4 @@
 """The ACL command, which lists and changes users.
-A *control command* is one of Leto's internal log commands. `Turn` (the current iteration of the
-event loop) provides the clock and the logger.
 
 A change is validated, its passwords are replaced by their hashes, and then it is replicated through
 the log. So no plaintext password enters the log, not even one that was mistyped as a rule.
@@ -81,7 +79,7 @@ class AclCommands:
         Unlike SETUSER, the `BOOTSTRAP_USER` change takes effect only if no user has been changed
         yet.
         """
-        password_hash = self._access_control.bootstrap_password
+        password_hash = self._access_control.requirepass_hash
         if password_hash and self._access_control.are_users_unchanged:
             rules = b"resetpass", b"#" + password_hash
             self._submitter.submit_internal_write(
@@ -164,8 +162,8 @@ class AclCommands:
     ) -> None:
         """Replicate a change of users through the log.
 
-        `level` is the command level (the version of the log's features) that the change needs. The
-        client's later requests wait for the reply, so that the new rules apply to them.
+        `level` is the command level that the change needs. The client's later requests wait for the
+        reply, so that the new rules apply to them.
         """
         request = control_command(*prefix, CHANGE_USERS, *change)
         self._submitter.submit_write(

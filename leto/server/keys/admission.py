@@ -1,9 +1,4 @@
 """The checks that one client request must pass before the router serves it.
-A *read barrier* waits until this node has applied every write acknowledged so far. A connection's
-*guard* is the function that checks its requests against the ACL; an unrestricted client has none.
-The *command level* is the version of the log entries' behaviour, which only rises. An *envelope* is
-a prefix that adds the database or the user to a request. `Turn` (the current iteration of the event
-loop) provides the clock.
 
 The checks form a list, and the first rejection wins: the ACL, stale users or settings, the command
 level, the argument count, subscriptions, and the shard. Reasons that concern the whole node, such
@@ -155,8 +150,7 @@ class RequestAdmission:
         been wrapped in an envelope.
 
         Nodes of older releases send their clients' writes as `FORWARDED ticket command ...`. The
-        inner command is checked, and the *ticket*, a unique id that prevents a retry from executing
-        twice, is attached to it.
+        inner command is checked, and the ticket is attached to it.
         """
         command = command_for(request)
         if isinstance(command, ErrorReply) or command.name != "forwarded":
@@ -170,10 +164,7 @@ class RequestAdmission:
     def _check(
         self, connection: ClientConnection, command_or_error: Command | ErrorReply, request: Request
     ) -> tuple[Verdict, Request]:
-        """Run the checks in order; return the verdict and the possibly rewritten request.
-
-        `command_or_error` is the result of looking up the request's command.
-        """
+        """Run the checks in order; return the verdict and the possibly rewritten request."""
         command: Verdict = command_or_error
         if connection.guard is not None:
             command, request = self._authorize(
@@ -235,8 +226,8 @@ class RequestAdmission:
     ) -> ErrorReply | Detour | None:
         """Reject a request that needs a higher command level than the log can have.
 
-        `COMMAND_LEVEL` is the highest level of this release. Before a rejection or a CONFIG SET, a
-        read barrier is requested if possible, because this node's view of the level may be stale.
+        Before a rejection or a CONFIG SET, a read barrier is requested if possible, because this
+        node's view of the level may be stale.
         """
         if self._machine.command_level >= COMMAND_LEVEL:
             return None

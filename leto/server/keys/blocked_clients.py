@@ -448,7 +448,7 @@ class BlockedClients:
 
         The elements that it should take from `reserved_key` are not offered to other clients.
         The keys' expiry times are saved, in case the pop has to be undone. The attempt's
-        `transform` callback receives its reply.
+        `reply_hook` callback receives its reply.
         """
         blocked.is_attempt_pending, blocked.reserved_key = True, reserved_key
         keys = blocked.command.keys
@@ -459,7 +459,7 @@ class BlockedClients:
         attempt = blocked.attempt = PopAttempt(
             blocked, in_database(blocked.db_index, blocked.command.nonblocking_request(keys))
         )
-        attempt.transform = partial(self._on_attempt_reply, blocked, attempt.requests[0])
+        attempt.reply_hook = partial(self._on_attempt_reply, blocked, attempt.requests[0])
         self._propose(attempt)
 
     def _on_attempt_reply(self, blocked: BlockedClient, request: Request, reply: Reply) -> Reply:

@@ -153,7 +153,7 @@ def _user_changes_in(data: bytes) -> Iterator[Request]:
     """Yield the control commands in a log entry's data that may affect the users.
 
     An entry holds batches of encoded requests. A user change is an internal command, so it counts
-    only if it had an *envelope*, the prefix that only the server can add.
+    only if it had an envelope, which only the server can add.
     """
     for _incarnation, _batch_id, start, end, _partial_count in batch_spans(data):
         for request in decode_requests(data, start, end):

@@ -1,5 +1,4 @@
 """CONFIG SET for settings that apply to the whole cluster.
-A *control command* is one of Leto's internal log commands.
 
 These changes are replicated through the log, so that all nodes use them, including nodes that join
 later. `leto.server.admin.config_command` changes the settings of a single node.
@@ -157,8 +156,7 @@ class ClusterConfig:
     def _change_all_shards(
         self, connection: ClientConnection, changes: ConfigChanges, passwords: list[bytes]
     ) -> None:
-        """Serve CONFIG SET in a sharded cluster, by sending the cluster-wide settings to all
-        shards.
+        """Serve CONFIG SET in a sharded cluster: send the cluster-wide settings to all shards.
 
         `passwords` holds the values given for `requirepass`. Afterwards `changes` is applied to
         this node, unless replication has failed for a password or for a setting that must persist.

@@ -1,7 +1,6 @@
 """The consistency check, which compares the data of all nodes and repairs a diverged node.
-Every node freezes its state at the same log entry, and sends digests of it to the leader. `Steps`
-is a generator that yields to let the node do other work. `Turn` (the current iteration of the event
-loop) provides the logger.
+
+Every node freezes its state at the same log entry, and sends digests of it to the leader.
 
 The leader starts a check with a log entry. When a node applies that entry, it freezes its state,
 computes digests of it incrementally (`leto.kv.storage.frozen_state`), and sends them to the leader.
@@ -103,10 +102,12 @@ class ConsistencyCheck:
         self._reply_timer = Timer(timers, lambda: self._reply_to_all(_STILL_RUNNING))
         self._evaluation_timer = Timer(timers, self._evaluate_digests)
         self._membership_timer = Timer(timers, self._forget_former_members)
-        # The id of the latest check, with the state that this node froze for it.
-        self._frozen_state: tuple[int, FrozenState] | None = None
-        # For a peer's repair: the index of the next chunk, and the remaining chunks.
-        self._outgoing_chunks: tuple[int, Iterator[bytes]] | None = None
+        # The state that this node froze for the latest check.
+        self._frozen_state: FrozenState | None = None
+        self._frozen_check_id = 0
+        # The rest of that state, while a peer copies it to repair itself.
+        self._outgoing_chunks: Iterator[bytes] | None = None
+        self._outgoing_chunk_index = 0
         self._release_timer = Timer(timers, self._release_frozen_state)
         self._digest_steps: Steps[None] | None = None
         self._step_timer = Timer(timers, self._run_digest_step)
@@ -208,7 +209,8 @@ class ConsistencyCheck:
             frozen_state = self._machine.freeze()
             # Take a snapshot, or the next restart would restore the diverged state.
             self._host.timers.call_in(0, lambda: self._raft_driver.request_snapshot(lambda _: None))
-        self._frozen_state, self._outgoing_chunks = (check_id, frozen_state), None
+        self._frozen_state, self._frozen_check_id = frozen_state, check_id
+        self._outgoing_chunks = None
         self._release_timer.set_in(_CHECK_TIMEOUT_US)
         self._digest_steps = self._compute_and_send_digests(check_id, frozen_state)
         self._step_timer.set_in(0)
@@ -231,7 +233,7 @@ class ConsistencyCheck:
         frozen, self._frozen_state = self._frozen_state, None
         self._outgoing_chunks = self._digest_steps = None
         if frozen is not None:
-            frozen[1].release()
+            frozen.release()
         self._release_timer.set(None)
 
     def _send_to_leader(self, message: CheckMessage) -> None:
@@ -264,12 +266,11 @@ class ConsistencyCheck:
     def _send_key_digests(self, sender: NodeId, request: CheckMessage) -> None:
         """Send the leader the digest of each key in the requested partition of the keyspace.
 
-        `request.index` is the partition. `_frozen_state` is a pair of a check id and its state; a
-        request for any other check is ignored.
+        `request.index` is the partition. A request for an earlier check is ignored.
         """
-        if self._frozen_state is not None and self._frozen_state[0] == request.check_id:
+        if self._frozen_state is not None and self._frozen_check_id == request.check_id:
             encoded_digests = encode_reply(
-                tuple(self._frozen_state[1].key_digests(request.index)), RESP3
+                tuple(self._frozen_state.key_digests(request.index)), RESP3
             )
             self._links.send(
                 sender, CheckMessage(Subject.KEYS, request.check_id, request.index, encoded_digests)
@@ -279,17 +280,17 @@ class ConsistencyCheck:
         """Send the requested chunk of the frozen state to a node that is repairing itself.
 
         Chunks must be requested in order; a node that misses one restarts at index 0. An empty
-        chunk marks the end. `_frozen_state` is a pair of a check id and its state, and
-        `_outgoing_chunks` is a pair of the next chunk's index and an iterator over the chunks.
+        chunk marks the end.
         """
-        if self._frozen_state is None or self._frozen_state[0] != request.check_id:
+        if self._frozen_state is None or self._frozen_check_id != request.check_id:
             return
         if request.index == 0:
-            self._outgoing_chunks = 0, self._frozen_state[1].snapshot(_CHUNK_BYTES)
-        if self._outgoing_chunks is None or self._outgoing_chunks[0] != request.index:
+            self._outgoing_chunks = self._frozen_state.snapshot(_CHUNK_BYTES)
+            self._outgoing_chunk_index = 0
+        if self._outgoing_chunks is None or self._outgoing_chunk_index != request.index:
             return
-        chunk = next(self._outgoing_chunks[1], b"")
-        self._outgoing_chunks = request.index + 1, self._outgoing_chunks[1]
+        chunk = next(self._outgoing_chunks, b"")
+        self._outgoing_chunk_index += 1
         self._release_timer.set_in(_CHECK_TIMEOUT_US)
         self._links.send(sender, attrs.evolve(request, subject=Subject.CONTENT, data=chunk))
 
@@ -414,8 +415,8 @@ class ConsistencyCheck:
     def _on_key_digests(self, sender: NodeId, message: CheckMessage) -> None:
         """Finish the check with the keys whose digests differ between a peer and this node.
 
-        `message.index` is the partition of the keyspace that was requested. `frozen[1]` is this
-        node's own frozen state. Keys are reported as `database:key`.
+        `message.index` is the partition of the keyspace that was requested. Keys are reported as
+        `database:key`.
         """
         check, frozen = self._round, self._frozen_state
         if check is None or check.keys_request != (sender, message.index) or frozen is None:
@@ -427,7 +428,7 @@ class ConsistencyCheck:
             for key_digest in encoded_digests
             for digest in _parse_key_digest(key_digest)
         }
-        own_digests = dict.fromkeys(frozen[1].key_digests(message.index))
+        own_digests = dict.fromkeys(frozen.key_digests(message.index))
         differing = [key_digest for key_digest in own_digests if key_digest not in peer_digests] + [
             key_digest for key_digest in peer_digests if key_digest not in own_digests
         ]

@@ -149,8 +149,7 @@ class Eviction:
     # --- evicting ---
 
     def _evict_if_near_limit(self) -> None:
-        """On the leader, propose EVICT commands if the data exceeds `_EVICTION_PERCENT` of
-        `maxmemory`.
+        """On the leader, propose evictions if the data exceeds `_EVICTION_PERCENT` of the limit.
 
         Only one such round is in flight at a time. It frees a little more than the excess, so that
         rounds are rare. `check_leader_command` returns an error if this node cannot act as leader.

@@ -1,5 +1,4 @@
 """The frontend of a key-value node.
-A *turn* is one iteration of the event loop; the `Turn` object provides the clock and the logger.
 
 It creates the parts in this package, and wires them to the base frontend
 (`leto.server.admin.frontend`), the replicated log and the state machine.
@@ -69,9 +68,8 @@ class KeyValueFrontend(AdminFrontend):
     ) -> None:
         """Create the frontend's parts, and register their command handlers and hooks.
 
-        `machine` is the key-value state machine. `process_usage` returns the CPU and memory use of
-        the process, and `clock` the exact time within a turn, for latency statistics; both are
-        optional.
+        `process_usage` returns the CPU and memory use of the process, and `clock` the exact time
+        within a turn, for latency statistics; both are optional.
         """
         turn, timers, limits = host.turn, host.timers, host.settings.limits
         self._host = host

@@ -1,5 +1,4 @@
 """CLIENT PAUSE, MONITOR and SLOWLOG: the features that see each request before the router does.
-`Turn` (the current iteration of the event loop) provides the clock.
 
 This module delays requests during a CLIENT PAUSE or a shard split, and reports requests to MONITOR
 clients and to `slowlog`. While none of these features is active, requests go straight to the
@@ -59,7 +58,7 @@ class Interceptors:
         # The paused clients, each with the placeholder in its reply queue.
         self.paused_clients: dict[ClientConnection, PendingReply] = {}
         self._monitors: dict[ClientConnection, None] = {}
-        self._is_bypassed = True  # no pause, MONITOR or SLOWLOG is active
+        self._is_inactive = True  # no pause, MONITOR or SLOWLOG is active
         self._timer = Timer(host.timers, self._retry_paused_clients)  # fires when a pause ends
 
     def pause(self, connection: ClientConnection, timeout_ms: int, *, with_reads: bool) -> None:
@@ -139,11 +138,10 @@ class Interceptors:
     def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
         """Pass requests to the router, applying pauses and feeding MONITOR and SLOWLOG.
 
-        While any of these is active, the requests are passed one at a time; otherwise
-        `_is_bypassed` is true. SLOWLOG omits rejected requests, which are recognised by a rise in
-        the router's `rejected_calls` counter.
+        While any of these is active, the requests are passed one at a time. SLOWLOG omits rejected
+        requests, which are recognised by a rise in the router's `rejected_calls` counter.
         """
-        if self._is_bypassed:
+        if self._is_inactive:
             self.router.serve(connection, requests)
             return
         for position, request in enumerate(requests):
@@ -172,14 +170,14 @@ class Interceptors:
                 return
 
     def refresh_hooks(self) -> None:
-        """Update `_is_bypassed` and the state machine's hooks to match the active features.
+        """Update `_is_inactive` and the state machine's hooks to match the active features.
 
-        `_is_bypassed` sends requests straight to the router while there is no pause, MONITOR or
-        SLOWLOG. The hooks report a script's commands to MONITOR, and a transaction's to SLOWLOG.
+        Requests go straight to the router while there is no pause, MONITOR or SLOWLOG. The hooks
+        report a script's commands to MONITOR, and a transaction's to SLOWLOG.
         """
         self._machine.set_script_call_hook(self._monitor_script_call if self._monitors else None)
         is_paused = self._paused_until or self._split_paused_until
-        self._is_bypassed = not (is_paused or self._monitors or self.slowlog.is_enabled)
+        self._is_inactive = not (is_paused or self._monitors or self.slowlog.is_enabled)
         slowlog = self.slowlog
         self._machine.on_transaction_progress = (
             slowlog.on_transaction_progress if slowlog.is_enabled else None

@@ -1,6 +1,4 @@
-"""INFO's `keyspace_hits` and `keyspace_misses`: counts of reads of existing and missing keys.
-An *envelope* is a prefix that adds the database or the user to a request.
-"""
+"""INFO's `keyspace_hits` and `keyspace_misses`: counts of reads of existing and missing keys."""
 
 from collections.abc import Callable, Sequence
 

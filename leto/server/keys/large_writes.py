@@ -1,7 +1,6 @@
 """Writes that are prepared over several turns, so that other clients are served in between.
+
 These are writes with very many arguments, and RESTOREs whose dump may unpack to a huge value.
-`Steps` is a generator that yields to let the node do other work. A *turn* is one iteration of the
-event loop; the `Turn` object provides the clock.
 
 There are two kinds. A request with very many arguments is encoded incrementally. A RESTORE is
 checked against the memory limit first: RDB compresses strings, so a 1 MB dump can hold 46 million

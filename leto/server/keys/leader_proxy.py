@@ -69,16 +69,14 @@ class LeaderProxy:
     def can_proxy(self, connection: ClientConnection) -> bool:
         """Return whether this client's requests can be proxied to the leader now.
 
-        Clients with CLIENT TRACKING are never proxied, because they would miss invalidations. The
-        leader's release must support proxying, which came with the feature that
-        `supports_withdrawal` tests for.
+        Clients with CLIENT TRACKING are never proxied, because they would miss invalidations.
         """
         cluster_view = self._admission.cluster_view
         if cluster_view is None or connection.tracking is not None:
             return False
         leader = cluster_view.raft.leader
         leader_supports_proxy = (
-            leader is not None and cluster_view.links.peer_versions.supports_withdrawal(leader)
+            leader is not None and cluster_view.links.peer_versions.supports_proxying(leader)
         )
         # Writes that the client sent before the disk became full must get their replies first.
         return leader_supports_proxy and not any(
@@ -110,7 +108,7 @@ class LeaderProxy:
 
         unsent_error = errors.NOT_PROPOSED if is_write else errors.READ_TIMED_OUT
         pending = PendingAdminReply(connection, request, self._turn.now, unsent_error)
-        pending.transform = partial(self._backdate_after_timeout, connection, pending)
+        pending.reply_hook = partial(self._backdate_after_timeout, connection, pending)
         connection.is_ahead_of_node = True
         self._deadlines.add_pending(pending)
         connection.add_exclusive(pending, send)
@@ -177,7 +175,7 @@ class LeaderProxy:
             pending = reader.pending = PendingRead(
                 reader, [client_request], self._turn.now, is_local=False
             )
-            pending.transform = partial(report_reply, on_reply)
+            pending.reply_hook = partial(report_reply, on_reply)
             # A read that is not in this list would count as attached to a write batch.
             reader.unbatched_reads.append(pending)
             self._reads.add(pending)

@@ -148,8 +148,8 @@ class Router(CommandDispatcher):
         """Check requests one by one, collecting consecutive reads or writes into runs.
 
         A request that cannot join a run first submits the current one, to keep the order. If a
-        request is exclusive, or the connection has spent its CPU allowance for this
-        event loop iteration (`has_spent_cpu_allowance`), the remaining ones are deferred.
+        request is exclusive, or the connection has spent its CPU allowance for this turn
+        (`has_spent_cpu_allowance`), the remaining ones are deferred.
 
         The checks yield a command, an error, or a `Detour`. `barrier_request` is the request that
         has waited for a read barrier to refresh the ACL, so a denial of it is final.

@@ -1,5 +1,4 @@
 """The data behind SLOWLOG: the commands whose replies took long.
-A *turn* is one iteration of the event loop; the `Turn` object provides the clock.
 
 A duration runs from the arrival of the request until this node knows the reply, so it includes
 replication but not the network to the client. As in Redis, each command of a transaction is listed

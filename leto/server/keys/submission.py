@@ -1,8 +1,4 @@
 """Submission of admitted requests: reads to a read barrier, and writes to the log.
-A *run* is a list of one client's consecutive reads or writes, which share one pending reply. A
-*read barrier* waits until this node has applied every write acknowledged so far. An *envelope* is a
-prefix that adds the database or the user to a request. `Turn` (the current iteration of the event
-loop) provides the clock.
 
 This module rejects what the node cannot serve now, and keeps a connection's reads and writes in
 order.
@@ -52,7 +48,7 @@ from leto.server.log.pending import (
     PendingRead,
     PendingTransaction,
     PendingWrite,
-    ReplyTransform,
+    ReplyHook,
 )
 from leto.server.log.preconditions import ANY_LEVEL, Preconditions, only_level
 from leto.server.settings import ReadMode
@@ -98,7 +94,7 @@ class Submitter:
         self,
         connection: ClientConnection,
         request: Request,
-        transform: ReplyTransform,
+        reply_hook: ReplyHook,
         *,
         is_tracked: bool = False,
         is_exclusive: bool = False,
@@ -108,17 +104,17 @@ class Submitter:
         Args:
             connection: The client that gets the reply.
             request: The request for the state machine.
-            transform: Converts the result, or a rejection, into the client's reply.
+            reply_hook: Converts the result, or a rejection, into the client's reply.
             is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
             is_exclusive: Whether the client's later requests must wait for the reply.
         """
         rejection = self._admission.check_read()
         if rejection is not None:
-            connection.reply(transform(connection.translate_error(rejection, request)))
+            connection.reply(reply_hook(connection.translate_error(rejection, request)))
             return
         is_local = self._skips_read_barrier(connection)
         read = PendingRead(connection, [request], self._turn.now, is_local=is_local)
-        read.transform, read.is_tracked = transform, is_tracked
+        read.reply_hook, read.is_tracked = reply_hook, is_tracked
         self._enqueue_read(connection, read)
         if is_exclusive:
             connection.replies.make_exclusive(read)
@@ -127,7 +123,7 @@ class Submitter:
         self,
         connection: ClientConnection,
         request: Request,
-        transform: ReplyTransform,
+        reply_hook: ReplyHook,
         *,
         level: int = CONTROL_COMMANDS_LEVEL,
         force_forward: bool = False,
@@ -143,8 +139,8 @@ class Submitter:
         Args:
             connection: The client that gets the reply.
             request: The request for the log. Its name follows an envelope of two words.
-            transform: Converts the result, or a rejection, into the client's reply.
-            level: The command level (the version of the log's features) that this write needs.
+            reply_hook: Converts the result, or a rejection, into the client's reply.
+            level: The command level that this write needs.
             force_forward: Forward the write to the leader even if this node normally redirects.
             is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
             is_exclusive: Whether the client's later requests must wait for the reply.
@@ -162,14 +158,14 @@ class Submitter:
         if rejection is None and len(body) > self._write_bytes_max:
             rejection = errors.too_large(len(body), self._write_bytes_max)
         if rejection is not None:
-            connection.reply(transform(connection.translate_error(rejection, request)))
+            connection.reply(reply_hook(connection.translate_error(rejection, request)))
             return
         write = (
             PendingTransaction(connection, [request], self._turn.now)
             if is_transaction
             else PendingWrite(connection, [request], self._turn.now)
         )
-        write.transform, write.is_tracked = transform, is_tracked
+        write.reply_hook, write.is_tracked = reply_hook, is_tracked
         if self._machine.command_level < COMMAND_LEVEL:
             # This node may have taken the log for empty when it built or queued the commands.
             queued_levels = map(required_level_with_envelope, inner_requests)
@@ -391,7 +387,7 @@ class Submitter:
         """Encode a run of writes and submit it; split it up if it exceeds the size limit.
 
         A request with very many arguments is always alone in its run, and is encoded in the
-        background. `may_grow` says whether the writes may add data.
+        background.
         """
         # Runs were split by the length of the command without its envelope, so test the same
         # length.
@@ -461,7 +457,7 @@ class Submitter:
     ) -> None:
         """Queue a write's pending reply, add its `body` to a batch, and start its deadline.
 
-        `body` is the encoded requests, and `may_grow` says whether they may add data.
+        `body` is the encoded requests.
         """
         connection.add_pending(write)
         self._batches.add(write, body, may_grow=may_grow)

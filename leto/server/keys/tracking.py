@@ -1,5 +1,4 @@
 """CLIENT TRACKING: invalidation messages for client-side caches.
-An *envelope* is a prefix that adds the database or the user to a request.
 
 This module records which keys each of this node's clients has read, and which prefixes it follows
 in BCAST mode. The state machine collects changed keys only while a client of this node uses

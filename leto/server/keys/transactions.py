@@ -1,6 +1,4 @@
 """Transactions: MULTI, EXEC, DISCARD and WATCH.
-A WATCH *token* represents a key's value and expiry; EXEC succeeds only if all tokens still match. A
-*ticket* identifies an EXEC that an old release has forwarded.
 
 EXEC turns the queued commands into one request for the state machine. Queued commands that affect
 only the connection or the node are executed here afterwards, and their replies are merged into
@@ -47,7 +45,7 @@ from leto.server.keys.routing import Router
 from leto.server.keys.submission import Submitter
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
-from leto.server.log.pending import PendingReply, ReplyTransform, unchanged
+from leto.server.log.pending import PendingReply, ReplyHook, unchanged
 from leto.server.sharding.manager import ShardManager
 from leto.server.sharding.shared_changes import (
     NEEDS_UPGRADE,
@@ -380,7 +378,7 @@ class Transactions:
         CLIENT TRACKING must record the keys that are read. If the transaction `is_exclusive`, the
         client's later requests wait for it, and so it may contain commands such as SELECT.
         """
-        transform: ReplyTransform = (
+        reply_hook: ReplyHook = (
             partial(self._merge_local_replies, connection, plan) if is_exclusive else unchanged
         )
         ticket = () if plan.ticket is None else (plan.ticket,)
@@ -389,7 +387,7 @@ class Transactions:
             self._submitter.submit_write(
                 connection,
                 request,
-                transform,
+                reply_hook,
                 force_forward=not plan.writes_keys,  # any node accepts CONFIG SET
                 is_tracked=is_tracked,
                 is_exclusive=is_exclusive,
@@ -397,7 +395,7 @@ class Transactions:
             )
         else:
             self._submitter.submit_read(
-                connection, request, transform, is_tracked=is_tracked, is_exclusive=is_exclusive
+                connection, request, reply_hook, is_tracked=is_tracked, is_exclusive=is_exclusive
             )
 
     def _merge_local_replies(

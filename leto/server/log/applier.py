@@ -83,9 +83,8 @@ class Applier:
         self._skipped_indexes = skipped_indexes
         self.reply_bytes_max = 1 << 62  # the memory for the replies to a batch; set by the frontend
         self.commands_applied = 0  # since startup; reported by INFO
-        self._entry_in_progress: Steps[None] | None = (
-            None  # the remaining work of the current entry
-        )
+        # The remaining work of the current entry.
+        self._entry_in_progress: Steps[None] | None = None
         self.is_mid_entry = False  # an entry is partly applied, so the state must not be read
         self.running_index: Index | None = None  # set while a step runs, for the watchdog
         self._overload = overload

@@ -1,9 +1,8 @@
 """The heuristic that decides whether a batch should linger (wait briefly) for more clients.
-A *closed-loop* client sends its next request as soon as it has a reply. A *round* is the sending of
-one batch's replies.
 
-Without lingering, closed-loop clients fall into two alternating groups, and the log needs twice as
-many entries, each half as large.
+A *closed-loop* client sends its next request as soon as it has a reply. Without lingering, such
+clients fall into two alternating groups, and the log needs twice as many entries, each half as
+large.
 
 Replies are sent in *rounds*, one per batch. A client counts as closed-loop if its last request
 arrived shortly after its previous reply, and before the next round of replies.

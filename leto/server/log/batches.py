@@ -3,8 +3,7 @@
 New writes join the *open* batch. Sealing it makes it an *in-flight* batch, which the leader puts
 into a log entry (`proposer`), after `forwarder` has sent it there if this node is a follower. The
 open batch grows while another one is in flight, and a little longer if more clients are about to
-write (`batch_linger`). The elements of a batch are *runs*: consecutive requests of one client,
-represented by one `PendingReply`.
+write (`batch_linger`). The elements of a batch are runs, each represented by one `PendingReply`.
 
 A batch also holds the reads that a connection sent between two writes. They are not encoded in the
 entry; this node executes them in position when it applies the batch. The entry was created after
@@ -131,7 +130,7 @@ class Batch:
     )
 
     def __init__(self) -> None:
-        """Create an empty batch. A *run* is a group of consecutive requests of one client."""
+        """Create an empty batch."""
         self.pending_replies: list[PendingReply] = []
         self.bodies: list[Body] = []  # the encoded requests of each run; empty for a read
         self.preconditions: list[Preconditions] = []  # of those writes that have any
@@ -140,9 +139,8 @@ class Batch:
         self.may_grow = False  # some command may increase the size of the data
         self.needs_preparation = False  # the leader must first run scripts or check memory use
         self.closed_loop_count = 0  # the runs whose clients write again as soon as they get a reply
-        self.unpacked_bytes_max = (
-            0  # an upper bound on the data that its dumps and large writes add
-        )
+        # An upper bound on the data that its dumps and large writes add.
+        self.unpacked_bytes_max = 0
         # `WriteBatcher.seal` sets the next four attributes.
         self.append_timeout_ms = 0  # the time after sealing within which it may enter the log
         self.batch_id = 0
@@ -152,9 +150,9 @@ class Batch:
     def append(self, pending: PendingReply, body: Body) -> None:
         """Append a run of requests with its encoded bytes, and update the batch's totals.
 
-        A run is a group of consecutive requests of one client. A closed-loop client writes again as
-        soon as it has its reply. `needs_preparation` is set if the leader must execute the batch
-        before logging it: to run its scripts, or to check that it fits in memory (`needs_trial`).
+        A closed-loop client writes again as soon as it has its reply. `needs_preparation` is set if
+        the leader must execute the batch before logging it: to run its scripts, or to check that it
+        fits in memory (`needs_trial`).
         """
         self.pending_replies.append(pending)
         self.bodies.append(body)
@@ -286,9 +284,8 @@ class WriteBatcher:
     def add(self, pending: PendingWrite, body: Body, *, may_grow: bool = True) -> None:
         """Add a run of writes to the open batch, after the pending reads of the same connection.
 
-        A run is a group of consecutive requests of one client, and `body` is its encoding. The
-        connection's earlier reads join the batch so that they execute before these writes; they are
-        not logged, so their body is empty. `may_grow` says whether the writes may add data.
+        `body` is the encoded run. The connection's earlier reads join the batch so that they
+        execute before these writes; they are not logged, so their body is empty.
         """
         batch = self.open_batch
         unbatched_reads = pending.connection.unbatched_reads
@@ -330,7 +327,7 @@ class WriteBatcher:
         write.may_grow, write.has_scripts, write.needs_trial = may_grow, has_scripts, needs_trial
         write.preconditions = preconditions
         if on_reply is not None:
-            write.transform = partial(report_reply, on_reply)
+            write.reply_hook = partial(report_reply, on_reply)
         body = encode_requests(requests)
         if first:
             front = Batch()

@@ -1,6 +1,4 @@
 """Startup of a node from the files in its data directory.
-A *blank* node has no Raft configuration yet. The *incarnation* counts the node's starts. `Turn`
-(the current iteration of the event loop) provides the logger.
 
 The log is read in chunks. There are three ways to start:
 

@@ -1,6 +1,4 @@
-"""A read-only view of a booted node, for the frontends and the components of the log.
-The *command level* is the version of the log entries' behaviour, which only rises.
-"""
+"""A read-only view of a booted node, for the frontends and the components of the log."""
 
 import attrs
 
@@ -38,7 +36,7 @@ class ClusterView:
         return raft.last_applied >= min(self.boot_last_index, raft.last_log.index)
 
     @property
-    def is_master(self) -> bool:
+    def is_serving_as_leader(self) -> bool:
         """True if this node is the leader and has no cluster mismatch, so clients should use it.
 
         A mismatch means that this node seems to belong to another cluster, `other_cluster_id`. It
@@ -57,12 +55,12 @@ class ClusterView:
     def leader_address(self) -> str | None:
         """The leader's client address, or None if it is not known.
 
-        A leader that rejects writes because it seems to belong to another cluster (`is_master` is
-        false) does not advertise itself.
+        A leader that rejects writes because it seems to belong to another cluster does not
+        advertise itself.
         """
         leader = self.raft.leader
         if leader == self.identity.node_id:
-            return str(self.identity.announced_address) if self.is_master else None
+            return str(self.identity.announced_address) if self.is_serving_as_leader else None
         return self.links.client_addresses.public_address(leader) if leader is not None else None
 
     def members_below_level(self, level: int, *, unknown_level: int = 1) -> list[str]:

@@ -22,9 +22,8 @@ from leto.server.log.pending import PendingRead, PendingReply, PendingWrite, Req
 COMPLETED_KEPT_MAX: Final = 100
 """The number of completed replies that may stay in the queue even if none is pending."""
 
-_POLL_INTERVAL_US: Final = (
-    1_000_000  # for requests that may wait, and for those of departed clients
-)
+# For requests that may wait, and for those of departed clients.
+_POLL_INTERVAL_US: Final = 1_000_000
 
 
 class ReplyDeadlines:

@@ -1,11 +1,10 @@
 """The binary format of a log entry: a timestamp (stamp) and the batches of one or more nodes.
-Each batch starts with a *ticket*: a header with the creating process's random id (*incarnation*),
-the batch id and the size.
 
     entry:  version (1 byte) | stamp, in milliseconds since 1970 (8 bytes) | batches
     batch:  ticket | requests in RESP
 
-The *ticket* lets the node that created a batch recognise it in the log, whichever node was the
+The *ticket* is a header with the incarnation of the process that created the batch, the batch's id
+and its size. It lets the node that created a batch recognise it in the log, whichever node was the
 leader. It is encoded as a `GET` of a reserved key, so releases without ticket support apply it
 harmlessly. The entries of those releases hold one batch and no ticket.
 

@@ -106,7 +106,7 @@ def too_large(size_bytes: int, size_max: int) -> ErrorReply:
 def needs_upgrade(command: str, level: int, names: list[str]) -> ErrorReply:
     """Return the error for a command that the named members are too old to apply.
 
-    `level` is the command level (feature version of the log) that the command needs.
+    `level` is the command level that the command needs.
     """
     return ErrorReply(
         f"ERR '{command}' needs every node to support command level {level}: upgrade"

@@ -1,5 +1,4 @@
 """A follower's estimate of the leader's clock, extrapolated from the leader's pings.
-A *stamp* is a reading of the leader's clock.
 
 Invariant: the estimate is never ahead of the leader's clock. It lags by the network delay, plus a
 thousandth of the time since the last ping.

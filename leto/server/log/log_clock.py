@@ -1,7 +1,4 @@
 """Log time: the leader's clock, which reaches all nodes as the timestamps (stamps) of entries.
-Unix time is a stamp plus a *correction* that is stored in the log. A *time entry* is an empty entry
-that only advances the time, so that keys expire. A *turn* is one iteration of the event loop; the
-`Turn` object provides the clock and the logger.
 
 This module assigns the stamps, maintains the correction between stamps and Unix time, requests an
 empty *time entry* when a key expires while no client is writing, and decides which reads must wait
@@ -55,36 +52,33 @@ _WARNING_INTERVAL_US: Final = 3_600_000_000  # between warnings about the same m
 class StampClock:
     """The leader's clock for one term: the monotonic clock plus an adjustable offset."""
 
-    __slots__ = ("_slewed_at", "_stamp_us")
+    __slots__ = ("_base_stamp_us", "_base_time")
 
     def __init__(self, initial_stamp_us: int, now: Micros) -> None:
-        """Start the clock so that it reads `initial_stamp_us` at the monotonic time `now`.
-
-        `_stamp_us` is always the reading at `_slewed_at`, the time of the last adjustment.
-        """
-        self._stamp_us = initial_stamp_us
-        self._slewed_at = now
+        """Start the clock so that it reads `initial_stamp_us` at the monotonic time `now`."""
+        self._base_stamp_us = initial_stamp_us
+        self._base_time = now
 
     def stamp_us(self, now: Micros) -> int:
         """Return the clock's reading, in microseconds, at the monotonic time `now`."""
-        return self._stamp_us + now - self._slewed_at
+        return self._base_stamp_us + now - self._base_time
 
     def stamp_ms(self, now: Micros) -> int:
         """Return the clock's reading in milliseconds. It never decreases."""
-        return (self._stamp_us + now - self._slewed_at) // 1000
+        return (self._base_stamp_us + now - self._base_time) // 1000
 
     def slew(self, target_ms: int, now: Micros) -> None:
         """Move the clock towards `target_ms`, by at most a thousandth of the elapsed time."""
-        elapsed_us = now - self._slewed_at
+        elapsed_us = now - self._base_time
         if elapsed_us >= CLOCK_CHECK_INTERVAL_US:
             slew_max_us = elapsed_us // _SLEW_DIVISOR
-            lag_us = target_ms * 1000 - (self._stamp_us + elapsed_us)
-            self._stamp_us += elapsed_us + max(-slew_max_us, min(lag_us, slew_max_us))
-            self._slewed_at = now
+            lag_us = target_ms * 1000 - (self._base_stamp_us + elapsed_us)
+            self._base_stamp_us += elapsed_us + max(-slew_max_us, min(lag_us, slew_max_us))
+            self._base_time = now
 
     def monotonic_time_of(self, stamp_ms: int) -> Micros:
         """Return the approximate monotonic time at which the clock will read `stamp_ms`."""
-        return self._slewed_at + stamp_ms * 1000 - self._stamp_us
+        return self._base_time + stamp_ms * 1000 - self._base_stamp_us
 
 
 class LogClock:

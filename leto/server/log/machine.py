@@ -1,6 +1,4 @@
 """The interface between the replicated log and its state machine.
-*Log time* is the leader's clock, which reaches all nodes as the timestamps (*stamps*) of log
-entries. The *command level* is the version of the log entries' behaviour, which only rises.
 
 `leto.kv.KeyValueMachine` implements it, and so do the machines in `leto.server.program`. The log
 knows nothing about a machine's contents.
@@ -86,7 +84,7 @@ class LoggedMachine(Protocol):
 
     @property
     def command_level(self) -> int:
-        """The command level (feature version) that the log has reached."""
+        """The command level that the log has reached."""
         ...
 
     @property
@@ -100,7 +98,7 @@ class LoggedMachine(Protocol):
         ...
 
     @property
-    def upgrades_itself(self) -> bool:
+    def raises_level_automatically(self) -> bool:
         """True if the leader raises the level once all members support it, without RAFT UPGRADE.
 
         The level is the command level of the log.
@@ -141,7 +139,7 @@ class LoggedMachine(Protocol):
         """Advance the log time to `stamp_ms`, never backwards; return any remaining work.
 
         The remaining work, such as deleting many expired keys, is a generator that the caller runs
-        over several iterations of the event loop.
+        over several turns.
         """
         ...
 
@@ -153,8 +151,7 @@ class LoggedMachine(Protocol):
         ...
 
     def prepare(self, stamp_ms: int, bytes_max: int, /) -> Preparation:
-        """Return an object that runs the scripts of one entry, and rewrites its requests for the
-        log.
+        """Return an object that runs an entry's scripts, and rewrites its requests for the log.
 
         `stamp_ms` is the entry's timestamp. The requests may grow by at most `bytes_max`.
         """

@@ -1,8 +1,4 @@
 """The local node as a member of its cluster, once it has booted.
-*Log time* is the leader's clock, which reaches all nodes as the timestamps (*stamps*) of log
-entries. The *command level* is the version of the log entries' behaviour, which only rises. A
-*link* is a connection to a peer. A *turn* is one iteration of the event loop; the `Turn` object
-provides the clock and the logger.
 
 This module wires the Raft core to the disk, the links to peers and the state machine. The policies
 are in the modules that it connects.
@@ -226,10 +222,9 @@ class LocalMember(LinkListener):
         self.on_configuration_change: Callable[[], None] = lambda: None
         # The id of the new shard during a split, until the core has issued the write that stores
         # it.
-        self._next_cluster_id: ClusterId | None = None
-        self.is_transferring_for_shutdown = (
-            False  # true during a leadership transfer for a shutdown
-        )
+        self._destination_shard_id: ClusterId | None = None
+        # True during a leadership transfer for a shutdown.
+        self.is_transferring_for_shutdown = False
         self._has_logged_transfer = False  # true during a transfer that the core has started
         self._clock_check_timer = Timer(host.timers, self._compare_clocks)
         links.open(identity, self, self._events.append)
@@ -323,7 +318,7 @@ class LocalMember(LinkListener):
         machine, requests = self._log.machine, [epoch_command(self._turn.unix_ms)]
         if not machine.supports_levels:
             return None
-        if machine.upgrades_itself:
+        if machine.raises_level_automatically:
             outdated_names = self.cluster_view.members_below_level(EPOCHS_LEVEL)
             if any(name not in lost_names for name in outdated_names):
                 return None
@@ -344,7 +339,7 @@ class LocalMember(LinkListener):
         self._turn.log_info("moving to a new shard", shard=f"{cluster_id:016x}")
         self.links.close("this node moves to a new shard")
         entry = encode_entry(self._log.machine.stamp_ms, [encode_request(first_request)])
-        self._next_cluster_id = cluster_id
+        self._destination_shard_id = cluster_id
         self.raft_driver.split(cluster_id, entry.joined())
 
     def _enter_new_shard(self, cluster_id: ClusterId) -> None:
@@ -353,7 +348,7 @@ class LocalMember(LinkListener):
         The shard's cluster id has already been submitted to the disk. Disk jobs run in order, so an
         empty job completes once that id is durable.
         """
-        self._next_cluster_id = None
+        self._destination_shard_id = None
         self._log.batches.requeue_all()  # the old shard will never commit these batches
         self._log.log_clock.forget_terms_after(self.raft_driver.status.last_log.term)
 
@@ -407,7 +402,6 @@ class LocalMember(LinkListener):
     def _adopt_configuration(self) -> None:
         """Propagate the Raft core's new configuration to the links and the other components.
 
-        During a shard split, `_next_cluster_id` is the id of the shard that this node is moving to.
         The move is finished here once the log carries that id.
         """
         self._configuration = configuration = self.raft_driver.status.configuration
@@ -420,10 +414,10 @@ class LocalMember(LinkListener):
         self._address_changes.schedule_poll()
         self._discovery.on_cluster_change()
         if (
-            self._next_cluster_id is not None
-            and self._next_cluster_id == self.storage.log.cluster_id
+            self._destination_shard_id is not None
+            and self._destination_shard_id == self.storage.log.cluster_id
         ):
-            self._enter_new_shard(self._next_cluster_id)
+            self._enter_new_shard(self._destination_shard_id)
         self.on_configuration_change()
 
     def _log_automatic_transfer(self) -> None:
@@ -513,11 +507,8 @@ class LocalMember(LinkListener):
                 self._turn.log_info(
                     "no leader", role=announcement.role.value, term=announcement.term
                 )
-        if announcement.leader is not None and self.links.peer_versions.supports_withdrawal(
-            announcement.leader
-        ):
-            # Reads may wait for the new leader's time only if its pings carry it. That feature came
-            # in the same wire version as the withdrawal of forwarded writes.
+        leader = announcement.leader
+        if leader is not None and self.links.peer_versions.sends_log_time(leader):
             log.log_clock.expect_time_from_leader(announcement.term)
         log.reads.cancel_retry_delay()
         self._address_changes.schedule_poll()

@@ -1,5 +1,4 @@
 """The members' wall clocks, and the range of times on which a majority agrees.
-`Turn` (the current iteration of the event loop) provides the clock.
 
 Peers report their clocks in pings. Each reading is stored as an offset from this node's monotonic
 clock, so a jump of the local wall clock does not affect it. Network delay makes a clock appear

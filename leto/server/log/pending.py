@@ -1,6 +1,4 @@
 """Pending replies: the placeholders for replies that this node has yet to send.
-Each works like a future, and covers consecutive requests of one client. `Steps` is a generator that
-yields to let the node do other work. A *turn* is one iteration of the event loop.
 
 A `PendingReply` works like a future. It covers a *run* of consecutive requests of one kind from one
 client, so a pipeline needs only one. It is resolved once, by whichever comes first: the result, a
@@ -9,7 +7,7 @@ every request, so the classes use `__slots__` and plain attributes.
 
 Invariants:
     1. A resolved `PendingReply` holds one reply per request, in order.
-    2. `transform` is called only for the first result, even if an error replaces that result later.
+    2. `reply_hook` is called only for the first result, even if an error replaces it later.
 """
 
 from __future__ import annotations
@@ -43,17 +41,17 @@ if TYPE_CHECKING:
 REPLY_CHUNK_BYTES: Final = 512 * 1024
 """The number of bytes of a large reply that are sent in one turn."""
 
-ReplyTransform: TypeAlias = Callable[[Reply], Reply]
-"""A function that converts the state machine's reply into the reply for the client."""
+ReplyHook: TypeAlias = Callable[[Reply], Reply]
+"""A function that sees the state machine's reply, and returns the reply for the client."""
 
 
 def unchanged(reply: Reply) -> Reply:
-    """Return the reply as it is; this is the identity `ReplyTransform`."""
+    """Return the reply as it is; this is the identity `ReplyHook`."""
     return reply
 
 
 def report_reply(on_reply: Callable[[Reply], None], reply: Reply) -> Reply:
-    """Pass the reply to `on_reply`, and return it. With `partial`, this is a `ReplyTransform`."""
+    """Pass the reply to `on_reply`, and return it. With `partial`, this is a `ReplyHook`."""
     on_reply(reply)
     return reply
 
@@ -188,8 +186,8 @@ class PendingReply:
     Attributes:
         encoded_reply: The encoded replies, or None while unresolved. Empty if the client no longer
             waits.
-        transform: Converts each reply or error for the client. It is used when the server has
-            derived the requests from the client's own.
+        reply_hook: Is called with each reply or error, and returns what the client gets. It is set
+            when the server has derived the requests from the client's own.
         is_tracked: True if the keys that are read must be tracked for client-side caching.
         null_count: The number of null replies.
         timeout_error: The reply to send if the deadline passes.
@@ -204,8 +202,8 @@ class PendingReply:
         "null_count",
         "protocol",
         "received_at",
+        "reply_hook",
         "requests",
-        "transform",
     )
 
     @property
@@ -232,7 +230,7 @@ class PendingReply:
         # A later HELLO may change the connection's protocol.
         self.protocol: Protocol = connection.protocol
         self.encoded_reply: bytes | ChunkedReply | None = None
-        self.transform: ReplyTransform | None = None
+        self.reply_hook: ReplyHook | None = None
         self.is_tracked = False
         self.null_count = 0
 
@@ -247,8 +245,8 @@ class PendingReply:
         """
         if self.encoded_reply is None:  # still unresolved
             assert len(replies) == len(self.requests), "each request has exactly one reply"
-            if self.transform is not None:
-                replies = [self.transform(reply) for reply in replies]
+            if self.reply_hook is not None:
+                replies = [self.reply_hook(reply) for reply in replies]
             protocol, has_error = self.protocol, False
             encoded: list[bytes] = []
             for reply in replies:
@@ -264,7 +262,7 @@ class PendingReply:
                     if isinstance(reply, ErrorReply):
                         client.on_request_failed(request, reply)
             self.encoded_reply = encoded[0] if len(encoded) == 1 else b"".join(encoded)
-            self.transform = None  # a transform runs only once
+            self.reply_hook = None  # the hook runs only once
             if self.is_tracked:
                 self._track_reads()
             self.connection.schedule_flush()
@@ -278,13 +276,10 @@ class PendingReply:
         """
         if self._is_taken_by_proxy(replies):
             return
-        # Clear the transform now, so that a timeout between two steps cannot run it again.
-        transform, self.transform = (
-            self.transform,
-            None,
-        )
-        if transform is not None and self.encoded_reply is None:
-            replies = [transform(reply) for reply in replies]
+        # Clear the hook now, so that a timeout between two steps cannot run it again.
+        reply_hook, self.reply_hook = self.reply_hook, None
+        if reply_hook is not None and self.encoded_reply is None:
+            replies = [reply_hook(reply) for reply in replies]
         chunks: list[bytes] = []
         for reply in replies:
             first_index, bytes_left = len(chunks), bytes_max
@@ -344,7 +339,7 @@ class PendingReply:
     def reject(self, error: ErrorReply) -> None:
         """Reply to every request with `error`, unless already resolved.
 
-        If there is a `transform` callback, the errors go through `resolve`, so that it sees them.
+        If there is a `reply_hook` callback, the errors go through `resolve`, so that it sees them.
         """
         if self.encoded_reply is None:  # still unresolved
             client, protocol = self.connection.as_client(), self.protocol
@@ -352,7 +347,7 @@ class PendingReply:
                 error if client is None else client.translate_error(error, request)
                 for request in self.requests
             ]
-            if self.transform is not None:
+            if self.reply_hook is not None:
                 self.is_tracked = False  # an error gives the client nothing to cache
                 self.resolve(replies)
                 return
@@ -392,7 +387,7 @@ class PendingWrite(PendingReply):
         the new object's replies are discarded. After a timeout, this object stays unchanged.
         """
         first_part = PendingWrite(self.connection, self.requests[:count], self.received_at)
-        first_part.protocol, first_part.transform = self.protocol, self.transform
+        first_part.protocol, first_part.reply_hook = self.protocol, self.reply_hook
         first_part.is_tracked, first_part.has_scripts = self.is_tracked, self.has_scripts
         first_part.may_grow, first_part.needs_trial = self.may_grow, self.needs_trial
         first_part.preconditions = self.preconditions

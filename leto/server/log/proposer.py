@@ -153,9 +153,9 @@ class Proposer:
     def on_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> None:
         """Queue a follower's batch for the next entry, or reject it. Duplicates are not queued.
 
-        A batch is a duplicate if the same process (incarnation) has already sent this or a higher
-        batch id; any rejection is then repeated. A withdrawn batch is one that the follower no
-        longer wants proposed, because one of its clients has timed out.
+        A batch is a duplicate if the same process has already sent this or a higher batch id; any
+        rejection is then repeated. A withdrawn batch is one that the follower no longer wants
+        proposed, because one of its clients has timed out.
         """
         if not self._raft_driver.is_leading or batch.term != self._raft_driver.status.current_term:
             return  # the sender will learn of the new term, and find the outcome in the log
@@ -179,9 +179,9 @@ class Proposer:
     def run(self) -> None:
         """Continue building the current entry, or propose a new one if it is time to do so.
 
-        A large entry is built by the generator `_build_steps`, one slice per iteration of the event
-        loop. A time entry may have no writes, and only advances the log's clock so that keys
-        expire. To linger is to wait briefly for more clients' writes.
+        A large entry is built by the generator `_build_steps`, one slice per turn. A time entry may
+        have no writes, and only advances the log's clock so that keys expire. To linger is to wait
+        briefly for more clients' writes.
         """
         if self._build_steps is not None:
             self._note_waiting_batches()
@@ -353,9 +353,9 @@ class Proposer:
     def _propose(self, draft: EntryDraft, *, raises_level: bool) -> None:
         """Build the next entry from the batches of `draft`, and propose it.
 
-        An entry that is large, or whose scripts the leader must run first (*preparation*), is built
-        by the generator `_build_steps` over several iterations of the event loop. This node's own
-        batch gets an identifying header (ticket), unless a member's release is too old for that.
+        An entry that is large, or that needs preparation, is built by the generator `_build_steps`
+        over several turns. This node's own batch gets an identifying header (ticket), unless a
+        member's release is too old for that.
 
         Args:
             draft: The batches.
@@ -492,11 +492,7 @@ class Proposer:
         return True
 
     def _run_build_step(self) -> None:
-        """Run one step of building the entry, and schedule another turn if work remains.
-
-        `_build_steps` is a generator, and a step is its work up to the next yield. A turn is one
-        iteration of the event loop.
-        """
+        """Run one step of building the entry, and schedule another turn if work remains."""
         assert self._build_steps is not None, "no log entry is being built"
         for _ in self._build_steps:
             self._step_timer.set_in(0)
@@ -517,7 +513,7 @@ class Proposer:
             term=draft.term,
             awaited_by=(
                 *[sender for sender, _ in draft.forwarded_batches],
-                *self._links.peers_with_readers,
+                *self._links.peers_with_stale_reads,
             ),
         )
 

@@ -1,5 +1,4 @@
 """The driver of the Raft core: it feeds events to the core and performs the resulting actions.
-A *turn* is one iteration of the event loop; the `Turn` object provides the clock.
 
 This implements the driver's side of the contract in `leto.raft.actions`. Outcomes go to the
 callbacks of their requests, committed entries go to the state machine, and the other actions go to

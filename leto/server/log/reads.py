@@ -321,9 +321,9 @@ def _resolve_in_steps(
     """Finish computing a large reply and encode it, in steps, to resolve `pending`.
 
     This generator yields to let the node do other work. An `IncrementalAggregate` is an array that
-    can be encoded part by part, unless a `transform` callback needs the whole reply.
+    can be encoded part by part, unless a `reply_hook` callback needs the whole reply.
     """
-    if isinstance(reply, IncrementalAggregate) and pending.transform is None:
+    if isinstance(reply, IncrementalAggregate) and pending.reply_hook is None:
         yield from pending.resolve_with_parts(reply.parts, bytes_max)
         return
     complete_reply = (yield from reply.steps) if isinstance(reply, Incremental) else reply

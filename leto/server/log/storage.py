@@ -1,6 +1,4 @@
 """Execution of the Raft core's disk actions: log writes and snapshots.
-A *step* is one file operation of a disk job. A *turn* is one iteration of the event loop; the
-`Turn` object provides the clock.
 
 Each `Write` becomes a disk job, whose completion becomes a `Written` event. Snapshots move between
 the state machine, the disk and the peers without blocking other work: the chunks are small, at most
@@ -248,10 +246,9 @@ class Storage:
         self._emit_event(event)
 
     def _take_checkpoint(self, machine_files: MachineFiles, last_included: EntryId) -> None:
-        """Make a state machine on disk durable, and report a *checkpoint* to the Raft core.
+        """Make a state machine on disk durable, and report a checkpoint to the Raft core.
 
-        A checkpoint is a snapshot without a file. It lets the log be compacted up to
-        `last_included`.
+        It lets the log be compacted up to `last_included`.
         """
         taken = SnapshotTaken(
             last_included=last_included, size_bytes=0, checksum=CHECKPOINT_CHECKSUM

@@ -33,11 +33,11 @@ class Upgrade:
     def __init__(
         self, machine: LoggedMachine, batches: WriteBatcher, admission: AdmissionControl
     ) -> None:
-        """Store the components. `upgrades_itself` means that no RAFT UPGRADE is needed."""
+        """Store the components."""
         self._machine = machine
         self._batches = batches
         self._admission = admission
-        self._upgrades_itself = machine.upgrades_itself
+        self._raises_level_automatically = machine.raises_level_automatically
 
     @property
     def effective_level(self) -> int:
@@ -105,7 +105,11 @@ class Upgrade:
         Return whether the level is raised.
         """
         machine = self._machine
-        if machine.stamp_ms and needed_level <= machine.command_level and not self._upgrades_itself:
+        if (
+            machine.stamp_ms
+            and needed_level <= machine.command_level
+            and not self._raises_level_automatically
+        ):
             return False  # the common case
         level = self._automatic_level(needed_level)
         if level <= machine.command_level:
@@ -121,7 +125,7 @@ class Upgrade:
             return machine.command_level
         if self._can_start_at_newest_level(cluster_view):
             return machine.newest_level
-        if self._upgrades_itself:
+        if self._raises_level_automatically:
             return max(machine.command_level, self._highest_program_level(cluster_view))
         needs_control_commands = machine.command_level < CONTROL_COMMANDS_LEVEL <= needed_level
         if needs_control_commands and not cluster_view.members_below_level(CONTROL_COMMANDS_LEVEL):

@@ -1,5 +1,4 @@
 """The base class for the state machines of embedding programs.
-The *command level* is the version of the log entries' behaviour, which only rises.
 
 It implements the parts of `leto.server.log.machine.LoggedMachine` that such machines do not need:
 clients do not read them, nothing in them expires, and their memory use is unknown.
@@ -27,7 +26,7 @@ class ProgramMachine(ABC):
     memory_bytes = 0
     tickets_level = 3  # older releases cannot skip a ticket in a program's log
     newest_level = PROGRAMS_LEVEL
-    upgrades_itself = False
+    raises_level_automatically = False
     supports_levels = False
     correction_ms = 0
     keeps_unix_time = False
@@ -76,10 +75,7 @@ class ProgramMachine(ABC):
         """Note that the snapshot just restored ends at `index`. By default, do nothing."""
 
     def prepare(self, _stamp_ms: int, _bytes_max: int) -> NoReturn:
-        """Fail, because a program's commands never need preparation.
-
-        *Preparation* is the execution of a Lua script on the leader before it is proposed.
-        """
+        """Fail, because a program's commands never need preparation."""
         raise AssertionError("a program has no scripts to prepare")
 
     def begin_read(self, request: Request, _unix_ms: int) -> NoReturn:

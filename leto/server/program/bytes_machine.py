@@ -1,6 +1,4 @@
 """The adapter between the log and a program's `StateMachine`, whose commands are bytes.
-*Log time* is the leader's clock, which reaches all nodes as the timestamps (*stamps*) of log
-entries.
 
 A request with one argument is a command of the program. Requests with more arguments belong to
 `consistency_check`. A snapshot is the machine's complete state, split into chunks. If a command

@@ -1,4 +1,5 @@
 """Exactly-once execution of a program's calls, by means of client sessions (§6.3) and retries.
+
 A *named* call uses an idempotency key, its `name`, instead of a session.
 
 This module also rejects a call if some node runs a version of the program that is too old for it.
@@ -146,8 +147,8 @@ class CallSubmitter:
     def announce_version(self, on_result: ResultCallback) -> None:
         """Write the program version to the log, after the fields' initial values if it lacks them.
 
-        This also triggers an upgrade of the *command level*, the version of Leto's log format. The
-        leader raises it before the next write once all nodes support that.
+        This also triggers an upgrade of the command level. The leader raises it before the next
+        write once all nodes support that.
         """
 
         def submit() -> None:

@@ -1,6 +1,4 @@
 """Detection of nodes on which a program's commands have different results.
-The leader publishes a checksum of its results in a COMPARE log command, called a *check*, which has
-a unique name. A node whose checksum differs votes against it with DIFFER.
 
 A nondeterministic command, or different program versions, would otherwise make the nodes diverge
 silently. Each node keeps a running checksum of the command results, and the leader publishes its
@@ -271,9 +269,7 @@ class ResultChecksum:
         self._run_callbacks_if_verified()
 
     def _run_callbacks_if_verified(self) -> None:
-        """Run the callbacks of `call_when_verified`, unless a check or a vote is still
-        outstanding.
-        """
+        """Run the callbacks of `call_when_verified`, unless a check or a vote is outstanding."""
         if self._checks_until_error_compared or self.has_unresolved_mismatch:
             return
         callbacks, self._verified_callbacks = self._verified_callbacks, []

@@ -1,5 +1,4 @@
 """The API through which a program submits requests to the node that it embeds.
-A *turn* is one iteration of the event loop; the `Turn` object provides the clock.
 
 The program can propose commands, request read barriers, and change the cluster. Its commands join
 the same batches as clients' writes. The methods may be called at any time on the server's thread.
@@ -247,11 +246,11 @@ class Program:
         """Add a request to the open batch, or reject it if it is too large or cannot be admitted.
 
         `body` is the encoded request. Timeouts count from `received_at`. The pending write calls
-        its `transform` with the reply, which is how `on_reply` gets it. The checksum exchange,
+        its `reply_hook` with the reply, which is how `on_reply` gets it. The checksum exchange,
         which compares results between nodes, may add its own command to the same batch.
         """
         pending = PendingWrite(InternalRequester(), [request], received_at)
-        pending.transform = on_reply
+        pending.reply_hook = on_reply
         bytes_max = self._status.settings.limits.write_bytes_max
         rejection = self._admission.check_write()
         if rejection is None and len(body) > bytes_max:

@@ -1,5 +1,4 @@
 """The adapter between the log and a program's `leto.replicated.Machine`.
-The *command level* is the version of the log entries' behaviour, which only rises.
 
 `leto.replicated` executes the calls. This module writes and restores snapshots, and adds two
 requests to those of `session_machine`:
@@ -80,7 +79,7 @@ class ReplicatedMachine(SessionMachine):
     commands: CommandTable
     needs_initial_request = True
     supports_levels = True
-    upgrades_itself = True  # no RAFT UPGRADE is needed
+    raises_level_automatically = True
 
     def __init__(self, machine: Machine) -> None:
         """Wrap the program's `machine`, with no sessions and no idempotency keys yet."""

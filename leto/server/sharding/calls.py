@@ -224,13 +224,11 @@ class ShardCall:
         return self._pool.client is not None and self._routes.may_wait_for(slot)
 
     def _on_response(self, in_flight: InFlight, response: list[bytes] | ConnectionFailure) -> None:
-        """Handle the other node's replies or a connection failure: keep final replies, retry the
-        rest.
+        """Keep the other node's final replies, and retry the requests that have none.
 
-        A *rejection* proves that its request was not executed, and makes the next attempt try
-        another node. After a rejection with one of the `_HALT_PREFIXES`, the other node rejects
-        everything on that connection, so it is discarded. Redirects are never passed on to the
-        client.
+        A rejection makes the next attempt try another node. After a rejection with one of the
+        `_HALT_PREFIXES`, the other node rejects everything on that connection, so it is discarded.
+        Redirects are never passed on to the client.
         """
         self._in_flight = None
         self._timer.set(None)

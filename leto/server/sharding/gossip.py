@@ -1,7 +1,5 @@
 """Gossip between shards, by which each node learns the other shards' slots, nodes and leaders.
 
-A *row* is one shard's entry in the shard map.
-
 Once per second, this node sends its shard map to one node of every other shard (`RAFT TELL`), and
 receives that node's report. Gossip also lets a shard discover that it has lost slots: `RAFT
 RECOVER` may have dropped the split entry, or an operator may have restored an old backup. The same
@@ -328,8 +326,7 @@ class ShardGossip:
     def serves_shard(self, shard_id: int) -> bool:
         """Return whether both this node and its state machine belong to the given shard.
 
-        A shard's id is the cluster id of its Raft group. A *blank* node has not joined any group
-        yet, and `_former_shard_id` is the shard that this node is leaving in a split.
+        A shard's id is the cluster id of its Raft group.
         """
         cluster_view, stored_map = self._cluster_view, self._machine.shard_map
         if cluster_view is None or cluster_view.own_membership.is_blank:

@@ -1,6 +1,4 @@
 """Descriptions of the shards: INFO's Groups section, health warnings, and the input for CLUSTER.
-A *row* is one shard's entry in the shard map. `Turn` (the current iteration of the event loop)
-provides the clock.
 
 `leto status`, the node's web page and the metrics use the same fields.
 """
@@ -181,7 +179,7 @@ class ShardInfo:
                 yield from self._check_shard(shard, format_slot_range(shard_map.slots_of(shard)))
 
     def _held_condition(self, held: HeldSlots) -> Condition:
-        """Return the health condition of a *held* shard.
+        """Return the health condition of a held shard.
 
         Such a shard was restored from a backup, and serves no keys until the operator sends RAFT
         MEET or RAFT SERVE. `held` says which slots it will take.

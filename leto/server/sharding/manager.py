@@ -1,6 +1,4 @@
 """The shard manager, which wires the sharding parts together and serves their commands.
-A *row* is one shard's entry in the shard map. In a shard split, the *splitting* members leave to
-form the new shard. `Turn` (the current iteration of the event loop) provides the logger.
 
 Operators send RAFT SPLIT, WEIGH, MEET and SERVE, which the leader executes. Nodes of other shards
 send:
@@ -154,7 +152,6 @@ class ShardManager:
         """React to an applied sharding command; `args` is empty after a snapshot restore.
 
         A SPLIT, whose `args[2]` is the new shard's first slot, may move this node to that shard.
-        The *sweep* is the series of commands that deletes the keys which a shard no longer owns.
         """
         member, shard_map = self._member, self._machine.shard_map
         assert member is not None, "the node applies entries only after its boot"
@@ -275,8 +272,7 @@ class ShardManager:
         return serve
 
     def _must_wait_for_user(self, connection: ClientConnection, args: Request) -> bool:
-        """Return whether `RAFT AS user` from another node names a user who has not arrived here
-        yet.
+        """Return whether another node's `RAFT AS user` names a user who is not known here yet.
 
         That is assumed for any unknown user if the shards replicate their users to each other. The
         usual error would make the sender continue as the default user.

@@ -496,8 +496,7 @@ class ShardProxy:
     def try_handle_errors(
         self, client: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
-        """Handle the state machine's replies to `pending`, which include an error, if that is
-        needed.
+        """If needed, handle the state machine's replies to `pending`, which include an error.
 
         Requests that were rejected with MOVED, because the shard split while they were in flight,
         are rerouted to the new shard. Only the trailing ones can be; earlier ones fail with
@@ -507,14 +506,14 @@ class ShardProxy:
         """
         if pending in self._rerouted.get(client, ()):
             return True  # a read that was executed again with a later write's batch
-        if client.client_mode is ClientMode.SHARD and pending.transform is None:
+        if client.client_mode is ClientMode.SHARD and pending.reply_hook is None:
             self.inbound.resolve_with_marks(client, pending, replies)
             return True
         is_moved_away = [
             self.should_proxy(client, reply) and not is_script_result(self._machine, request)
             for request, reply in zip(pending.requests, replies, strict=True)
         ]
-        if not any(is_moved_away) or pending.transform not in {None, unchanged}:
+        if not any(is_moved_away) or pending.reply_hook not in {None, unchanged}:
             return False
         if isinstance(pending, PendingBlocked):  # it is the client's last request
             pending.resolve_encoded([])

@@ -1,6 +1,6 @@
 """The early check of which shard serves a request, before the request enters the log.
-The result is a MOVED or CROSSSLOT error, as in Redis Cluster. `Turn` (the current iteration of the
-event loop) provides the clock.
+
+The result is a MOVED or CROSSSLOT error, as in Redis Cluster.
 
 The authoritative check is in the state machine (`leto.kv.sharding`). This one keeps requests that
 would be rejected out of the log, and lets `MOVED` name the other shard's current leader.

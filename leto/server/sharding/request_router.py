@@ -203,8 +203,7 @@ class ShardRouter:
     def _route_keys(
         self, client: ClientConnection, rejection: ErrorReply | None, requests: Sequence[Request]
     ) -> Destination | ErrorReply | None:
-        """Route requests with keys: return None to serve them here, `ONE_SHARD` to proxy, or an
-        error.
+        """Route requests with keys: return None to serve them, `ONE_SHARD` to proxy, or an error.
 
         `rejection` is the result of the slot check, such as MOVED, or None if this shard owns the
         keys. Even then they are proxied while earlier requests of the client are being rerouted

@@ -96,8 +96,8 @@ class RestoredLog:
     def _shard_requests(self, shard_id: int, unix_ms: int) -> list[Request]:
         """Return the commands of the first log entry, which assign the backup to its new shard.
 
-        A *held* shard serves no keys until RAFT MEET or RAFT SERVE. A backup from before the
-        sharding command level needs no commands.
+        A held shard serves no keys until RAFT MEET or RAFT SERVE. A backup from before the sharding
+        command level needs no commands.
         """
         if self.held is not None:
             return [

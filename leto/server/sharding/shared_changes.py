@@ -38,7 +38,7 @@ from leto.server.clients.connections import ClientConnection
 from leto.server.host.secret import SECRET_REMEDY
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.pending import ReplyTransform, unchanged
+from leto.server.log.pending import ReplyHook, unchanged
 from leto.server.log.preconditions import Preconditions
 from leto.server.sharding.log_requests import commands_in, slot_of_log_request
 from leto.server.sharding.proxy import PendingProxied, ShardProxy
@@ -155,19 +155,19 @@ class SharedChanges:
         return None if is_harmless else NEEDS_SECRET
 
     def submit(
-        self, client: ClientConnection, command: Request, transform: ReplyTransform = unchanged
+        self, client: ClientConnection, command: Request, reply_hook: ReplyHook = unchanged
     ) -> None:
         """Apply a change to all shards. The client's later requests wait until this node has it."""
         is_script = command[0].upper() == b"SCRIPT"
         plan = self._change_scripts(command) if is_script else self._change_shared_state(command)
-        self._run_for_client(client, command, plan, transform)
+        self._run_for_client(client, command, plan, reply_hook)
 
     def submit_transaction(
-        self, client: ClientConnection, commands: Sequence[Request], transform: ReplyTransform
+        self, client: ClientConnection, commands: Sequence[Request], reply_hook: ReplyHook
     ) -> None:
         """Apply FUNCTION and CONFIG SET commands to all shards, as one atomic change in each.
 
-        The shards must already share their state. `transform` receives the reply to EXEC.
+        The shards must already share their state. `reply_hook` receives the reply to EXEC.
         """
         execution = Broadcast(
             (b"EXEC",),
@@ -177,13 +177,13 @@ class SharedChanges:
             protocol=client.protocol,
         )
         plan = self._execute_transaction(execution)
-        self._run_for_client(client, execution.command, plan, transform)
+        self._run_for_client(client, execution.command, plan, reply_hook)
 
     def submit_with_data(
         self,
         client: ClientConnection,
         request: Request,
-        transform: ReplyTransform,
+        reply_hook: ReplyHook,
         *,
         is_proxied: bool,
     ) -> None:
@@ -192,16 +192,16 @@ class SharedChanges:
         Args:
             client: The client, whose later requests wait until this node has the change.
             request: The request as the log stores it.
-            transform: Converts its result, or an error, into the client's reply.
+            reply_hook: Converts its result, or an error, into the client's reply.
             is_proxied: Whether its data is in another shard.
         """
 
         def start(pending: PendingProxied) -> None:
             def on_reply(reply: Reply) -> None:
                 if isinstance(reply, ErrorReply) or reply is None or reply is NULL_ARRAY:
-                    self._finish(pending, transform, reply)
+                    self._finish(pending, reply_hook, reply)
                 else:
-                    merged = transform(reply)
+                    merged = reply_hook(reply)
                     self._run_plan(pending, unchanged, self._spread_local_changes(merged))
 
             if is_proxied:
@@ -268,31 +268,29 @@ class SharedChanges:
         client: ClientConnection,
         command: Request,
         plan: Plan[Reply],
-        transform: ReplyTransform,
+        reply_hook: ReplyHook,
     ) -> None:
         """Run the plan for a client's `command`, once its earlier requests have their replies."""
 
         def start(pending: PendingProxied) -> None:
             if self._gossip.shard_map is None:  # this node is moving to a new shard
-                self._finish(pending, transform, SLOT_NOT_SERVED)
+                self._finish(pending, reply_hook, SLOT_NOT_SERVED)
             else:
-                self._run_plan(pending, transform, plan)
+                self._run_plan(pending, reply_hook, plan)
 
         self._proxy.suspend_for(client, [command], start, is_read=False)
 
-    def _run_plan(
-        self, pending: PendingProxied, transform: ReplyTransform, plan: Plan[Reply]
-    ) -> None:
+    def _run_plan(self, pending: PendingProxied, reply_hook: ReplyHook, plan: Plan[Reply]) -> None:
         """Run a plan, and reply with its result once this node has the change."""
 
         def on_result(reply: Reply) -> None:
-            finish = partial(self._finish, pending, transform, reply)
+            finish = partial(self._finish, pending, reply_hook, reply)
             self._log.reads.after_read_barrier(partial(self._host.timers.call_in, 0, finish))
 
         self._sync.run(plan, on_result)
 
-    def _finish(self, pending: PendingProxied, transform: ReplyTransform, reply: Reply) -> None:
-        pending.finish([encode_reply(transform(reply), pending.protocol)])
+    def _finish(self, pending: PendingProxied, reply_hook: ReplyHook, reply: Reply) -> None:
+        pending.finish([encode_reply(reply_hook(reply), pending.protocol)])
 
     def _spread_local_changes(self, reply: Reply) -> Plan[Reply]:
         """Bring every shard's local changes to all shards; return `reply` if that succeeds."""

@@ -75,9 +75,8 @@ class Broadcast:
     command: Request
     first_slots: Iterable[int]
     is_idempotent: bool = True  # it may be sent again after a connection has failed
-    has_short_timeout: bool = (
-        False  # it waits for a third of the plan's time, not for all that is left
-    )
+    # It waits for a third of the plan's time, not for all that is left.
+    has_short_timeout: bool = False
     preceded_by: Sequence[Request] = ()
     protocol: Protocol = RESP2
 
@@ -89,8 +88,6 @@ Plan: TypeAlias = Generator[Broadcast, dict[int, Reply], ResultT]
 @attrs.frozen
 class Survey:
     """The result of asking all shards for their copy of the users, functions and settings.
-
-    The *owner* is the shard of slot 0, which alone *stamps* (assigns) new versions.
 
     `copies` and `failures` are keyed by each shard's first slot.
     """

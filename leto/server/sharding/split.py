@@ -1,8 +1,4 @@
 """The leader's procedure for splitting its shard.
-Some learners get the role `SPLITTING`, and leave to form the new shard when they apply the *split
-entry*. The *sweep* then deletes the keys that a shard no longer owns. A *row* is one shard's entry
-in the shard map. `Turn` (the current iteration of the event loop) provides the clock and the
-logger.
 
 Steps:
     1. An operator names some learners. The leader gives them the role `SPLITTING`, and waits until

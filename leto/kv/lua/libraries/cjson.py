@@ -1,6 +1,4 @@
-"""The `cjson` library for scripts: JSON encoding and decoding compatible with lua-cjson.
-`charge_steps` counts work against the script's CPU limit, and raises an error beyond it.
-"""
+"""The `cjson` library for scripts: JSON encoding and decoding compatible with lua-cjson."""
 
 import json
 import math

@@ -1,6 +1,4 @@
-"""The `cmsgpack` library for scripts: MessagePack compatible with lua-cmsgpack.
-`charge_steps` counts work against the script's CPU limit, and raises an error beyond it.
-"""
+"""The `cmsgpack` library for scripts: MessagePack compatible with lua-cmsgpack."""
 
 import math
 import struct

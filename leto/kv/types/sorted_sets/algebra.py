@@ -1,6 +1,6 @@
 """Union, intersection and difference of sorted sets, with WEIGHTS and AGGREGATE.
-An *entry* is a (score, member) pair. Results are yielded in chunks, so that other clients can be
-served in between.
+
+Results are yielded in chunks, so that other clients can be served in between.
 """
 
 import math

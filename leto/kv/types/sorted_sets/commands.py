@@ -1,6 +1,4 @@
 """The sorted set type, and the commands that add, look up, remove or pop members.
-An *entry* is a (score, member) pair. Long commands run in *steps*: a generator yields so that other
-clients are served. `release` iterates over a list while it frees it.
 
 `ranges` has the commands on ranges, and `algebra` those that combine several sorted sets.
 """
@@ -146,9 +144,7 @@ class SortedSet(Scannable):
 
     @classmethod
     def is_valid_dump(cls, strings: Sequence[bytes]) -> bool:
-        """Return whether the strings are pairs of a unique member and a packed score other than
-        NaN.
-        """
+        """Return whether the strings are pairs of a unique member and a packed, non-NaN score."""
         scores, members = strings[1::2], strings[::2]
         return (
             len(scores) == len(members) == len(dict.fromkeys(members))

@@ -1,6 +1,7 @@
-"""The geospatial commands. An index is a sorted set whose scores encode positions.
-`east_m` and `north_m` are how far a search area extends from its center. The *command level* is the
-cluster-wide feature version.
+"""The geospatial commands.
+
+An index is a sorted set whose scores encode positions. `east_m` and `north_m` are how far a search
+area extends from its center.
 
 `geohash` converts between positions and scores. A search scans the score ranges of the cells around
 its center, and then filters the members by the exact shape.

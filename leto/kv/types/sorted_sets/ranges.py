@@ -1,4 +1,5 @@
 """Commands that read, count, store or remove a range of a sorted set.
+
 A range by rank, score or name is parsed into a *selector*: a function that returns the selected
 ranks for a given sorted set.
 

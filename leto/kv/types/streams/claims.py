@@ -1,6 +1,4 @@
 """Commands that change the owner of pending stream entries: XCLAIM, XAUTOCLAIM and XNACK.
-A `Delivery` is an entry's record in a group's pending list. `stamp_ms` is the current time, from
-the log.
 
 XCLAIM and XAUTOCLAIM transfer unacknowledged entries to another consumer. If such an entry has been
 deleted from the stream, they remove it from the pending entries list instead. XNACK releases

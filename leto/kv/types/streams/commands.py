@@ -1,7 +1,6 @@
 """Commands on the entries of a stream: XADD, XLEN, XRANGE, XDEL, XTRIM, XSETID and others.
 
 Generated ids are based on `stamp_ms`, the log entry's timestamp, so they are the same on all nodes.
-The *command level* is the cluster-wide feature version, on which newer options depend.
 """
 
 from collections.abc import Callable

@@ -1,8 +1,4 @@
-"""Commands on the consumer groups of a stream: XGROUP, XREADGROUP, XACK and XPENDING.
-A `Delivery` is an entry's record in a group's pending list. `stamp_ms` is the current time: the log
-entry's timestamp for a write, and the reader's clock for a read. The *command level* is the
-cluster-wide feature version.
-"""
+"""Commands on the consumer groups of a stream: XGROUP, XREADGROUP, XACK and XPENDING."""
 
 from collections.abc import Iterable, Iterator
 from functools import partial

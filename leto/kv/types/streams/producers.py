@@ -1,6 +1,6 @@
 """Idempotent producers: XADD IDMP and IDMPAUTO do not add a retried entry twice.
-A *part* is one string of a stream's serialized form: `p` and the settings, or `i` and one
-remembered id. `stamp_ms` is the current time, from the log.
+
+In a stream's dump, the part `p` holds the settings, and each part `i` one remembered id.
 
 A producer gives each entry an idempotent id, or lets the server derive one from the entry's
 content. The stream remembers these ids for a limited time, and up to a limited number per producer.
@@ -118,8 +118,7 @@ class Producers:
         )
 
     def load(self, part: bytes) -> None:
-        """Restore the settings (`p`) or one remembered id (`i`) from a part that `dump` has
-        written.
+        """Restore the settings (`p`) or one remembered id (`i`) from a part of a dump.
 
         An `i` part holds the stream id, the length-prefixed producer, and the idempotent id. The
         `p` part has already restored `added_count`, so the increment by `add` is undone.

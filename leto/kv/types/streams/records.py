@@ -1,4 +1,5 @@
 """Stream ids, and an ordered container for records that start with an id.
+
 A *record* is a byte string: a 16-byte big-endian id followed by a payload, so records sort by id.
 
 This module ignores the payload. Streams use records for their entries and for the pending entries

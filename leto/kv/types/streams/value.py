@@ -1,7 +1,8 @@
 """The stream type: entries ordered by id, and the consumer groups that read them.
-Entries and pending entries are stored as *records*, byte strings that start with the id. A *dump*
-serializes a stream as *parts*, each starting with a type letter: entry (`e`), state (`s`),
-producers (`p`, `i`), group (`g`), consumer (`c`) or delivery (`d`).
+
+Entries and pending entries are stored as records (`records`). A *dump* serializes a stream as
+*parts*, each starting with a type letter: entry (`e`), state (`s`), producers (`p`, `i`), group
+(`g`), consumer (`c`) or delivery (`d`).
 
 This module defines the value, its counters and its snapshot format. `commands` and
 `consumer_groups` implement the commands.
@@ -192,9 +193,7 @@ class Stream(Collection):
         return removed
 
     def has_gap_from(self, stream_id: StreamId) -> bool:
-        """Return whether an entry at or after `stream_id` was deleted from the middle of the
-        stream.
-        """
+        """Return whether an entry at or after `stream_id` was deleted from within the stream."""
         return self.entries.first_id <= self.max_deleted_id >= stream_id and len(self) > 0
 
     def count_added_until(self, stream_id: StreamId) -> int:
@@ -238,9 +237,7 @@ class Stream(Collection):
             self._change_producers(lambda producers: producers.remove_expired(stamp_ms))
 
     def configure_idempotency(self, duration_s: int | None, count_max: int | None) -> None:
-        """Set how long idempotent ids are remembered, and how many per producer; None keeps a
-        value.
-        """
+        """Set how long idempotent ids are kept, and how many per producer; None keeps a value."""
         self._change_producers(lambda producers: producers.configure(duration_s, count_max))
 
     def _change_producers(self, change: Callable[[Producers], None]) -> None:
@@ -410,8 +407,7 @@ class Stream(Collection):
         return self._has_state
 
     def _is_valid_next_part(self, string: bytes) -> bool:
-        """Return whether a part of a dump is well formed and consistent with what is already
-        loaded.
+        """Return whether a part of a dump is well formed, and consistent with the loaded ones.
 
         Ids must ascend, names must be unique, counters must fit in 64 bits, and a delivery must
         have a known owner unless it is released.

@@ -1,7 +1,7 @@
 """The leader's tracking of members whose addresses have changed.
+
 A member's *reported* address comes from its handshake (`Hello`), and its *observed* address is the
-remote end of its connection. A *turn* is one iteration of the event loop; the `Turn` object
-provides the clock and the logger.
+remote end of its connection.
 
 A member is identified by its node id, so its address may change. A member that restarts at a new
 address dials its peers, and reports that address in its `Hello`. The leader verifies the address
@@ -46,7 +46,7 @@ class AddressChanges:
         self._raft_driver = raft_driver
         self._links = links
         self._identity = identity
-        self._not_before: dict[NodeId, Micros] = {}  # the earliest next attempt for each member
+        self._next_attempt_times: dict[NodeId, Micros] = {}
         # Observed addresses to ignore, because the member still responds at its configured one.
         self._dismissed_addresses: dict[NodeId, str] = {}
         self._timer = Timer(host.timers, self._poll)
@@ -59,11 +59,10 @@ class AddressChanges:
         """Start verifying each member whose reported or observed address has changed.
 
         A changed reported address is dialled directly. If only the observed address differs, the
-        configured one is dialled first, since the member may still be there. `_not_before` holds
-        the earliest time of the next attempt for each member.
+        configured one is dialled first, since the member may still be there.
         """
         now, status = self._turn.now, self._raft_driver.status
-        retry_times, self._not_before = self._not_before, {}
+        retry_times, self._next_attempt_times = self._next_attempt_times, {}
         if not self._raft_driver.is_leading:
             self._dismissed_addresses.clear()
             return
@@ -171,7 +170,7 @@ class AddressChanges:
 
     def _postpone(self, member: Member, until: Micros) -> None:
         """Skip this member until the given time, and poll again then."""
-        self._not_before[member.node_id] = until
+        self._next_attempt_times[member.node_id] = until
         self._timer.set_if_earlier(until)
 
 

@@ -1,11 +1,9 @@
 """The election of the blank node that creates a cluster, when -join lists all of its nodes.
-A *blank* node has no Raft configuration yet. The *targets* are the addresses in -join. A node votes
-for a *founder* by adopting that node's id as its cluster id.
 
-This lets every node use the same command line, on its first start and on all later ones. A target
-that does not respond may hold existing data, so a cluster is created only when all targets have
-responded in the same round and all are blank. An operator can exclude dead targets once with `RAFT
-FOUND WITHOUT`, as long as a majority remains.
+This lets every node use the same command line, on its first start and on all later ones. The
+*targets* are the addresses in -join. A target that does not respond may hold existing data, so a
+cluster is created only when all targets have responded in the same round and all are blank. An
+operator can exclude dead targets once with `RAFT FOUND WITHOUT`, as long as a majority remains.
 
 Each node votes for one *founder*, the node with the smallest id. It votes by adopting the founder's
 node id as its cluster id, which is durable before other nodes can see it. The founder creates the

@@ -1,6 +1,4 @@
 """Handling of a second cluster at this cluster's addresses, one of which was created by accident.
-A *probe* sends `INFO raft` to a node's client port. `Turn` (the current iteration of the event
-loop) provides the clock and the logger.
 
 `leto.server.log.members.discovery` and `leto.server.host.links` detect the other cluster. This
 module reports it to the operator, with the key counts of both clusters, and probes it until it is

@@ -1,5 +1,4 @@
 """Tracking of this node's own membership in its cluster.
-A *blank* node has no Raft configuration yet.
 
 A node without a configuration starts a `Joiner`, and a node that has been removed exits.
 `leto.server.log.members.membership` changes the membership of other nodes.

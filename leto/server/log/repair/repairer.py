@@ -69,8 +69,7 @@ class Repairer:
     # --- rewriting files from memory ---------------------------------------------
 
     def on_read_failed(self, damage: Corrupt, read_id: int = 0) -> None:
-        """Handle a damaged file: start rewriting it from memory, or stop if automatic repair is
-        off.
+        """Start rewriting a damaged file from memory, or stop if automatic repair is off.
 
         `read_id` identifies the Raft core's read that found the damage, or is 0. `ReadFailed` makes
         the core take a new snapshot; for a damaged log without such a read, that is sent later.
@@ -138,8 +137,7 @@ class Repairer:
     # --- replacing nodes ---------------------------------------------------------
 
     def replace_self(self, reason: str) -> None:
-        """Leave the cluster and restart, so that this node rejoins under a new id with an empty
-        log.
+        """Leave the cluster and restart, in order to rejoin under a new id with an empty log.
 
         This is the repair for lost data. If it is not possible, stop with an error instead.
         """

@@ -272,7 +272,7 @@ def test_a_peer_too_far_behind_is_still_told_what_is_small(world):
     machines = world.cluster()
     links, peer = machines[0].consensus.links, machines[2].consensus.identity.node_id
     links._limits = attrs.evolve(links._limits, link_backlog_bytes_max=10)
-    link = links._newest_links[peer]
+    link = links._sending_links[peer]
     link.unsent_bytes = 11
     chunk = InstallSnapshot(
         term=1, transfer=1, snapshot=SnapshotMark(configuration=Configuration()), offset=0, data=b""

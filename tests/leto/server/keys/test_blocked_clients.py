@@ -513,7 +513,7 @@ def test_a_client_that_has_left_before_its_attempt_was_refused_is_forgotten(
     world.machines[0].tell(InputEnded(gone.connection))
     world.settle()
 
-    proposed[0].transform(errors.TOO_MUCH_UNCOMMITTED)
+    proposed[0].reply_hook(errors.TOO_MUCH_UNCOMMITTED)
     assert b"1" == other.execute("LPOP k")
     world.run(200)
 

@@ -26,7 +26,7 @@ def calls():
 @pytest.fixture
 def slot(calls):
     slot = PendingReply(InternalRequester(), [(b"EXEC",)], received_at=0)
-    slot.transform = lambda reply: calls.append(reply) or reply
+    slot.reply_hook = lambda reply: calls.append(reply) or reply
     return slot
 
 
@@ -93,7 +93,7 @@ def test_a_large_reply_is_taken_in_order_and_in_bounded_chunks():
 
 
 def is_being_encoded(pending):
-    return isinstance(pending, PendingTransaction) and pending.transform is None
+    return isinstance(pending, PendingTransaction) and pending.reply_hook is None
 
 
 def test_a_timeout_during_a_long_reply_does_not_let_a_command_overtake_the_next_exec(world):

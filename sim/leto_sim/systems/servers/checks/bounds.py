@@ -188,7 +188,7 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "RequestParser._unjoined_chunks": per_client_max,
         "RequestParser._arguments": per_client_max,
         "Links._links": connection_count,
-        "Links._newest_links": member_count,
+        "Links._sending_links": member_count,
         "PeerDialer._routes": member_count,
         "Links._ever_members": cluster.incarnation_count,
         "_CheckRound.awaited_nodes": member_count,  # nodes that missed a consistency check
@@ -196,7 +196,7 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "HashCollisionCounter._counts": DEFAULT_SIZE_MAX,  # for the last script
         "ClientTracking._connected": half_open_count,
         "Links._rejection_counts": DEFAULT_SIZE_MAX,  # one per reason for rejecting a peer
-        "Links.peers_with_readers": member_count,  # kept for a minute after the last read
+        "Links.peers_with_stale_reads": member_count,  # kept for a minute after the last read
         "PeerDiscovery._probed": cluster.incarnation_count,  # addresses that are probed in turn
         "ClientAddresses.hellos": cluster.incarnation_count,
         "PubSub.subscribers": 3,  # one per kind of channel
