@@ -1,4 +1,4 @@
-"""`walk_machine`, which tests a user's state machine in many short randomized runs (walks)."""
+"""`walk_machine`, which tests a user's state machine in many random walks."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -25,7 +25,7 @@ def walk_machine(
     invariants: Sequence[Invariant] = (),
     seeds: Sequence[int] = range(100),
 ) -> None:
-    """Test a state machine in short randomized runs (walks), with sessions and in a cluster.
+    """Test a state machine in random walks, with sessions and in a cluster.
 
     One kind of walk wraps it in client sessions, and compares it with an unwrapped instance. The
     other kind replicates it in a Raft cluster with faults.

@@ -148,9 +148,8 @@ class IdleMemoryCheck:
         `find_oversized` yields (node name, path, size) for each container that is now too large.
         """
         self._find_excess = find_oversized
-        self._oversized_at_every_poll: dict[tuple[str, str], int] | None = (
-            None  # by node name and path
-        )
+        # By node name and path.
+        self._oversized_at_every_poll: dict[tuple[str, str], int] | None = None
 
     def poll(self) -> None:
         """Measure again, and keep only the containers that were oversized at every poll."""

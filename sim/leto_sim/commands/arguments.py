@@ -104,7 +104,7 @@ def add_time_flag(parser: ArgumentParser) -> None:
 
 
 def add_budget_flag(parser: ArgumentParser) -> None:
-    """Add `--for`, a budget of processor time for randomized test runs (walks)."""
+    """Add `--for`, a budget of processor time for walks."""
     description = (
         "use this much processor time; without --level, the time is shared among all walks"
     )

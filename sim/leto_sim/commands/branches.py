@@ -1,4 +1,4 @@
-"""`leto-sim branches`: list the branches that short random test runs (walks) never execute.
+"""`leto-sim branches`: list the branches that the random walks never execute.
 
 It needs the package `coverage`, and the pure Python build of Leto.
 """

@@ -105,10 +105,7 @@ def run(arguments: Namespace) -> int:
 
 
 def _select_campaigns(arguments: Namespace) -> list[Campaign]:
-    """Return the campaign to run; for `--for` without a level, one per kind of random walk.
-
-    A random walk is a short randomized test of one layer of Leto.
-    """
+    """Return the campaign to run; for `--for` without a level, one per kind of random walk."""
     if arguments.seeds is None and arguments.budget is None:
         raise CommandLineError("--seeds or --for is required")
     selected_level_name = shared.selected_level(arguments).name
@@ -241,7 +238,7 @@ def _print_report(progress: Progress, arguments: Namespace) -> None:
 
 
 def _walk_report_lines(campaign: Campaign, totals: CampaignTotals) -> Iterable[str]:
-    """Yield the report of a campaign of random walks (short randomized tests).
+    """Yield the report of a campaign of random walks.
 
     It has a line of totals, and the first failure for each violated property.
     """

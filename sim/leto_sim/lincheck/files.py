@@ -1,7 +1,6 @@
 """Detection of a history file's format and model.
 
-A dialect is the JSON encoding of one model's commands and results, and a record is the JSON object
-of one operation.
+A dialect is the JSON encoding of one model's commands and results.
 
 A file holds JSON lines (`leto_sim.lincheck.history`), Jepsen events (`events`) or CSV
 (`csv_history`). All formats are converted to native records, which are then validated in one place.

@@ -122,11 +122,7 @@ class Model(Protocol[CommandT, ResultT]):
         return None
 
     def found(self, operation: Operation[CommandT, ResultT]) -> States:
-        """Return the pre-states that a completed operation's result allows; empty if any is
-        possible.
-
-        A pre-state is the state that the operation found when it took effect.
-        """
+        """Return the pre-states that a completed operation's result allows; empty means any."""
         del operation
         return ()
 

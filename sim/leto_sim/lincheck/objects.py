@@ -133,8 +133,9 @@ OBJECT_MODELS: Final[Mapping[str, type[Lock | Queue | Bank | Transactions]]] = {
 
 
 class CallDialect(Dialect[Call, HashableValue]):
-    """The JSON codec (dialect) of generic operations: any name and arguments are read as a `Call`,
-    and any JSON value as a result.
+    """The dialect of generic operations.
+
+    Any name and arguments are read as a `Call`, and any JSON value as a result.
     """
 
     def __init__(self, name: str, model: Model[Call, HashableValue]) -> None:

@@ -122,8 +122,9 @@ def _is_failed_comparison(operation: RegisterOperation) -> bool:
 
 
 class RegisterDialect(Dialect[RegisterCommand, RegisterResult]):
-    """The JSON codec (dialect) of a register's operations: `read`, `write` (value) and `cas`
-    (expected value, new value).
+    """The dialect of a register's operations.
+
+    They are `read`, `write` (value) and `cas` (expected value, new value).
     """
 
     name = "register"
@@ -146,9 +147,7 @@ class RegisterDialect(Dialect[RegisterCommand, RegisterResult]):
         )
 
     def decode_result(self, command: RegisterCommand, result: Json) -> RegisterResult | None:
-        """Return a command's result from JSON: None for a write, a bool for `cas`, or the value
-        read.
-        """
+        """Decode a command's result: None for a write, a bool for `cas`, or the value read."""
         if isinstance(command, WriteValue):
             return None
         if isinstance(command, CompareAndSet):

@@ -278,8 +278,9 @@ def _states_for_number(number: int) -> States:
 
 
 class KeyDialect(Dialect[KeyCommand, KeyReply]):
-    """The JSON codec (dialect) of Redis string commands: the command's name, and the arguments that
-    follow the key.
+    """The dialect of Redis string commands.
+
+    A record has the command's name, and the arguments that follow the key.
     """
 
     name = "kv"

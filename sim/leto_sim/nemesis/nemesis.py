@@ -1,6 +1,7 @@
-"""Fault injection for both simulation levels (bare Raft nodes, and complete servers). A run has a
-fault phase, in which the nemesis injects faults, and then heals the cluster. A fault's victim is a
-node's index, or a role such as `LEADER` that is resolved when the fault is injected.
+"""Fault injection for both simulation levels (bare Raft nodes, and complete servers).
+
+A run has a fault phase, in which the nemesis injects faults, and then heals the cluster. A fault's
+victim is a node's index, or a role such as `LEADER` that is resolved when the fault is injected.
 
 The nemesis injects the faults of a scenario's plan, and those that a user's test requests. This
 module implements the faults that both levels have; each level's own `nemesis` module adds the rest.

@@ -1,5 +1,6 @@
-"""The simulated administrator, which changes the membership and recovers from a lost quorum. A
-forced recovery makes a surviving node adopt a configuration without the lost members.
+"""The simulated administrator, which changes the membership and recovers from a lost quorum.
+
+A forced recovery makes a surviving node adopt a configuration without the lost members.
 
 This module has the logic that both simulation levels share. Each level implements how a request
 reaches a node: as an event for a Raft core, or as a command for a server.
@@ -97,7 +98,7 @@ class Survivor:
 
 
 class Operator(ABC, Generic[MachineT]):
-    """The base class of the simulated administrator (operator), which ignores unsafe requests.
+    """The base class of the simulated administrator, which ignores unsafe requests.
 
     A machine here is the simulated computer on which a node runs, not a state machine.
     """

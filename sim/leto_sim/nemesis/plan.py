@@ -1,5 +1,6 @@
-"""Random fault plans for both simulation levels, drawn from a seed. A plan lists faults with their
-times. A victim is the node that a fault affects: an index, or a role such as `LEADER`.
+"""Random fault plans for both simulation levels, drawn from a seed.
+
+A plan lists faults with their times.
 
 Each seed enables a random subset of the fault types (swarm testing). Some plans also contain
 scripted sequences of faults that independent random choices would hardly ever produce.

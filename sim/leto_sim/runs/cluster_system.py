@@ -59,9 +59,8 @@ _SHORT_WAIT_POLLS: Final = 400  # most waits are shorter, and need not watch the
 _EVENTS_PER_POLL: Final = 20
 _MEMORY_CHECK_INTERVAL_US: Final = 200 * MS
 _IDLE_BACKOFF_STEP_US: Final = 7 * MS  # added to the pause before each idle memory poll
-_EXTRA_NODE_PROBABILITY: Final = (
-    0.3  # the probability of healing a node that a quorum does not need
-)
+# The probability of healing a node that a quorum does not need.
+_EXTRA_NODE_PROBABILITY: Final = 0.3
 
 
 @attrs.frozen(kw_only=True)

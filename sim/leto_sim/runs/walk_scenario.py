@@ -1,4 +1,4 @@
-"""The input of a walk (a short randomized test run). It determines the run completely."""
+"""The input of a walk. It determines the run completely."""
 
 from typing import TypeVar
 

@@ -1,4 +1,5 @@
-"""A grammar-based generator of random Redis requests, with mostly valid and some invalid arguments.
+"""A grammar-based generator of random Redis requests, whose arguments are mostly valid.
+
 `requests.txt` has one line of syntax for each command. Its terms are literals, placeholders such as
 `key`, and choices such as `( a | b )`.
 """
@@ -141,9 +142,7 @@ class RequestGenerator:
             return lambda: any_of(choices)
 
         def degrees(high: int, special: str) -> Callable[[], bytes]:
-            """Return a function that draws a coordinate within ±`high`, or one of the `special`
-            values.
-            """
+            """Return a function that draws a coordinate within ±`high`, or a `special` value."""
             special_values = special.encode().split()
             return lambda: any_of((any_of(special_values), b"%d.5" % rng.randint(-high, high - 1)))
 

@@ -1,5 +1,6 @@
-"""A model of a node's disk: the state that a sequence of `Write`s produces, and its recovery. A
-`SnapshotMark` is a snapshot's metadata. `ImpossibleWrite` fails the run.
+"""A model of a node's disk: the state that a sequence of `Write`s produces, and its recovery.
+
+A `SnapshotMark` is a snapshot's metadata. `ImpossibleWrite` fails the run.
 """
 
 import zlib
@@ -19,8 +20,9 @@ class ImpossibleWrite(PropertyViolated):
 
 
 class LogImage:
-    """A Raft log, rebuilt from a node's writes. `before_log` is the ID of the entry that precedes
-    the first stored one.
+    """A Raft log, rebuilt from a node's writes.
+
+    `before_log` is the ID of the entry that precedes the first stored one.
     """
 
     __slots__ = ("before_log", "entries")

@@ -1,5 +1,6 @@
-"""Seeded randomness: every random value of a run is derived from its seed and a name. A draw is a
-uniform integer below `DRAW_RANGE`, and a roll is a tuple of eight draws.
+"""Seeded randomness: every random value of a run is derived from its seed and a name.
+
+A draw is a uniform integer below `DRAW_RANGE`, and a roll is a tuple of eight draws.
 
 What happens to a message depends only on its sequence number, so it does not change when a fault is
 removed from the plan. Shrinking relies on this.

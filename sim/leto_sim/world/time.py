@@ -30,9 +30,8 @@ NEVER: Micros = 1 << 62  # the time at which a stopped clock reaches a later rea
 
 TIME_ADVANCES: Final = "no event handler hangs"
 _STACK_FRAMES_MAX: Final = 5
-STALL_CHECK_INTERVAL_SECONDS: Final = (
-    10.0  # CPU time; a normal event takes less than a thousandth of it
-)
+# CPU time; a normal event takes less than a thousandth of it.
+STALL_CHECK_INTERVAL_SECONDS: Final = 10.0
 
 _CLOCK_OFFSET_MAX_US = 10**12
 

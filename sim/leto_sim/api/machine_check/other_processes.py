@@ -33,9 +33,8 @@ if TYPE_CHECKING:
     from leto_sim.workloads.classes import AnyFactory
 
 HASH_SEEDS: Final = (1, 2)
-_SUBPROCESS_ENV_VAR: Final = (
-    "LETO_SIM_ELSEWHERE"  # set in subprocesses, so that they start none of their own
-)
+# Set in subprocesses, so that they start none of their own.
+_SUBPROCESS_ENV_VAR: Final = "LETO_SIM_ELSEWHERE"
 
 
 @attrs.frozen

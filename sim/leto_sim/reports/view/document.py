@@ -1,4 +1,6 @@
-"""The conversion of a recorded run to JSON and an HTML page. A moment is one line of the trace.
+"""The conversion of a recorded run to JSON and an HTML page.
+
+A *moment* is one line of the trace, and is referred to by its index.
 
 Moments are stored as parallel arrays, and all other keys refer to a moment by its position:
 
@@ -48,9 +50,8 @@ def build_document(
 ) -> Mapping[str, Json]:
     """Build the JSON document for a recorded run. `command` is the command that replays it.
 
-    A moment is one line of the trace, and is referred to by its index. `lanes` has each moment's
-    column, `steps` its protocol decisions, and `standings` each change of a node's state. `witness`
-    is the evidence of a violation.
+    `lanes` has each moment's column, `steps` its protocol decisions, and `standings` each change of
+    a node's state. `witness` is the evidence of a violation.
     """
     moments = recording.moments
     evidence = Evidence() if result.violation is None else result.violation.evidence
@@ -143,8 +144,7 @@ def _encode_operations(
 ) -> Iterator[Json]:
     """Yield the clients' operations, as the page's JSON stores them.
 
-    Each is [client, text, result, first moment, last moment, 1 if still pending]. A moment is the
-    index of a trace line.
+    Each is [client, text, result, first moment, last moment, 1 if still pending].
     """
     times = [moment.time_us for moment in recording.moments]
     last_moment = len(times) - 1

@@ -1,5 +1,6 @@
-"""A cluster of bare Raft nodes, each on a simulated machine (a host) that can start, crash and lose
-its disk. A trap is a fault that waits for a node to send a certain type of message.
+"""A cluster of bare Raft nodes, each on a host that can start, crash and lose its disk.
+
+A trap is a fault that waits for a node to send a certain type of message.
 """
 
 import zlib

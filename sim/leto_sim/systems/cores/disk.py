@@ -1,5 +1,4 @@
-"""A node's simulated disk, which decides when writes become durable and which a crash loses. Random
-values come in rolls: tuples of uniform integers that are derived from the seed.
+"""A node's simulated disk, which decides when writes become durable and which a crash loses.
 
 There are two modes. In the first, a sync covers all writes that were submitted before it began. In
 the second, each write completes separately and in any order, and crash recovery keeps the writes

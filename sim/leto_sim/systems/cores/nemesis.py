@@ -1,5 +1,6 @@
-"""Fault injection and healing for a cluster of bare Raft nodes, each on a simulated machine (a
-host). A trap is a fault that waits for a certain event in a node. See `leto_sim.nemesis`.
+"""Fault injection and healing for a cluster of bare Raft nodes.
+
+See `leto_sim.nemesis`.
 """
 
 from collections.abc import Callable, Sequence
@@ -23,9 +24,8 @@ from leto_sim.world.time import MS, TRUE_RATE
 
 _POLL_INTERVAL_US: Final = 500  # short: a joining node learns its role within two messages
 _EXTRA_OUTGOING_CUT_HEARTBEATS: Final = 3
-_SYNC_TAILS_PER_TIMEOUT: Final = (
-    20  # after healing, this many mean sync tails fit into an election timeout
-)
+# After healing, this many mean sync tails fit into an election timeout.
+_SYNC_TAILS_PER_TIMEOUT: Final = 20
 
 
 class CoreNemesis(nemesis.Nemesis[CoreHost]):

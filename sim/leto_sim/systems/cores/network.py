@@ -1,5 +1,4 @@
-"""A datagram network that loses, duplicates, delays and reorders messages. Random values come in
-rolls: tuples of eight uniform integers below `DRAW_RANGE`.
+"""A datagram network that loses, duplicates, delays and reorders messages.
 
 What happens to a message depends only on the seed, the link and the message's sequence number on
 that link. Removing one fault from a plan therefore leaves the effects of the others unchanged.
@@ -107,9 +106,8 @@ class DatagramNetwork(Links[NodeId]):
     ) -> None:
         super().__init__(scheduler)
         self.conditions = conditions
-        self.recorder: MessageRecorder | None = (
-            None  # only in recorded runs; must be set before the first send
-        )
+        # Only in recorded runs; must be set before the first send.
+        self.recorder: MessageRecorder | None = None
         self._seed = seed
         self._deliver = deliver
         self._traffic: dict[Link, _Traffic] = {}

@@ -1,5 +1,4 @@
-"""The simulated administrator (operator) of a cluster of bare Raft nodes, which requests membership
-changes from the leader. Each node runs on a simulated machine (a host).
+"""The operator of a cluster of bare Raft nodes, who requests membership changes from the leader.
 
 Each change is retried until the committed configuration reflects it. See
 `leto_sim.nemesis.operator` for which disks may be lost, and for forced recovery.
@@ -56,9 +55,8 @@ class NodeOperator(Operator[CoreHost]):
         super().__init__(cluster, round_us=self._round_us)
         self._cluster = cluster
         self._queue: deque[Changes] = deque()
-        self._queued_replacement_count = (
-            0  # how many items at the end of the queue replace lost disks
-        )
+        # How many items at the end of the queue replace lost disks.
+        self._queued_replacement_count = 0
         self._pending_changes: Changes = ()  # requested, and without an outcome yet
         self._pending_recoveries = 0  # forced recoveries without an outcome yet
         self._address_change_count = 0

@@ -331,8 +331,9 @@ class CoreProcess:
 
 
 class MachineRunner:
-    """A node's state machine, whose actions complete asynchronously after random delays. Each
-    action is run as a job.
+    """A node's state machine, whose actions complete asynchronously after random delays.
+
+    Each action is run as a job.
     """
 
     def __init__(self, process: "CoreProcess", cluster: Environment, draws: Draws) -> None:
@@ -452,9 +453,7 @@ class MachineRunner:
         self._checkers.determinism.check_result(self._process, index, command, result, content)
 
     def _restore(self, action: act.RestoreSnapshot) -> None:
-        """Restore the state machine from a snapshot, and report that to the checkers and to the
-        node.
-        """
+        """Restore the state machine from a snapshot, and tell the checkers and the node."""
         content = self._process.durable_state.snapshot_content(action.snapshot)
         last_included = action.snapshot.last_included
         self._journal.on_restored(self._process.name)

@@ -20,9 +20,8 @@ from leto_sim.world.scenario import AnyScenario, Choices, draw_config, draw_fiel
 from leto_sim.world.time import MS
 
 LEASE_DRIFT_MAX: Final = 0.1  # fastest against slowest clock; `leto.raft.leases` allows 1/9
-DRIFT_WITH_CLOCK_FAULTS: Final = (
-    0.05  # the maximum if clocks also jump or stop, by up to CLOCK_FAULT_MAX of a lease
-)
+# The maximum if clocks also jump or stop, by up to CLOCK_FAULT_MAX of a lease.
+DRIFT_WITH_CLOCK_FAULTS: Final = 0.05
 CLOCK_FAULT_MAX: Final = 0.04
 _PROFILE_CHOICES: Final[Choices] = {  # few keys, so that clients conflict
     "clients": range(2, 6),

@@ -1,4 +1,4 @@
-"""Commands for a randomized test: a transcript recorded from Redis, or generated ones."""
+"""Commands for `kv-walk`: a transcript recorded from Redis, or generated ones."""
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""A model of the script cache and of the function libraries, for a randomized test.
+"""A model of the script cache and of the function libraries, for `kv-walk`.
 
 Each script and each function returns a constant (its *result*), which shows which code has run.
 """

@@ -1,5 +1,6 @@
-"""Recorded sessions of one client with redis-server, stored in `conversations.txt`. A transcript is
-one such session, and a step is one request with its reply.
+"""Recorded sessions of one client with redis-server, stored in `conversations.txt`.
+
+A transcript is one such session, and a step is one request with its reply.
 
 `python -m tests.support.conversations` recorded them, and kept the most diverse ones.
 """
@@ -42,13 +43,6 @@ class TranscriptStep:
     def name(self) -> bytes:
         """The name of the request's command, in upper case."""
         return self.request[0].upper()
-
-    @property
-    def is_cacheable(self) -> bool:
-        """True for a read whose reply stays the same until a key changes."""
-        return (
-            self.is_read and self.name not in _TTL_COMMANDS and ANY not in flatten_reply(self.reply)
-        )
 
     @property
     def is_read(self) -> bool:

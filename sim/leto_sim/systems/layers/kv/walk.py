@@ -1,4 +1,4 @@
-"""A randomized test (walk) of the key-value machine against a reference model.
+"""A walk that tests the key-value machine against a reference model.
 
 The machine under test has tiny thresholds, and gets the commands in every wrapping, with snapshots,
 failovers and long reads in between. After each log entry it must hold the same as the reference

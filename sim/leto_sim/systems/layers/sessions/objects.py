@@ -1,4 +1,4 @@
-"""A randomized test (walk) that compares a replicated object with a plain Python object.
+"""A walk that compares a replicated object with a plain Python object.
 
 Calls arrive in sessions and by idempotency key. Snapshots are written lazily while calls go on, and
 are restored over the older state of another node, which then replays the log.

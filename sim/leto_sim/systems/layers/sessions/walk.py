@@ -1,4 +1,4 @@
-"""A randomized test (walk) of client sessions (§6.3), which execute each command only once.
+"""A walk that tests client sessions (§6.3), which execute each command only once.
 
 Clients open, use and close sessions, and the network repeats and reorders their commands. A plain
 model of the sessions predicts each verdict. A plain reference machine executes each command

@@ -1,4 +1,4 @@
-"""A randomized test (walk) of the write-ahead log: random calls, with crashes in between.
+"""A walk that tests the write-ahead log: random calls, with crashes in between.
 
 Calls only queue disk steps. After each action the disk performs a few of them, so crashes hit every
 point of a rollover, a compaction or a recovery. Some actions crash or damage a copy of the
