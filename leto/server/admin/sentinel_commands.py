@@ -124,7 +124,7 @@ class SentinelCommands:
             "num-other-sentinels": other_count,
             "quorum": len(nodes) // 2 + 1,
         }
-        return _describe_node(leader, "master", name=name, extra=extra)
+        return _describe_node(leader, "master", name=name, extra_fields=extra)
 
     def _ckquorum_reply(self, nodes: list[TopologyNode]) -> Reply:
         """Build the reply to SENTINEL CKQUORUM: OK if a majority of the nodes is reachable."""
@@ -142,19 +142,19 @@ def _describe_node(
     master: TopologyNode | None = None,
     *,
     name: bytes = b"",
-    extra: dict[str, int] | None = None,
+    extra_fields: dict[str, int] | None = None,
 ) -> MapReply:
     """Describe a node in Sentinel's format, in which all values are strings.
 
     `role` is "master", "slave" or "sentinel". `master` is the node that a replica follows. `name`
-    defaults to the node's address, and `extra` has additional fields.
+    defaults to the node's address.
     """
     fields = {
         "ip": node.address.host,
         "port": str(node.address.port),
         "runid": format_node_id(node.node_id).decode(),
         "flags": role if node.is_up else f"{role},s_down,disconnected",
-        **{key: str(value) for key, value in (extra or {}).items()},
+        **{key: str(value) for key, value in (extra_fields or {}).items()},
     }
     if role == "slave":
         fields["master-host"] = master.address.host if master is not None else "?"

@@ -371,15 +371,19 @@ class AccessControl:
         self.denial_counts = dict.fromkeys(_DENIAL_REASONS, 0)
 
     def log_denial(
-        self, connection: ClientConnection, reason: str, name: bytes, user: bytes | None = None
+        self,
+        connection: ClientConnection,
+        reason: str,
+        denied_object: bytes,
+        user: bytes | None = None,
     ) -> None:
         """Record the denial of a client's request in ACL LOG.
 
-        `name` is the denied command, key or channel. `user` defaults to the connection's user.
+        `denied_object` is a command, key or channel. `user` defaults to the connection's user.
         """
         context = "toplevel" if connection.transaction is None else "multi"
         user = connection.identity.name if user is None else user
-        self._add_log_entry(reason, context, name, user, format_client_info(connection))
+        self._add_log_entry(reason, context, denied_object, user, format_client_info(connection))
 
     def log_script_denial(self, user: bytes, reason: str, name: bytes) -> None:
         """Record in ACL LOG that a script was denied the command, key or channel `name`.

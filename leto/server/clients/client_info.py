@@ -11,12 +11,12 @@ UNKNOWN_COMMAND_NAME: Final = "NULL"  # as in Redis
 _SECOND_US: Final = 1_000_000
 
 
-def format_client_info(connection: ClientConnection, request: Request = ()) -> bytes:
+def format_client_info(connection: ClientConnection, current_request: Request = ()) -> bytes:
     """Format a connection as a line of CLIENT LIST.
 
-    `request` is the request that this connection is executing, if any. Its size is shown as `qbuf`.
+    Its size is shown as `qbuf`.
     """
-    request_bytes = len(encode_request(request)) if request else 0
+    request_bytes = len(encode_request(current_request)) if current_request else 0
     subscriptions = {kind: len(connection.subscriptions.get(kind, ())) for kind in SubscriptionKind}
     transaction, tracking = connection.transaction, connection.tracking
     fields = {

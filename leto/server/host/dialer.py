@@ -144,11 +144,11 @@ class PeerDialer:
         route.suspect_until = None
         self.schedule_redial(route, f"the address now belongs to {name}")
 
-    def schedule_redial(self, route: Route, reason: str) -> None:
+    def schedule_redial(self, route: Route, failure_reason: str) -> None:
         """Schedule the next dial with exponential backoff, and log `reason` if it is new.
 
-        A suspect member is retried after a short fixed delay instead. `reason` says why the last
-        attempt failed, and is empty if there is nothing to log.
+        A suspect member is retried after a short fixed delay instead. An empty `failure_reason` is
+        not logged.
         """
         route.is_dialing = False
         if self._is_suspect(route):
@@ -160,12 +160,12 @@ class PeerDialer:
         is_long_outage = self._turn.now - route.unreachable_since >= _WARNING_DELAY_US
         if (
             is_long_outage
-            and reason not in {"", route.logged_error}
+            and failure_reason not in {"", route.logged_error}
             and not self._is_up(route.node_id)
         ):
-            route.logged_error = reason
+            route.logged_error = failure_reason
             self._turn.log_warning(
-                "peer unreachable", peer=route.name, address=route.address, reason=reason
+                "peer unreachable", peer=route.name, address=route.address, reason=failure_reason
             )
         self._schedule_dial(route, with_jitter(self._rng, route.backoff_us))
         route.backoff_us = min(route.backoff_us * 2, self._limits.dial_backoff_max_us)

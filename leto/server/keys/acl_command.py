@@ -158,19 +158,18 @@ class AclCommands:
         connection: ClientConnection,
         change: Request,
         prefix: Request,
-        level: int = CONTROL_COMMANDS_LEVEL,
+        needed_level: int = CONTROL_COMMANDS_LEVEL,
     ) -> None:
         """Replicate a change of users through the log.
 
-        `level` is the command level that the change needs. The client's later requests wait for the
-        reply, so that the new rules apply to them.
+        The client's later requests wait for the reply, so that the new rules apply to them.
         """
         request = control_command(*prefix, CHANGE_USERS, *change)
         self._submitter.submit_write(
             connection,
             request,
             unchanged,
-            level=level,
+            level=needed_level,
             force_forward=bool(prefix),
             is_exclusive=True,
         )
@@ -229,12 +228,12 @@ class AclCommands:
             return OK
         return denial.describe(name).encode("utf-8", "surrogateescape")
 
-    def _log_reply(self, arg: bytes = b"%d" % _DEFAULT_LOG_COUNT) -> Reply:
-        """Serve ACL LOG: return the newest entries, or clear the log. `arg` is a count or RESET."""
-        if arg.upper() == b"RESET":
+    def _log_reply(self, count_or_reset: bytes = b"%d" % _DEFAULT_LOG_COUNT) -> Reply:
+        """Serve ACL LOG: return the newest entries, or clear the log."""
+        if count_or_reset.upper() == b"RESET":
             self._access_control.acl_log = []
             return OK
-        count = parse_integer(arg)
+        count = parse_integer(count_or_reset)
         if count is None:
             return errors.NOT_AN_INTEGER
         return tuple(

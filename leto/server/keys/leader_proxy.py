@@ -132,23 +132,27 @@ class LeaderProxy:
 
     # --- on the leader ---
 
-    def serve(self, request: Request, stated: Preconditions, on_reply: ReplyCallback) -> None:
+    def serve(
+        self, request: Request, stated_preconditions: Preconditions, on_reply: ReplyCallback
+    ) -> None:
         """Execute a read or write that a follower has proxied, and pass the reply to `on_reply`.
 
         `request` is a marker, READ or WRITE, the fingerprint of the follower's ACL users, and then
         the client's request. The follower has checked the permissions, so its users must equal the
         leader's. For a command such as KEYS, an underscore and the end of the shard's slots follow
-        the fingerprint. `stated` are the preconditions of the message that has carried `request`.
+        the fingerprint. `stated_preconditions` are those of the message that has carried `request`.
         """
         kind, assumptions, *args = request[1:]
         users_fingerprint, _, slots_end = assumptions.partition(b"_")
         admission, client_request = self._admission, tuple(args)
         is_write = kind == _WRITE
         preconditions = attrs.evolve(
-            stated,
+            stated_preconditions,
             users_fingerprint=int(users_fingerprint),
             slots_end=int(slots_end) if slots_end else None,
-            level=required_level_with_envelope(client_request) if is_write else stated.level,
+            level=required_level_with_envelope(client_request)
+            if is_write
+            else stated_preconditions.level,
         )
         rejection = (
             admission.check_write()

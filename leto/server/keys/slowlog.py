@@ -103,13 +103,13 @@ class SlowLog:
         elif not _was_rejected_or_queued(args, last_reply):
             self._record(timed, 0)
 
-    def on_transaction_progress(self, transaction: bytes, command_index: int) -> None:
+    def on_transaction_progress(self, encoded_commands: bytes, command_index: int) -> None:
         """Start timing the command at `command_index`, which a transaction is about to execute.
 
-        The state machine calls this. `transaction` is the transaction's encoded commands, which
-        identify its timer. Transactions of other nodes' clients have no timer.
+        The state machine calls this. The encoded commands identify the transaction's timer.
+        Transactions of other nodes' clients have no timer.
         """
-        timer = self._transactions.get(transaction) if self._transactions else None
+        timer = self._transactions.get(encoded_commands) if self._transactions else None
         if timer is not None:
             timer.start_command(
                 command_index, self._turn.now if self._clock is None else self._clock()

@@ -453,14 +453,16 @@ class Submitter:
         return self._reads_locally or (connection.reads_locally and not connection.is_ahead_of_node)
 
     def _enqueue_write(
-        self, connection: ClientConnection, write: PendingWrite, body: Body, *, may_grow: bool
+        self,
+        connection: ClientConnection,
+        write: PendingWrite,
+        encoded_requests: Body,
+        *,
+        may_grow: bool,
     ) -> None:
-        """Queue a write's pending reply, add its `body` to a batch, and start its deadline.
-
-        `body` is the encoded requests.
-        """
+        """Queue a write's pending reply, add its `body` to a batch, and start its deadline."""
         connection.add_pending(write)
-        self._batches.add(write, body, may_grow=may_grow)
+        self._batches.add(write, encoded_requests, may_grow=may_grow)
         self._deadlines.add_pending(write)
 
     def _enqueue_read(self, connection: ClientConnection, read: PendingRead) -> None:

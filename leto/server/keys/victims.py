@@ -111,12 +111,12 @@ class VictimChooser:
         return self._prng.randrange(_SAMPLED_KEYS)
 
 
-def _evict_commands(db_index: int, tokens: dict[bytes, bytes]) -> list[Request]:
+def _evict_commands(db_index: int, watch_tokens: dict[bytes, bytes]) -> list[Request]:
     """Build the EVICT log commands for keys of one database.
 
-    `tokens` maps each key to its WATCH token, so that a key that changes meanwhile is not evicted.
+    With its WATCH token, a key that changes meanwhile is not evicted.
     """
-    args = [arg for key_and_token in tokens.items() for arg in key_and_token]
+    args = [arg for key_and_token in watch_tokens.items() for arg in key_and_token]
     args_per_command = 2 * _VICTIMS_PER_COMMAND
     return [
         control_command(EVICT, b"%d" % db_index, *args[start : start + args_per_command])

@@ -281,11 +281,11 @@ class WriteBatcher:
             or batch.command_count >= self._limits.batch_commands_max
         )
 
-    def add(self, pending: PendingWrite, body: Body, *, may_grow: bool = True) -> None:
+    def add(self, pending: PendingWrite, encoded_run: Body, *, may_grow: bool = True) -> None:
         """Add a run of writes to the open batch, after the pending reads of the same connection.
 
-        `body` is the encoded run. The connection's earlier reads join the batch so that they
-        execute before these writes; they are not logged, so their body is empty.
+        The connection's earlier reads join the batch so that they execute before these writes; they
+        are not logged, so their body is empty.
         """
         batch = self.open_batch
         unbatched_reads = pending.connection.unbatched_reads
@@ -295,7 +295,7 @@ class WriteBatcher:
             unbatched_reads.clear()
         pending.may_grow = may_grow
         self._expected_clients.on_request(pending.connection, self._turn.now)
-        batch.append(pending, body)
+        batch.append(pending, encoded_run)
 
     def submit(
         self,

@@ -103,13 +103,10 @@ def too_large(size_bytes: int, size_max: int) -> ErrorReply:
     return ErrorReply(f"ERR the command has {size_bytes} bytes, but the limit is {size_max}")
 
 
-def needs_upgrade(command: str, level: int, names: list[str]) -> ErrorReply:
-    """Return the error for a command that the named members are too old to apply.
-
-    `level` is the command level that the command needs.
-    """
+def needs_upgrade(command: str, needed_level: int, names: list[str]) -> ErrorReply:
+    """Return the error for a command that the named members are too old to apply."""
     return ErrorReply(
-        f"ERR '{command}' needs every node to support command level {level}: upgrade"
+        f"ERR '{command}' needs every node to support command level {needed_level}: upgrade"
         f" {', '.join(names)}"
     )
 

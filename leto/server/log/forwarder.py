@@ -235,8 +235,8 @@ class Forwarder:
         """Build the message that forwards a batch to the leader, or withdraws it.
 
         The wire field `has_scripts` covers every batch that the leader must execute before logging
-        it, to run scripts or to check memory use. `until_ms` is the deadline for proposing it.
-        `data` holds the encoded batch, and carries a checksum if that has already been computed.
+        it, to run scripts or to check memory use. `data` holds the encoded batch, and carries a
+        checksum if that has already been computed.
         """
         return ForwardedBatch(
             term=batch.term,

@@ -575,12 +575,12 @@ class LocalMember(LinkListener):
         """Have this node replaced, because a leader has found that it has lost entries."""
         self.repairer.replace_self(f"{sender.name} says: {text}")
 
-    def on_cluster_mismatch(self, hello: Hello, address: str, reason: str) -> None:
+    def on_cluster_mismatch(self, hello: Hello, client_address: str, reason: str) -> None:
         """Report a node of another cluster at a member's address, as explained by `reason`.
 
-        `address` is that node's client address, or empty if unknown.
+        `client_address` is empty if it is unknown.
         """
-        self.cluster_mismatch.on_detected(hello.cluster_id, address, reason)
+        self.cluster_mismatch.on_detected(hello.cluster_id, client_address, reason)
 
     def on_link_up(self) -> None:
         """Check for changed member addresses, which a new link's handshake may have reported."""

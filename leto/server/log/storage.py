@@ -121,13 +121,10 @@ class Storage:
         self.writes_in_flight += 1
         self._disk_queue.submit(disk_operations, partial(self._on_written, write.seq, self.log.end))
 
-    def _on_written(self, seq: int, end: Position, _data: tuple[bytes, ...]) -> None:
-        """Report a durable write to the core, and preallocate log space if the disk allows it.
-
-        `seq` is the write's sequence number, and `end` is the log offset that is now synced.
-        """
+    def _on_written(self, seq: int, synced_offset: Position, _data: tuple[bytes, ...]) -> None:
+        """Report a durable write to the core, and preallocate log space if the disk allows it."""
         self.writes_in_flight -= 1
-        self.log.synced(end)
+        self.log.synced(synced_offset)
         self._emit_event(Written(seq))
         if self._disk_space.has_space:
             is_idle = self.writes_in_flight == 0

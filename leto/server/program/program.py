@@ -241,24 +241,28 @@ class Program:
         self._submit_write((command,), body, on_reply, self._status.turn.now)
 
     def _submit_write(
-        self, request: Request, body: bytes, on_reply: Callable[[Reply], None], received_at: Micros
+        self,
+        request: Request,
+        encoded_request: bytes,
+        on_reply: Callable[[Reply], None],
+        received_at: Micros,
     ) -> None:
         """Add a request to the open batch, or reject it if it is too large or cannot be admitted.
 
-        `body` is the encoded request. Timeouts count from `received_at`. The pending write calls
-        its `reply_hook` with the reply, which is how `on_reply` gets it. The checksum exchange,
-        which compares results between nodes, may add its own command to the same batch.
+        Timeouts count from `received_at`. The pending write calls its `reply_hook` with the reply,
+        which is how `on_reply` gets it. The checksum exchange, which compares results between
+        nodes, may add its own command to the same batch.
         """
         pending = PendingWrite(InternalRequester(), [request], received_at)
         pending.reply_hook = on_reply
         bytes_max = self._status.settings.limits.write_bytes_max
         rejection = self._admission.check_write()
-        if rejection is None and len(body) > bytes_max:
-            rejection = errors.too_large(len(body), bytes_max)
+        if rejection is None and len(encoded_request) > bytes_max:
+            rejection = errors.too_large(len(encoded_request), bytes_max)
         if rejection is not None:
             pending.reject(rejection)
         else:
-            self._batches.add(pending, body)
+            self._batches.add(pending, encoded_request)
             if self._checksum_exchange is not None:
                 self._checksum_exchange.on_command_proposed()
 

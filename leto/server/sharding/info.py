@@ -178,16 +178,16 @@ class ShardInfo:
             if shard.shard_id != shard_map.own_shard_id:
                 yield from self._check_shard(shard, format_slot_range(shard_map.slots_of(shard)))
 
-    def _held_condition(self, held: HeldSlots) -> Condition:
+    def _held_condition(self, held_slots: HeldSlots) -> Condition:
         """Return the health condition of a held shard.
 
         Such a shard was restored from a backup, and serves no keys until the operator sends RAFT
-        MEET or RAFT SERVE. `held` says which slots it will take.
+        MEET or RAFT SERVE.
         """
         slots_text = (
-            f"the slots {format_slot_range(held.slots)}"
-            if held.chosen_slot is None
-            else f"the slots of the shard that owns slot {held.chosen_slot}"
+            f"the slots {format_slot_range(held_slots.slots)}"
+            if held_slots.chosen_slot is None
+            else f"the slots of the shard that owns slot {held_slots.chosen_slot}"
         )
         return Condition(
             "shard_held",

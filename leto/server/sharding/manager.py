@@ -120,16 +120,16 @@ class ShardManager:
         """Create the object that describes the shards for INFO, warnings and CLUSTER."""
         return ShardInfo(status, self._machine, self.gossip, self.redirector, self.fence)
 
-    def on_boot(self, member: LocalMember, entries: Sequence[Entry]) -> None:
-        """Finish the setup once the node has booted; `entries` is the log that it has restored.
+    def on_boot(self, member: LocalMember, restored_entries: Sequence[Entry]) -> None:
+        """Finish the setup once the node has booted.
 
         The ids of the other shards are known only after the snapshot is loaded or, if the log
         changes the shards, after the log is replayed. In the latter case, keys are not served until
         the other shards have confirmed this shard's slots.
         """
         snapshot = member.raft_driver.status.snapshot
-        if _log_changes_shards(entries):
-            member.identity.shard_ids_known_at_index = entries[-1].id.index
+        if _log_changes_shards(restored_entries):
+            member.identity.shard_ids_known_at_index = restored_entries[-1].id.index
             self.fence.await_confirmation(member.cluster_view)
         elif snapshot is not None:
             member.identity.shard_ids_known_at_index = snapshot.last_included.index

@@ -272,15 +272,20 @@ class ShardProxy:
             self._pools.pop(client).close()
 
     def submit(
-        self, client: ClientConnection, request: Request, followers: Iterator[Request] | None = None
+        self,
+        client: ClientConnection,
+        log_request: Request,
+        followers: Iterator[Request] | None = None,
     ) -> int:
         """Proxy a request to its shard, and suspend the client until the reply arrives.
 
-        `request` is in the form in which the log would store it. `followers` yields the client's
-        next pipelined requests that must be proxied, which join the same batch (a `ProxyBatch`) as
-        long as they fit. Return how many of them joined.
+        `followers` yields the client's next pipelined requests that must be proxied, which join the
+        same batch (a `ProxyBatch`) as long as they fit. Return how many of them joined.
         """
-        first_request, db_index = self._to_proxy_request(client, request), database_of(request)
+        first_request, db_index = (
+            self._to_proxy_request(client, log_request),
+            database_of(log_request),
+        )
         if _is_blocking(first_request.commands[0]):
             self._submit_blocking(client, first_request, db_index)
             return 0

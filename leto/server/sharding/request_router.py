@@ -201,29 +201,36 @@ class ShardRouter:
         return outcome
 
     def _route_keys(
-        self, client: ClientConnection, rejection: ErrorReply | None, requests: Sequence[Request]
+        self,
+        client: ClientConnection,
+        slot_rejection: ErrorReply | None,
+        requests: Sequence[Request],
     ) -> Destination | ErrorReply | None:
         """Route requests with keys: return None to serve them, `ONE_SHARD` to proxy, or an error.
 
-        `rejection` is the result of the slot check, such as MOVED, or None if this shard owns the
-        keys. Even then they are proxied while earlier requests of the client are being rerouted
-        after a split, to keep their order. For the same reason, another node's proxy connection is
-        *halted* after its first MOVED: all its later requests are rejected.
+        `slot_rejection` is an error such as MOVED, or None if this shard owns the keys. Even then
+        they are proxied while earlier requests of the client are being rerouted after a split, to
+        keep their order. For the same reason, another node's proxy connection is *halted* after its
+        first MOVED: all its later requests are rejected.
         """
-        if rejection is None:
+        if slot_rejection is None:
             if self._inbound.is_halted(client):
                 return errors.SLOTS_CHANGED
             must_wait = self._proxy.is_rerouting(client) and any(
                 slot_of_request(request) >= 0 for request in requests
             )
             return Destination.ONE_SHARD if must_wait else None
-        if not is_moved(rejection):
-            return rejection
+        if not is_moved(slot_rejection):
+            return slot_rejection
         if not self._proxy.serves(client):
             self._inbound.halt(client)
-            return rejection
+            return slot_rejection
         obstacle = self._proxy.reason_not_to_proxy(client, requests)
-        return self._cannot_proxy_error(rejection, obstacle) if obstacle else Destination.ONE_SHARD
+        return (
+            self._cannot_proxy_error(slot_rejection, obstacle)
+            if obstacle
+            else Destination.ONE_SHARD
+        )
 
     def _cannot_proxy_error(self, redirect: ErrorReply, obstacle: str) -> ErrorReply:
         """Return the error for a request that cannot be proxied because of `obstacle`.

@@ -103,13 +103,13 @@ class ClusterMismatch:
         else:
             self._log_and_reschedule()
 
-    def _on_response(self, reply: Reply) -> None:
+    def _on_response(self, info_reply: Reply) -> None:
         """Update the other cluster's key count, or clear the mismatch if it is gone.
 
-        `reply` is the probed node's reply to `INFO raft`. A blank node belongs to no cluster. A
-        node without an id is still booting, so its reply proves nothing.
+        A blank node belongs to no cluster. A node without an id is still booting, so its reply
+        proves nothing.
         """
-        result = parse_probe_result(reply)
+        result = parse_probe_result(info_reply)
         assert self._probe is not None, "got a reply although no probe is running"
         self._probe.close()
         still_exists = (

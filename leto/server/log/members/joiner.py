@@ -355,14 +355,13 @@ class Joiner:
     def _persist_cluster_id(self, cluster_id: ClusterId, on_durable: Callable[[], None]) -> None:
         """Make the cluster id durable, then call `on_durable` unless joining has ended by then.
 
-        `steps` are the file operations that store the id, and `end` is the log offset up to which
-        they make the log durable.
+        `steps` store the id, and make the log durable up to `end_offset`.
         """
         steps = self._log.operations_for_cluster(cluster_id)
-        end = self._log.end
+        end_offset = self._log.end
 
         def on_written(_data: tuple[bytes, ...]) -> None:
-            self._log.synced(end)
+            self._log.synced(end_offset)
             self._identity.cluster_id = cluster_id
             if not self._is_stopped:
                 on_durable()

@@ -361,12 +361,15 @@ class Membership:
             request.finish(request.make_timeout_reply() if request.is_proposed else _TIMED_OUT)
 
     def _advance(
-        self, request: _ChangeRequest, changes: ChangeSteps, *, is_committed: bool | None = None
+        self,
+        request: _ChangeRequest,
+        changes: ChangeSteps,
+        *,
+        is_previous_committed: bool | None = None,
     ) -> None:
         """Resume a request's generator: propose its next change, wait, or send its final reply.
 
-        `is_committed` says whether the previous change was committed, and is None on the first
-        call.
+        `is_previous_committed` is None on the first call.
 
         The generator yields None to wait briefly. A change that the Raft core refuses for a
         transient reason, such as another change in progress, is retried after a delay.
@@ -374,18 +377,18 @@ class Membership:
         if request.is_done:
             return
         try:
-            change = changes.send(is_committed)
+            change = changes.send(is_previous_committed)
         except StopIteration as stop:
             request.finish(stop.value)
             return
 
         def retry() -> None:
-            self._advance(request, changes, is_committed=False)
+            self._advance(request, changes, is_previous_committed=False)
 
         def on_outcome(outcome: Outcome) -> None:
             """Continue after a commit, retry after a transient refusal, or fail the request."""
             if isinstance(outcome, Committed):
-                self._advance(request, changes, is_committed=True)
+                self._advance(request, changes, is_previous_committed=True)
             elif request.is_done:
                 pass
             elif not isinstance(outcome, Refused):
@@ -458,15 +461,15 @@ def _no_such_member(name: str) -> ErrorReply:
     return ErrorReply(f"ERR no such member '{name}'")
 
 
-def check_peer_address(text: str, others: Iterable[str]) -> str | None:
+def check_peer_address(text: str, other_addresses: Iterable[str]) -> str | None:
     """Return the reason why `text` is not a valid address for a member, or None if it is.
 
-    `others` are the addresses of the other members. Loopback and other addresses must not be mixed.
+    Loopback and other addresses must not be mixed.
     """
     address = parse_address(text)
     if address is None or address.port == 0 or not address.has_specific_host:
         return f"'{text}' is not the host:port of a peer port (the joiner's -raftbind)"
-    for other_address in map(parse_address, others):
+    for other_address in map(parse_address, other_addresses):
         if (
             other_address is not None
             and other_address.has_specific_host
