@@ -17,7 +17,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 .PHONY: help demo docs playground servers test thorough bench dissertation soak torture check lint layout mypy imports compiled wheel native format constraints clean
 
 help: ## Show this list
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z%-]+:.*## / { printf "make %-22s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 demo: $(VENV)/run.stamp ## Start a cluster of three nodes here; Ctrl-C stops it
 	@exec $(BIN)/python -m leto_adapters.demo
@@ -44,21 +44,51 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 		micromamba create --quiet --yes --prefix build/servers/$$server --channel conda-forge $$server || exit 1; \
 	done
 
-# The campaigns start at a random seed. A failure prints the command that replays it.
-thorough: FRESH_SEEDS = $(shell $(PYTHON) -c 'import random; print(random.randrange(10**9))')..2000000000
-thorough: export HYPOTHESIS_PROFILE := thorough
-thorough: $(VENV)/bench.stamp ## Run the long tests, every planted bug, and ten minutes of each walk (takes hours)
+# Each part of `thorough` is a target of its own, and takes less than 45 minutes on two processors.
+EXAMPLES := $(addprefix thorough-examples-,core kv redis other)
+THOROUGH := $(addprefix thorough-,tests processes applications dask compiled mutants)
+LONG_TESTS := $(PYTEST) --timeout 2400 -m "thorough and not hypothesis"
+.PHONY: $(THOROUGH)
+
+thorough: $(VENV)/bench.stamp ## Run `test`, then each of the following parts (takes hours)
+	$(MAKE) -j1 test $(THOROUGH) $(EXAMPLES) \
+		$$($(BIN)/python -c 'from leto_sim.levels import ALL_LEVELS as L; print(*("thorough-seeds-" + n for n in L))')
+
+thorough-tests: $(VENV)/bench.stamp ## The long tests, except for those of the next three parts
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
+	$(LONG_TESTS) tests $(addprefix --ignore tests/,processes benchmarks applications)
+
+thorough-processes: $(VENV)/bench.stamp ## The long tests of real processes
+	$(LONG_TESTS) tests/processes tests/benchmarks
+
+thorough-applications: $(VENV)/bench.stamp ## The long tests of third-party programs
 	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
-	$(PYTEST) -m "thorough or not thorough" --timeout 3600
-	$(MAKE) compiled ON_COMPILED="tests/examples/test_counters.py \
+	$(LONG_TESTS) tests/applications
+
+thorough-dask: $(VENV)/test.stamp ## A campaign on a Dask scheduler with two workers, one of which is killed
+	$(BIN)/python -m pip install --quiet --upgrade --target build/dask distributed==2026.11.0
+	PYTHONPATH=$(CURDIR)/build/dask $(BIN)/python -m pytest -m thorough tests/leto_sim/commands/test_dask.py
+
+thorough-compiled: ## More tests on the compiled build, with gcc as users have it
+	$(MAKE) compiled TCC= ON_COMPILED="tests/examples/test_counters.py \
 		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire tests/leto/kv/lua \
 		tests/leto/kv/requests/test_sessions.py tests/leto/kv/test_every_command_is_bounded.py \
 		$(addprefix tests/leto/server/,clients sharding host keys log)"
+
+thorough-mutants: $(VENV)/test.stamp ## Search for every planted bug
 	$(BIN)/leto-sim mutants --time-each 5m --jobs 2
-	for level in $$($(BIN)/python -c 'from leto_sim.levels import LEVELS, WALKS; print(*WALKS, *LEVELS)'); do \
-		$(BIN)/leto-sim campaign --for 10m --level $$level --seeds $(FRESH_SEEDS) || exit 1; \
-	done
+
+thorough-examples-core: TESTS = tests/leto --ignore tests/leto/kv
+thorough-examples-kv: TESTS = tests/leto/kv
+thorough-examples-redis: TESTS = $(wildcard tests/properties/test_redis*)
+thorough-examples-other: TESTS = tests --ignore tests/leto --ignore-glob 'tests/properties/test_redis*'
+thorough-examples-%: $(VENV)/bench.stamp ## 2,000 examples for each Hypothesis test; % is core, kv, redis or other
+	HYPOTHESIS_PROFILE=thorough $(PYTEST) --timeout 2400 -m hypothesis $(or $(TESTS),$(error there is no part $@))
+
+# A failure prints the command that replays it.
+thorough-seeds-%: FRESH_SEEDS = $(shell $(PYTHON) -c 'import random; print(random.randrange(10**9))')..2000000000
+thorough-seeds-%: $(VENV)/test.stamp ## Ten minutes of fresh seeds; % is a level, such as raft-walk
+	$(BIN)/leto-sim campaign --for 10m --level $* --seeds $(FRESH_SEEDS)
 
 bench: $(VENV)/bench.stamp ## Measure three nodes: throughput, failover, expiry, a snapshot under load; and the simulator
 	$(BIN)/python -m benchmarks.speed.throughput

@@ -10,7 +10,7 @@ import pytest
 from leto_sim.levels import ALL_LEVELS
 from leto_sim.search.campaign import Campaign, CampaignTotals, run_campaign
 
-distributed = pytest.importorskip("distributed")
+distributed = pytest.importorskip("distributed", reason="`make thorough-dask` installs Dask")
 pytestmark = [pytest.mark.thorough, pytest.mark.plain, pytest.mark.timeout(900)]
 
 FARM = """

@@ -19,15 +19,13 @@ SEEDS_IN_CI = {
     "shard-walk": 3,
     "disaster-walk": 2,
     "program-walk": 6,
-    "archive-walk": 1,
-    "sqlite-walk": 1,
 }
-"""How many seeds each walk runs: up to three seconds of processor time."""
+"""How many seeds each walk runs: up to three seconds of processor time. The others run one."""
 
 
 @pytest.mark.parametrize("name", WALKS)
 def test_the_first_seeds_pass(name):
-    for seed in range(SEEDS_IN_CI[name]):
+    for seed in range(SEEDS_IN_CI.get(name, 1)):
         result = run_seed(level_named(name), seed, nodes=None, events_max=10_000)
         assert result.violation is None, render(result, f"leto-sim replay {seed} --level {name}")
 
@@ -38,7 +36,7 @@ def test_the_first_seeds_pass(name):
 @pytest.mark.parametrize("name", WALKS)
 def test_tracing_does_not_change_a_walk(name, seed):
     level = level_named(name)
-    is_shortened = seed == 1 and SEEDS_IN_CI[name] == 1  # a whole run takes seconds
+    is_shortened = seed == 1 and name not in SEEDS_IN_CI  # a whole run takes seconds
     scenario = level.scenario_for_seed(seed, nodes=None, events_max=40 if is_shortened else 10_000)
 
     plain, traced = (level.create_run(scenario, traced=flag).run() for flag in (False, True))
