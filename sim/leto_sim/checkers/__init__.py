@@ -233,6 +233,11 @@ class Checkers:
         """Stop counting a node's disk among those that can still vote or be read."""
         del self._durable_states[node_id]
 
+    def on_chunk_written(self, node: ObservedNode, size_bytes: int) -> None:
+        """Count a received snapshot chunk that a server stores outside of its log."""
+        if self._traffic is not None:
+            self._traffic.on_stored(node, size_bytes)
+
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
         """Check a storage write that the node has issued, before it changes `node.memory_log`.
 

@@ -45,8 +45,10 @@ class TrafficChecker:
 
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
         chunk_bytes = 0 if write.chunk is None else len(write.chunk.data)
-        entry_bytes = sum(entry.size_bytes for entry in write.entries)
-        self._stored_bytes[node.node_id] += chunk_bytes + entry_bytes
+        self.on_stored(node, chunk_bytes + sum(entry.size_bytes for entry in write.entries))
+
+    def on_stored(self, node: ObservedNode, size_bytes: int) -> None:
+        self._stored_bytes[node.node_id] += size_bytes
 
     def on_send(self, node: ObservedNode, send: Send) -> None:
         """Count a leader's message, and check the total for its receiver."""

@@ -19,7 +19,7 @@ from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
 from leto.resp import Reply, Request
 from leto.server import Server, WriteMode, world
-from leto.wal import Record, SegmentReader, disk_ops, has_file, segment_number
+from leto.wal import Record, SegmentReader, disk_ops, has_file, parse_received_name, segment_number
 from leto.wire import FrameReader, decode
 from leto_sim.checkers import Checkers
 from leto_sim.checkers.coverage import CoveragePoint
@@ -230,9 +230,7 @@ class ServerIncarnation:
                 if segment_number(file) is not None:
                     self._checkers.coverage.record(CoveragePoint.OLD_ENTRIES_READ)
             case world.DiskJob():
-                for record in self._records_in(action):
-                    if isinstance(record, Write) and self.has_started:
-                        self._on_write_issued(record)
+                self._on_disk_job(action)
             case world.Close(connection=connection) if not self._is_stopping:
                 self.connection_checker.on_close(connection)
             case world.LogLine(event="peer refused", fields=fields) if "upgrade it" in str(fields):
@@ -341,6 +339,15 @@ class ServerIncarnation:
                 message = decode(frame)
                 if isinstance(message, Message):
                     yield Send(self._peer_ids[action.connection], message)
+
+    def _on_disk_job(self, job: world.DiskJob) -> None:
+        """Report the log writes and the received snapshot chunks in a disk job."""
+        for record in self._records_in(job):
+            if isinstance(record, Write) and self.has_started:
+                self._on_write_issued(record)
+        for step in job.steps:
+            if isinstance(step, disk_ops.WriteAt) and parse_received_name(step.file) is not None:
+                self._checkers.on_chunk_written(self, len(step.data))
 
     def _records_in(self, job: world.DiskJob) -> Iterator[Record]:
         """Yield the log records that a disk job writes to segment files."""

@@ -6,10 +6,11 @@ import attrs
 
 from leto_sim.systems.servers.key_value_system import KeyValueSystem
 from leto_sim.systems.servers.process import MachineClock
-from leto_sim.world.time import MS
+from leto_sim.world.time import MS, SECOND
 
 EXPIRES_IN_TIME: Final = "keys expire neither early nor late"
-TIME_SLACK_MS: Final = 10  # for rounding, and for the slew of the log's time
+TIME_SLACK_MS: Final = 10  # for rounding, and for the slew of the log's time in a short run
+_SLEW_MS_PER_SECOND: Final = 1
 _HANDLING_MS: Final = 20  # how long a message may wait at its sender and its receiver
 
 
@@ -35,10 +36,12 @@ class TrueClock:
         """How far the log's time may be behind, unless faults have held up messages.
 
         Each new leader loses the delay of the message that told it its predecessor's time. So does
-        the first leader of a new shard.
+        the first leader of a new shard. The other nodes' clocks also seem late by such a delay,
+        and the leader slews its time towards them.
         """
         delay_ms = self._system.cluster.network.longest_delay_us // MS + _HANDLING_MS
-        return TIME_SLACK_MS + self._leader_change_count * delay_ms
+        slew_ms = self._system.scheduler.now // SECOND * _SLEW_MS_PER_SECOND
+        return TIME_SLACK_MS + slew_ms + self._leader_change_count * delay_ms
 
     @property
     def _leader_change_count(self) -> int:
