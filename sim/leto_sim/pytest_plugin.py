@@ -237,20 +237,19 @@ def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseE
 @contextmanager
 def _hide_library_frames(excinfo: pytest.ExceptionInfo[BaseException] | None) -> Generator[None]:
     """Hide Leto's frames from pytest's traceback, unless the failure is a bug in Leto."""
-    module_names = [
-        module_name
-        for module_name in sys.modules
-        if module_name.partition(".")[0] in _LETO_PACKAGES
+    is_user_error = excinfo is not None and _is_user_error(excinfo)
+    namespaces = [
+        vars(module)
+        for name, module in sys.modules.items()
+        if is_user_error and name.partition(".")[0] in _LETO_PACKAGES
     ]
-    if excinfo is None or not _is_user_error(excinfo):
-        module_names = []
-    for module_name in module_names:
-        vars(sys.modules[module_name])["__tracebackhide__"] = True  # pytest reads frame globals
+    for namespace in namespaces:
+        namespace["__tracebackhide__"] = True  # pytest reads frame globals
     try:
         yield
     finally:
-        for module_name in module_names:
-            del vars(sys.modules[module_name])["__tracebackhide__"]
+        for namespace in namespaces:
+            namespace.pop("__tracebackhide__", None)  # a module can have several names
 
 
 def _is_user_error(excinfo: pytest.ExceptionInfo[BaseException]) -> bool:

@@ -299,3 +299,14 @@ def test_the_plugin_loads_nothing_of_the_simulator_before_a_test_asks():
 
     assert "leto_sim.pytest_plugin" in done.stdout.split()
     assert [] == [name for name in done.stdout.split() if name.startswith("leto.")]
+
+
+def test_a_failure_is_reported_when_a_module_is_loaded_under_an_old_name_too(project):
+    result = project("""
+    import leto_sim.node_level
+
+    def test_it():
+        assert 1 == 2
+    """)
+
+    result.assert_outcomes(failed=1)
