@@ -1,5 +1,6 @@
 """The record of faults, starts and exits in a simulated run, and a digest of all its traffic."""
 
+import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
@@ -16,6 +17,12 @@ from leto_sim.world.time import Scheduler
 
 TLS_HANDSHAKE: Final = b"\x16"
 """The first byte on a TLS connection."""
+
+ROOT_PREFIX: Final = "leto-hosts-"
+"""The name of the directory that contains those of the hosts, without its random suffix."""
+
+_SUFFIX_BYTES: Final = 8  # as `tempfile` chooses it
+_ROOT_SUFFIX: Final = re.compile(rb"(%s)(\w{1,%d})" % (ROOT_PREFIX.encode(), _SUFFIX_BYTES))
 
 
 @attrs.frozen
@@ -46,6 +53,7 @@ class Journal(TrafficObserver):
         self._scheduler = scheduler
         self._hash = blake2b(digest_size=8)
         self._is_encrypted: dict[tuple[int, int], bool] = {}  # by process and connection
+        self._last_bytes: dict[tuple[int, int], bytes] = {}  # likewise
 
     @property
     def digest(self) -> str:
@@ -78,11 +86,24 @@ class Journal(TrafficObserver):
                 event.data.startswith(TLS_HANDSHAKE),
             )
             is_encrypted = self._is_encrypted.setdefault(connection_key, is_handshake)
-            self._add_to_digest(table.process.name, b"" if is_encrypted else event.data)
+            data = b"" if is_encrypted else self._mask_stream(connection_key, event.data)
+            self._add_to_digest(table.process.name, data)
         return True
 
     def on_datagram_arrived(self, number: int, table: SocketTable, data: bytes) -> None:  # noqa: ARG002
-        self._add_to_digest(table.process.name, data)
+        self._add_to_digest(table.process.name, _mask_root(data))
+
+    def _mask_stream(self, connection_key: tuple[int, int], data: bytes) -> bytes:
+        """Apply `_mask_root` to a part of a stream, which may begin in the middle of a path."""
+        before = self._last_bytes.get(connection_key, b"")
+        joined = before + data
+        self._last_bytes[connection_key] = joined[-len(ROOT_PREFIX) - _SUFFIX_BYTES :]
+        return _mask_root(joined)[len(before) :]
 
     def _add_to_digest(self, source: str, data: bytes) -> None:
         self._hash.update(b"%d %s %s" % (self._scheduler.now, source.encode(), data))
+
+
+def _mask_root(data: bytes) -> bytes:
+    """Overwrite the random part of the hosts' paths, which programs may send to each other."""
+    return _ROOT_SUFFIX.sub(lambda match: match[1] + bytes(len(match[2])), data)

@@ -27,7 +27,7 @@ from leto_sim.hosts.host import Host
 from leto_sim.hosts.injection import NETWORK, Injector
 from leto_sim.hosts.isolation.modules import make_private
 from leto_sim.hosts.isolation.packages import PackageWatch
-from leto_sim.hosts.journal import Journal
+from leto_sim.hosts.journal import ROOT_PREFIX, Journal
 from leto_sim.hosts.network.base import Address, Network
 from leto_sim.hosts.page import RecordingJournal
 from leto_sim.hosts.process import Kernel
@@ -291,7 +291,7 @@ class HostWorld:
 
     def _create_hosts(self, stack: ExitStack) -> None:
         """Create the hosts and all that simulated disks need; `stack` removes them."""
-        root = Path(tempfile.mkdtemp(prefix="leto-hosts-")).resolve()
+        root = Path(tempfile.mkdtemp(prefix=ROOT_PREFIX)).resolve()
         stack.callback(shutil.rmtree, root, ignore_errors=True)
         stack.callback(self._close_disks)
         self.kernel.scratch = root / ".tmp"

@@ -175,6 +175,22 @@ def test_tls_runs_and_its_random_bytes_stay_out_of_the_digest():
     assert first == again
 
 
+def test_the_digest_depends_on_the_data_but_not_on_the_path_of_a_hosts_directory():
+    def digest_after_sending(name):
+        def test(w):
+            w.hosts[1].start(lambda: socket.create_server(("", PORT)).accept()[0].makefile().read())
+            time.sleep(1)
+            with socket.create_connection(("n2", PORT)) as connection:
+                for byte in bytes(w.hosts[0].directory / name):
+                    connection.send(bytes([byte]))
+                    time.sleep(0.01)
+            return w.digest
+
+        return HostWorld(2).run(test)
+
+    assert digest_after_sending("a") == digest_after_sending("a") != digest_after_sending("b")
+
+
 def test_blocking_tls_carries_more_than_the_buffers_hold():
     def main():
         tls = context(ssl.PROTOCOL_TLS_SERVER)
