@@ -152,7 +152,7 @@ def _slots_of_patterns(request: Request) -> list[int]:
 def slot_of_transaction(watched: bytes, requests: bytes) -> Steps[int]:
     """Compute the common slot of a transaction's encoded watched keys and commands.
 
-    This generator yields between chunks of the input, so that other clients can be served.
+    Each chunk of the input takes one step.
     """
     slot = NO_SLOT
     for chunk_index, tokens in enumerate(decode_request_chunks(watched)):

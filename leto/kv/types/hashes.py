@@ -267,7 +267,7 @@ def hrandfield(keyspace: Keyspace, arguments: Request, prng: Prng) -> Reply | In
     """Return one random field, or `count` of them; a negative count allows repeats.
 
     `reserve_sample` reserves memory for the reply, and returns its number of elements. A large
-    reply is built chunk by chunk, so that other clients are served in between.
+    reply is built in steps.
     """
     _, key, *options = arguments
     count = read_sample_size(options[0]) if options else 1

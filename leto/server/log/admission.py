@@ -172,8 +172,8 @@ class AdmissionControl:
         The rejection code tells the follower what to do with the writes:
 
         - FINAL, fail them: the sender is not a member, some member's release is too old for
-          forwarding (it lacks *tickets*, the headers that identify batches in the log), or this
-          node seems to belong to another cluster (`other_cluster_id` is set).
+          forwarding (it lacks tickets), or this node seems to belong to another cluster
+          (`other_cluster_id` is set).
         - LATER, resend them: this node cannot accept writes just now.
 
         The batch's `preconditions` are checked later, when it is proposed.

@@ -150,9 +150,8 @@ class Batch:
     def append(self, pending: PendingReply, body: Body) -> None:
         """Append a run of requests with its encoded bytes, and update the batch's totals.
 
-        A closed-loop client writes again as soon as it has its reply. `needs_preparation` is set if
-        the leader must execute the batch before logging it: to run its scripts, or to check that it
-        fits in memory (`needs_trial`).
+        `needs_preparation` is set if the leader must execute the batch before logging it: to run
+        its scripts, or to check that it fits in memory (`needs_trial`).
         """
         self.pending_replies.append(pending)
         self.bodies.append(body)
@@ -373,8 +372,8 @@ class WriteBatcher:
 
         Return None if it should be sent now. The first call that returns a time starts the wait.
 
-        Waiting (lingering) pays if enough closed-loop clients, which write again as soon as they
-        have a reply, are about to send. It lasts at most `LINGER_MAX_US`.
+        Lingering pays if enough closed-loop clients are about to send. It lasts at most
+        `LINGER_MAX_US`.
         """
         in_flight_clients = (
             sum([batch.closed_loop_count for batch in self._in_flight.values()])
@@ -443,7 +442,7 @@ class WriteBatcher:
         return self._turn.now - self._limits.reply_within_us
 
     def encode(self, batch: Batch) -> Rope:
-        """Encode a batch for the log, preceded by a header (ticket) that identifies it.
+        """Encode a batch for the log, preceded by its ticket.
 
         By the ticket, this process recognises its own batch when the entry is applied.
         """

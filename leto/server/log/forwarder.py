@@ -81,8 +81,8 @@ class Forwarder:
 
         Only one batch is in flight at a time. Nothing is sent in a new term until an entry of that
         term has been applied here, because only then is the fate of earlier batches known. A new
-        batch may first wait briefly (linger) for more writes. If the connection that carried a
-        batch has been replaced, the batch is resent or withdrawn.
+        batch may first linger for more writes. If the connection that carried a batch has been
+        replaced, the batch is resent or withdrawn.
         """
         batches, status = self._batches, self._status
         if not (batches.open_batch.command_count or batches.has_in_flight):

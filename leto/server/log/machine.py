@@ -53,7 +53,7 @@ class Preparation(Protocol):
     ) -> Steps[list[Request]]:
         """Return the requests to store in the entry instead of `requests`.
 
-        This generator runs the scripts in them, and yields regularly to let the node do other work.
+        This runs the scripts in them.
 
         Args:
             requests: The requests of one batch.
@@ -107,7 +107,7 @@ class LoggedMachine(Protocol):
 
     @property
     def tickets_level(self) -> int:
-        """The first command level at which all members support batch headers (tickets).
+        """The first command level at which all members support tickets.
 
         A ticket lets a node recognise its own batch in the log; see `leto.server.log.entries`.
         """

@@ -180,8 +180,7 @@ class Proposer:
         """Continue building the current entry, or propose a new one if it is time to do so.
 
         A large entry is built by the generator `_build_steps`, one slice per turn. A time entry may
-        have no writes, and only advances the log's clock so that keys expire. To linger is to wait
-        briefly for more clients' writes.
+        have no writes, and only advances the log's clock so that keys expire.
         """
         if self._build_steps is not None:
             self._note_waiting_batches()
@@ -354,8 +353,8 @@ class Proposer:
         """Build the next entry from the batches of `draft`, and propose it.
 
         An entry that is large, or that needs preparation, is built by the generator `_build_steps`
-        over several turns. This node's own batch gets an identifying header (ticket), unless a
-        member's release is too old for that.
+        over several turns. This node's own batch gets a ticket, unless a member's release is too
+        old for that.
 
         Args:
             draft: The batches.
@@ -405,12 +404,13 @@ class Proposer:
     ) -> Steps[None]:
         """Run the scripts in the entry's batches, then propose the rewritten batches.
 
-        This generator yields to let the node do other work. It gives up, and requeues the batches,
-        as soon as the deadline of one of them for entering the log has passed.
+        It gives up, and requeues the batches, as soon as the deadline of one of them for entering
+        the log has passed.
         """
         rewritten: list[Rope] = []
         preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
         for _ in self._rewrite_batches(preparation, draft, batches, rewritten):
+            # The preparation needs another turn, and all other writes wait for it.
             self._overload.on_backlog()
             self._overload.on_slow_request(preparation.current_request)
             if self._requeue_if_overdue(draft, stamp_ms):
@@ -427,9 +427,8 @@ class Proposer:
     ) -> Steps[None]:
         """Execute each batch ahead of logging it, and append its rewritten form to `rewritten`.
 
-        This *preparation* runs scripts and checks that writes fit in memory. The generator yields
-        to let the node do other work. Free space is checked for the forwarded batches, because
-        their senders may not know that this node is full.
+        This *preparation* runs scripts and checks that writes fit in memory. Free space is checked
+        for the forwarded batches, because their senders may not know that this node is full.
 
         Only if a batch's sender has asked for preparation may its requests be rejected, or be
         postponed to a later entry, which leaves a *partial* batch in this one.
@@ -459,7 +458,7 @@ class Proposer:
     def _assemble_and_propose(self, draft: EntryDraft, entry: Rope, stamp_ms: int) -> Steps[None]:
         """Concatenate the entry's chunks and propose it, or requeue it if that took too long.
 
-        For a long entry, this generator yields between chunks to let the node do other work.
+        A long entry takes several steps.
         """
         encoded_entry = (yield from entry.join_in_steps()) if entry.is_long else entry.joined()
         if not self._requeue_if_overdue(draft, stamp_ms):

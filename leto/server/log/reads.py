@@ -131,7 +131,7 @@ class ReadBatcher:
     def _linger_if_useful(self) -> bool:
         """Delay the barrier by a turn if more clients are about to read; return whether it did.
 
-        Waiting (lingering) pays only if a barrier costs a network round trip, and lasts at most
+        Lingering pays only if a barrier costs a network round trip, and lasts at most
         `LINGER_TURNS_MAX` turns.
         """
         if self._linger_timer.deadline is not None:  # already waiting for the next turn
@@ -320,8 +320,8 @@ def _resolve_in_steps(
 ) -> Steps[None]:
     """Finish computing a large reply and encode it, in steps, to resolve `pending`.
 
-    This generator yields to let the node do other work. An `IncrementalAggregate` is an array that
-    can be encoded part by part, unless a `reply_hook` callback needs the whole reply.
+    An `IncrementalAggregate` is an array that can be encoded part by part, unless a `reply_hook`
+    callback needs the whole reply.
     """
     if isinstance(reply, IncrementalAggregate) and pending.reply_hook is None:
         yield from pending.resolve_with_parts(reply.parts, bytes_max)

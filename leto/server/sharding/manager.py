@@ -52,6 +52,8 @@ from leto.server.sharding.split_point import find_split_point
 from leto.steps import Steps
 from leto.wire import ClusterId
 
+_RELAY_ARGUMENT_COUNT: Final = 3  # PUBLISH channel message
+_EXPECT_ARGUMENT_COUNT: Final = 3  # name slots address
 _USER_NOT_REPLICATED_YET: Final = ErrorReply("CLUSTERDOWN this shard does not know that user")
 _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
@@ -238,8 +240,8 @@ class ShardManager:
     def wrap_raft_handler(self, serve_raft: CommandHandler) -> CommandHandler:
         """Wrap the RAFT handler so that it also serves the subcommands that other shards send.
 
-        `GROUP id` verifies that this node serves that shard, and makes the connection get MOVED
-        instead of being proxied. TELL gossips the shard map, and RELAY delivers a Pub/Sub message.
+        The module's docstring lists them. After GROUP, the connection's requests get MOVED instead
+        of being proxied.
         """
 
         def serve(connection: ClientConnection, request: Request) -> None:
@@ -249,9 +251,9 @@ class ShardManager:
                 connection.reply(OK if self._serves_shard(args[0]) else WRONG_SHARD)
             elif subcommand == b"TELL" and args:
                 self._serve_gossip(connection, args)
-            elif subcommand == b"RELAY" and len(args) == len(("PUBLISH", "channel", "message")):
+            elif subcommand == b"RELAY" and len(args) == _RELAY_ARGUMENT_COUNT:
                 connection.reply(self._publish_relayed(args) or OK)
-            elif subcommand == b"EXPECT" and len(args) == len(("name", "slots", "address")):
+            elif subcommand == b"EXPECT" and len(args) == _EXPECT_ARGUMENT_COUNT:
                 self._serve_raft_expect(*[decode_arg(arg) for arg in args])
                 connection.reply(OK)
             elif subcommand == b"PROXY" and len(args) == 1:

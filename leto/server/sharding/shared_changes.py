@@ -303,8 +303,8 @@ class SharedChanges:
         failures = survey.failures | failures
         return self._not_spread_error(failures) if failures else reply
 
-    def _prepare_change(self, survey: Survey) -> Plan[ErrorReply | None]:
-        """Have the owner merge earlier local changes; return an error if it must not go on."""
+    def _merge_local_changes_or_reject(self, survey: Survey) -> Plan[ErrorReply | None]:
+        """Have the owner merge local changes; return an error if the survey forbids a change."""
         if failures := survey.blocking_failures:
             return self._not_applied_error(failures)
         # An owner at an older command level cannot merge yet, but can make its own changes.
@@ -335,7 +335,7 @@ class SharedChanges:
         survey = yield from self._sync.spread_newest_version()
         if not survey.can_synchronize:
             return (yield from self._execute_at_each_shard(command))
-        if rejection := (yield from self._prepare_change(survey)):
+        if rejection := (yield from self._merge_local_changes_or_reject(survey)):
             return rejection
         replies = yield Broadcast(command, [OWNER_SLOT], is_idempotent=False)
         reply = replies[OWNER_SLOT]
@@ -351,7 +351,7 @@ class SharedChanges:
     def _execute_transaction(self, execution: Broadcast) -> Plan[Reply]:
         """Have the owner execute a transaction, and copy its new state to the other shards."""
         survey = yield from self._sync.spread_newest_version()
-        if rejection := (yield from self._prepare_change(survey)):
+        if rejection := (yield from self._merge_local_changes_or_reject(survey)):
             return rejection
         exec_reply = (yield execution)[OWNER_SLOT]
         if not isinstance(exec_reply, tuple):

@@ -175,8 +175,7 @@ _CLAIM_OPTIONS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID")
 def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     """Claim up to COUNT idle pending entries from a start id; reply as `_claim_from` does.
 
-    `reserve_entries_reply` reserves the reply's memory. A long scan runs in slices, between which
-    other clients are served.
+    `reserve_entries_reply` reserves the reply's memory. A long scan runs in steps.
     """
     key, group_name, consumer, min_idle_text, start_text = arguments[1:6]
     min_idle_ms = _read_number(min_idle_text, "min-idle-time", "XAUTOCLAIM")
@@ -233,8 +232,7 @@ def _claim_from(
 def xnack(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incremental[Reply]:
     """Release pending entries from their consumers, and return how many were released.
 
-    They stay pending, and any consumer can claim them at once. With many ids, other clients are
-    served at each `yield`.
+    They stay pending, and any consumer can claim them at once. Many ids take several steps.
     """
     key, group_name, mode = arguments[1:4]
     require_group(keyspace, key, group_name)

@@ -220,7 +220,7 @@ def xreadgroup(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply |
     """Validate an XREADGROUP request, reserve memory, and deliver the entries without blocking.
 
     The id `>` reads new entries, and any other id rereads the consumer's pending entries after it.
-    A large delivery runs in slices, between which other clients are served.
+    A large delivery runs in steps.
     """
     options = XreadOptions(keyspace.command_level)
     options.read(arguments, is_group=True)

@@ -45,8 +45,7 @@ command = CommandGroup("stream")
 def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     """Return each stream's entries after the given id, without blocking.
 
-    Only a prefix of each range is read at first. If these are long, the reply is built in steps,
-    between which other clients are served.
+    Only a prefix of each range is read at first. If these are long, the reply is built in steps.
     """
     options = XreadOptions(keyspace.command_level)
     options.read(arguments, is_group=False)
