@@ -127,6 +127,33 @@ def test_the_how_to_finds_a_store_that_does_not_sync(run, pytester):
     )
 
 
+# This driver takes a snapshot only once it is idle.
+LATE_SNAPSHOTS = """
+class Driver(Driver):
+    postponed = None
+
+    def perform(self, action):
+        if isinstance(action, act.TakeSnapshot):
+            self.postponed = action
+            return None
+        return super().perform(action)
+
+    def next_event(self):
+        if self.postponed and not select.select([self.peers, self.clients], [], [], 0)[0]:
+            action, self.postponed = self.postponed, None
+            return super().perform(action)
+        return super().next_event()
+"""
+
+
+@pytest.mark.thorough
+def test_the_how_to_finds_a_snapshot_that_is_captured_after_a_later_apply(run, pytester):
+    wrong = DRIVER + LATE_SNAPSHOTS
+    pytester.makepyfile(sqlite_driver=wrong, test_driver=block(HOW_TO, "the test"))
+
+    run("--leto-attempts=0").stdout.fnmatch_lines(["E*assert (3 == 3 and * == *)"])
+
+
 @pytest.mark.thorough
 def test_the_test_of_the_how_to_passes(run, pytester):
     pytester.makepyfile(sqlite_driver=DRIVER, test_driver=block(HOW_TO, "the test"))
