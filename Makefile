@@ -70,7 +70,7 @@ thorough-dask: $(VENV)/test.stamp ## A campaign on a Dask scheduler with two wor
 	PYTHONPATH=$(CURDIR)/build/dask $(BIN)/python -m pytest -m thorough tests/leto_sim/commands/test_dask.py
 
 thorough-compiled: ## More tests on the compiled build, with gcc as users have it
-	$(MAKE) compiled TCC= ON_COMPILED="tests/examples/test_counters.py \
+	$(MAKE) compiled TCC= ON_COMPILED="tests/tools/native/test_same_runs.py tests/examples/test_counters.py \
 		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire tests/leto/kv/lua \
 		tests/leto/kv/requests/test_sessions.py tests/leto/kv/test_every_command_is_bounded.py \
 		$(addprefix tests/leto/server/,clients sharding host keys log)"
