@@ -62,11 +62,12 @@ def test_planted_bugs_use_only_names_that_exist(tmp_path):
     """A bug with an outdated name raises an exception, instead of doing what its file says."""
     pytest.importorskip("mypy")
     outdated = re.compile(r"^.*\[(?:attr-defined|name-defined|call-arg)\]$", re.MULTILINE)
-    command = [sys.executable, "-m", "mypy", "--ignore-missing-imports", "leto"]
+    command = [sys.executable, "-m", "mypy", "--ignore-missing-imports", *MUTANTS.packages]
 
     errors = []
     for texts in batches_without_overlap():
-        shutil.copytree(MUTANTS.root / "leto", tmp_path / "leto", dirs_exist_ok=True)
+        for package in MUTANTS.packages:
+            shutil.copytree(MUTANTS.root / package, tmp_path / package, dirs_exist_ok=True)
         for file, text in texts.items():
             (tmp_path / file).write_text(text, encoding="utf-8")
         report = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)

@@ -1,6 +1,7 @@
 """`leto-sim mutants`: bugs are planted in a copy of the source, and hunted in other processes."""
 
 import json
+from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
 from itertools import count
 
@@ -236,6 +237,10 @@ def dawdle(seed, nodes, events):
     if seed == 5:
         for _ in count():
             pass
+    if seed == 20:
+        with suppress(BaseException):
+            dawdle(5, nodes, events)
+        raise KeyError(seed)
     violation = Violation(property_name="small", explanation=str(seed), event=1, time_us=0)
     return RunResult(
         seed=seed,
@@ -256,6 +261,7 @@ def dawdle(seed, nodes, events):
         (7, 60.0, 2, "small"),
         (4, 0.05, 1, None),  # a seed that takes too long is broken off
         (5, 1e-6, 0, None),
+        (20, 0.05, 0, None),  # a failure that the interruption has caused does not count
     ],
 )
 def test_a_hunt_ends_with_the_first_red_seed_or_in_time(first_seed, seconds, seeds, violated):

@@ -1,8 +1,10 @@
 """The search for a failing seed at several levels, within limits of time."""
 
+import resource
 import signal
 import sys
-import time
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
 from functools import partial
 from importlib.util import find_spec
 from operator import attrgetter
@@ -24,6 +26,7 @@ from leto_sim.world.time import signal_timer
 # Violated if the mutated code makes the simulator itself raise an exception.
 RUN_COMPLETES: Final = "the simulation finishes without an exception"
 SECONDS_MAX: Final = 1_800.0
+_POLL_SECONDS: Final = 0.05
 _HEAD_START_SECONDS: Final = 3.0  # a walk finds most of its bugs before one long seed would end
 _OWN_WALK_HEAD_START_SECONDS: Final = 30.0  # that walk is known to find the bug
 
@@ -99,25 +102,19 @@ def run_seeds(job: SearchJob) -> SearchResult:
         if earlier and earlier.level == level.name and earlier.seed is not None:
             one_seed = attrs.evolve(level, nodes=(earlier.nodes or 0,), seeds=1)
             searches.append(_LevelSearch(one_seed, earlier.seed, -SECONDS_MAX))
-    cpu_start, failure, current = time.process_time(), None, None
-    # With mutated code, a single seed may take minutes or never end.
-    try:
-        with (
-            signal_timer(signal.ITIMER_PROF, signal.SIGPROF, _raise_time_is_up, job.seconds),
-            signal_timer(signal.ITIMER_REAL, signal.SIGALRM, _raise_time_is_up, job.wall_seconds),
+    cpu_start, failure, current, time_limit = _cpu_seconds(), None, None, _TimeLimit()
+    with suppress(_TimeIsUp), time_limit.enforce(job.seconds, job.wall_seconds):
+        while failure is None and (
+            unfinished := [search for search in searches if search.seeds < search.level.seeds]
         ):
-            while failure is None and (
-                unfinished := [search for search in searches if search.seeds < search.level.seeds]
-            ):
-                current = min(unfinished, key=attrgetter("cpu_seconds"))
-                failure = current.run_next()
-    except _TimeIsUp:
-        if failure is None and current is not None:
-            failure = current.interrupted()
+            current = min(unfinished, key=attrgetter("cpu_seconds"))
+            failure = current.run_next(time_limit)
+    if failure is None and current is not None and time_limit.is_exceeded:
+        failure = current.interrupted()
     return attrs.evolve(
         failure or SearchResult(),
         seeds=sum(search.seeds for search in searches),
-        cpu_seconds=round(time.process_time() - cpu_start, 2),
+        cpu_seconds=round(_cpu_seconds() - cpu_start, 2),
     )
 
 
@@ -130,13 +127,46 @@ def _head_start(job: SearchJob, level: LevelSettings) -> float:
     return _OWN_WALK_HEAD_START_SECONDS if level.name in WALKS else 0.0
 
 
+def _cpu_seconds() -> float:
+    """Return the processor time so far. Simulated hosts replace `time.process_time`."""
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    return usage.ru_utime + usage.ru_stime
+
+
 class _TimeIsUp(BaseException):
-    """A timeout raised from a signal handler. The simulation must not catch it."""
+    """A timeout raised from a signal handler."""
 
 
-def _raise_time_is_up(signal_number: int, frame: FrameType | None) -> None:
-    del signal_number, frame
-    raise _TimeIsUp
+@attrs.define
+class _TimeLimit:
+    """The time limit of a search. It interrupts a seed, because a mutant's seed may never end."""
+
+    is_exceeded: bool = False
+    _cpu_deadline: float = 0.0
+
+    @contextmanager
+    def enforce(self, cpu_seconds: float, wall_seconds: float) -> Generator[None]:
+        """Raise `_TimeIsUp` in the block once either time has passed.
+
+        The processor timer only polls, because on a busy machine it runs up to a quarter too fast.
+        """
+        self._cpu_deadline = _cpu_seconds() + cpu_seconds
+        with (
+            signal_timer(
+                signal.ITIMER_PROF, signal.SIGPROF, self._poll, _POLL_SECONDS, _POLL_SECONDS
+            ),
+            signal_timer(signal.ITIMER_REAL, signal.SIGALRM, self._interrupt, wall_seconds),
+        ):
+            yield
+
+    def _poll(self, signal_number: int, frame: FrameType | None) -> None:
+        if _cpu_seconds() >= self._cpu_deadline:
+            self._interrupt(signal_number, frame)
+
+    def _interrupt(self, _signal_number: int, _frame: FrameType | None) -> None:
+        self.is_exceeded = True
+        self._cpu_deadline = _cpu_seconds() + 1  # again, if the exception is swallowed
+        raise _TimeIsUp
 
 
 @attrs.define
@@ -147,11 +177,11 @@ class _LevelSearch:
     first_seed: int
     cpu_seconds: float  # the level that has had the least runs the next seed
     seeds: int = 0
-    _seed_started: float = attrs.field(init=False, factory=time.process_time)
+    _seed_started: float = attrs.field(init=False, factory=_cpu_seconds)
 
-    def run_next(self) -> SearchResult | None:
+    def run_next(self, time_limit: _TimeLimit) -> SearchResult | None:
         """Run one more seed. If it fails, return a result that lacks only the totals."""
-        self._seed_started = time.process_time()
+        self._seed_started = _cpu_seconds()
         level, (seed, nodes) = self.level, self._current_seed()
         run_seed = resolve_name(level.run) if level.run else partial(run_level_seed, level.name)
         try:
@@ -161,8 +191,12 @@ class _LevelSearch:
             )
         except Exception as error:  # noqa: BLE001 - mutated code can raise anything
             failure = RUN_COMPLETES, f"{type(error).__name__}: {error}"
+        if (
+            time_limit.is_exceeded
+        ):  # Lua, for example, turns the exception into an error, and a check fails
+            raise _TimeIsUp
         self.seeds += 1
-        self.cpu_seconds += time.process_time() - self._seed_started
+        self.cpu_seconds += _cpu_seconds() - self._seed_started
         if failure is None:
             return None
         property_name, explanation = failure
@@ -177,7 +211,7 @@ class _LevelSearch:
     def interrupted(self) -> SearchResult:
         """Return the result for a search whose time was up during `run_next`."""
         seed, nodes = self._current_seed()
-        seconds = round(time.process_time() - self._seed_started, 2)
+        seconds = round(_cpu_seconds() - self._seed_started, 2)
         return SearchResult(
             level=self.level.name, seed=seed, nodes=nodes, interrupted_after_seconds=seconds
         )
