@@ -96,27 +96,29 @@ class Node:
         rng: A random number generator, used only for election timeouts. Seed it to make runs
             reproducible.
         traced: Whether to return a `Trace` action for each protocol step.
+        applies_slowly: Whether one `Apply` may take many seconds. Otherwise the node warns if the
+            first one is not answered, because that is a common mistake in a new driver.
 
     Raises:
         InvalidRestored: `restored` is inconsistent.
     """
 
     def __init__(
-        self, config: Config, restored: Restored, rng: Rng, *, traced: bool = False
+        self,
+        config: Config,
+        restored: Restored,
+        rng: Rng,
+        *,
+        traced: bool = False,
+        applies_slowly: bool = False,
     ) -> None:
-        """Build the node's state from what was on disk. Its timers start with the first event.
-
-        Args:
-            config: The timeouts and size limits.
-            restored: The state that was read from disk.
-            rng: The source of random election timeouts.
-            traced: Whether to return a `Trace` action for each protocol step.
-        """
+        """Build the node's state from what was on disk. Its timers start with the first event."""
         self._state = initial_state(config, restored, rng)
         self._state.is_traced = traced
         self._traced_commit = self._state.commit_index  # the last commit index that was traced
         self._has_started = False
         self._restored_index = self._state.last_applied  # the applied index at the start
+        self._applies_slowly = applies_slowly
         # When to warn that the driver has not reported `Applied` for the first `Apply`.
         self._applied_warning_at: Micros | None = None
         self._handler_of = self._build_handlers()
@@ -318,7 +320,8 @@ class Node:
         driver.
         """
         state = self._state
-        if state.applying_index and state.last_applied == self._restored_index:
+        is_first_apply = state.applying_index and state.last_applied == self._restored_index
+        if is_first_apply and not self._applies_slowly:
             self._warn_if_applied_missing()
         reads.on_reads_timer(state)
         role = state.role

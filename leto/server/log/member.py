@@ -128,7 +128,7 @@ class LocalMember(LinkListener):
         config = host.settings.raft
         if host.settings.repairs:
             config = attrs.evolve(config, checks_snapshot_receivers=True)
-        node = Node(config, opened.restored, host.rng)
+        node = Node(config, opened.restored, host.rng, applies_slowly=True)
         self.repairer = repairer = Repairer(
             host,
             log.repair_state,

@@ -2,6 +2,7 @@
 
 import gc
 import random
+from contextlib import nullcontext
 from types import FunctionType, ModuleType
 
 import pytest
@@ -139,12 +140,12 @@ def test_an_event_that_answers_no_order_changes_nothing(cluster, mistake):
     assert [] == leader.handle(events.TimerFired())  # its clock was not told of it either
 
 
-def test_a_driver_that_forgets_to_report_applied_is_reminded():
+@pytest.mark.parametrize("applies_slowly", [False, True])
+def test_a_driver_that_forgets_to_report_applied_is_reminded(applies_slowly):
     member = Member(node_id=NodeId(1), name="id1", address="")
     founded = SnapshotMark(configuration=Configuration((member,)))
-    node = Node(
-        Config(), Restored(node_id=NodeId(1), incarnation=1, snapshot=founded), random.Random(0)
-    )
+    restored = Restored(node_id=NodeId(1), incarnation=1, snapshot=founded)
+    node = Node(Config(), restored, random.Random(0), applies_slowly=applies_slowly)
     now = 0
 
     def serve(seconds):
@@ -158,7 +159,8 @@ def test_a_driver_that_forgets_to_report_applied_is_reminded():
                 actions = [one for seq in writes for one in node.handle(events.Written(seq), now)]
 
     serve(4)
-    with pytest.warns(RuntimeWarning, match=r"call handle\(Applied\("):
+    reminder = pytest.warns(RuntimeWarning, match=r"call handle\(Applied\(")
+    with nullcontext() if applies_slowly else reminder:  # any other warning fails the test
         serve(2)
 
 
