@@ -26,6 +26,7 @@ ALL_LEVELS: Final[Mapping[str, str]] = {
     "session-walk": "leto_sim.systems.layers.sessions.walk:SessionWalk",
     "object-walk": "leto_sim.systems.layers.sessions.objects:ObjectWalk",
     "server-walk": "leto_sim.systems.servers.server_walk.walk:ServerWalk",
+    "load-walk": "leto_sim.systems.servers.load_walk.walk:LoadWalk",
     "connection-walk": "leto_sim.systems.servers.connection_walk.walk:ConnectionWalk",
     "shard-walk": "leto_sim.systems.servers.server_walk.walk:ShardWalk",
     "disaster-walk": "leto_sim.systems.servers.disaster_walk.walk:DisasterWalk",

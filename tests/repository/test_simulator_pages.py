@@ -6,6 +6,7 @@ from typing import get_args
 
 from leto_sim.faults import AnyFault
 from leto_sim.search.mutants.catalog import read_catalog
+from leto_sim.world.exemptions import Exemption
 
 ROOT = Path(__file__).parents[2]
 PAGES = ROOT / "docs" / "reference"
@@ -29,3 +30,10 @@ def test_every_property_that_catches_a_planted_bug_is_on_its_page():
     page = (PAGES / "checks.md").read_text()
 
     assert [] == sorted(name for name in properties if name not in page)
+
+
+def test_every_exemption_is_on_its_page():
+    section = (PAGES / "checks.md").read_text().partition("## Relaxed checks")[2]
+    cells = " ".join(re.findall(r"^\| (`.+?`) \|", section, re.MULTILINE))
+
+    assert {each.title for each in Exemption} == set(re.findall(r"`(.+?)`", cells))

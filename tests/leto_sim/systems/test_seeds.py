@@ -15,6 +15,7 @@ SEEDS_IN_CI = {
     "session-walk": 150,
     "object-walk": 80,
     "server-walk": 14,
+    "load-walk": 3,
     "connection-walk": 6,
     "shard-walk": 3,
     "disaster-walk": 2,

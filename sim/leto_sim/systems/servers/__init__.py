@@ -12,6 +12,6 @@
 - `clients`: the clients that need no such model either.
 - `model`: the reference model of the data, and the clients whose replies it predicts.
 
-`level` is the level `server`. The walks are in `server_walk`, `connection_walk` and
+`level` is the level `server`. The walks are in `server_walk`, `load_walk`, `connection_walk` and
 `disaster_walk`.
 """

@@ -551,6 +551,11 @@ class ServerCluster:
             }
             machine.process.deliver(DiskSpaceMeasured(free_bytes[machine.disk_space]))
 
+    def measure_disks(self) -> None:
+        """Report the free space to each server. It then decides whether to take a snapshot."""
+        for machine in self.machines:
+            self.set_disk_space(machine, machine.disk_space)
+
     def change_peer_port(self, machine: ServerMachine) -> None:
         """Give the machine a new peer port, which its server uses from its next start."""
         machine.peer_port += 1

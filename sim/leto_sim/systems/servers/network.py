@@ -7,7 +7,7 @@ notice that a connection has ended. Each link's random numbers are independent o
 removing one fault leaves the effects of the others unchanged.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from itertools import count
 from random import Random
@@ -159,6 +159,7 @@ class StreamNetwork(Links[str]):
         self.conditions = conditions
         self.on_reset: Callable[[str, str], None] = lambda _one, _other: None  # for recordings
         self.longest_delay_us: Micros = 0  # of any chunk so far, not counting blocked links
+        self.sent_bytes = Counter[Link]()
         self._seed = seed
         self._link_rngs: dict[Link, _LinkRng] = {}
         self._powered_off: dict[str, None] = {}  # an ordered set of hosts
@@ -449,6 +450,7 @@ class StreamNetwork(Links[str]):
         """Put a chunk on its link, behind those that wait for the link's bandwidth."""
         pipe.in_flight += len(chunk)
         link, now = pipe.link, self._scheduler.now
+        self.sent_bytes[link] += len(chunk)
         if link in self._link_queues:
             self._link_queues[link].append((pipe, chunk, now))
         elif self._bandwidth_of(link):

@@ -189,6 +189,18 @@ class Datacenter(EventRecorder):
             machine.directory.perform(operation)
         self.start(machine)
 
+    def cut_links(self, side: Sequence[DatacenterMachine], for_us: Micros, *, resets: bool) -> None:
+        """Separate some machines from the others for a while, and perhaps end connections."""
+        names = ", ".join(machine.name for machine in side)
+        self._journal.log_event(f"the links of {names} are cut{' and reset' * resets}")
+        others = [machine for machine in self.machines if machine not in side]
+        pairs = [(inside.host, outside.host) for inside in side for outside in others]
+        links = [*pairs, *[pair[::-1] for pair in pairs]]
+        self._network.cut(links)
+        self._scheduler.after(for_us, self._network.restore, links)
+        for pair in pairs if resets else ():
+            self._network.reset(*pair)
+
     def run_until(self, is_done: Callable[[], object], timeout_us: Micros) -> bool:
         """Run the simulation until `is_done()` or the timeout; return whether it is done."""
         deadline = self._scheduler.now + timeout_us

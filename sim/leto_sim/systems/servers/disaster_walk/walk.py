@@ -36,6 +36,8 @@ _SETTLE_US: Final = 4 * SECOND  # an election, and gossip with each of three nod
 _RETRY_US: Final = SECOND
 _ATTEMPTS_MAX: Final = 30
 _MACHINES_MAX: Final = 12
+_CUT_COUNT: Final = 3
+_CUT_DELAYS_US: Final = (20 * MS, 2 * SECOND)  # a step often sends its command at once
 _SPLIT_SLOTS: Final = (3_301, 11_298, 15_495)  # at and next to the slots of the keys
 _SUGGESTED_OPTION: Final = pattern(r"REPLACE \d+-\d+")
 
@@ -251,6 +253,23 @@ class DisasterWalk(Walk):
         for machine in victims if rng.randrange(2) else ():
             self._datacenter.start(machine)
         self._settle()
+
+    @action(share=0.5, weight=2)
+    def disturb_network(self, rng: Random) -> None:
+        """Cut a node or a shard off several times during the next steps, each time briefly.
+
+        A shard that stays unreachable is rightly taken for lost, which `stop_shard` covers.
+        """
+
+        def cut() -> None:
+            machine = rng.choice(self._datacenter.machines)
+            side = rng.choice(([machine], self._datacenter.machines_of(machine.shard_id)))
+            self._datacenter.cut_links(side, rng.randrange(SECOND), resets=bool(rng.randrange(2)))
+
+        for number in range(_CUT_COUNT):
+            self.scheduler.after(
+                number * _SETTLE_US + rng.randrange(rng.choice(_CUT_DELAYS_US)), cut
+            )
 
     # --- The operator ---
 

@@ -57,12 +57,15 @@ def create_servers(
     traced: bool,
 ) -> SystemT:
     """Create a system for a walk: with a reckless operator, and mostly without the slow checks."""
-    waits_for_memory = bool(walk.option("waits_for_memory"))
+    slow_checks = SlowChecks(
+        busy_memory=bool(walk.option("checks_busy_memory")),
+        healthy_cluster=bool(walk.option("waits_for_memory")),
+    )
     system = kind(
         settings,
         under_test,
         traced=traced,
-        slow_checks=SlowChecks(busy_memory=False, healthy_cluster=waits_for_memory),
+        slow_checks=slow_checks,
         operator_kind=ShardOperator if settings.planned_splits else RecklessOperator,
     )
     system.progress_timeout_us = _PROGRESS_TIMEOUT_US
@@ -233,6 +236,11 @@ class ServerClusterWalk(ClusterWalk):
         damaged_machines = [machine for machine in self._cluster.machines if machine.needs_repair]
         machine = rng.choice(damaged_machines or [self._choose_victim(rng)])
         self._operator.send(machine, rng.choice(("INFO", "INFO health", "INFO raft")))
+
+    @action(share=0.3, weight=2)
+    def measure_disks(self, _rng: Random) -> None:
+        """Tell each server its free space, as the real runtime does every second."""
+        self._cluster.measure_disks()
 
     @action(share=0.3)
     def snapshot(self, rng: Random) -> None:

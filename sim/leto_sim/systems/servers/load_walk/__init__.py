@@ -1,0 +1,6 @@
+"""The walk that checks what whole servers cost: in errors, in waiting time and in bytes.
+
+- `walk`: the steps, none of which takes away a healthy quorum.
+- `load`: the clients, with the rules for their replies.
+- `limits`: the settings and costs that a seed may choose.
+"""
