@@ -1,5 +1,6 @@
-"""`leto-sim mutants`: plant bugs in a copy of the source, and report which property of the
-simulator catches each one, and how fast.
+"""`leto-sim mutants`: plant bugs in a copy of the source, and search for them.
+
+It reports which property of the simulator catches each one, and how fast.
 
 The exit code is 1 if a bug of the catalog survives although it is not marked so, or is killed by a
 property other than the expected ones. Mechanical mutations may survive.

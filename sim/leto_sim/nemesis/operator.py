@@ -226,12 +226,15 @@ class Operator(ABC, Generic[MachineT]):
         """Destroy voters until the rest are not a quorum, as soon as no change is pending.
 
         The victims are `machines` in order, or with `best_first` the nodes with the longest logs.
-        An empty `machines` cancels an earlier request.
         """
         self._victims = [machine.node_id for machine in machines if machine.node_id is not None]
         self._longest_logs_first = best_first
         self._rounds_left = _WAIT_ROUNDS_MAX
         self._schedule_recovery_round()
+
+    def cancel_quorum_loss(self) -> None:
+        """Spare the victims of an earlier `lose_quorum` that have not been destroyed yet."""
+        self.lose_quorum(())
 
     def _destroy_quorum(self) -> None:
         """Destroy just enough voters to leave no quorum, provided that a survivor could recover.

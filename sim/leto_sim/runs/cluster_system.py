@@ -300,7 +300,7 @@ class ClusterSystem(System, ABC):
         for group in self.clients:
             group.on_faults_ended()
         self.view.heal_links()
-        self.operator.lose_quorum(())  # no victims: cancel any pending loss of quorum
+        self.operator.cancel_quorum_loss()
         if self.operator.is_recovering:
             self.nemesis.heal_all()
             self.run_until(

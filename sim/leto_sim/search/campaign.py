@@ -165,8 +165,8 @@ def _run_seed_catching_errors(campaign: Campaign, seed: int) -> SeedOutcome:
 def _node_count_for(campaign: Campaign, seed: int) -> int | None:
     """Return the campaign's fixed cluster size, or else a size derived from the seed.
 
-    A campaign that splits shards (`divides`) starts with smaller clusters. A random walk (a short
-    randomized test) chooses its own size, which None stands for.
+    A campaign that splits shards (`divides`) starts with smaller clusters. A random walk chooses
+    its own size, which None stands for.
     """
     if campaign.level in WALKS:
         return campaign.nodes  # a walk chooses among its own sizes

@@ -132,7 +132,7 @@ def _shorter_candidates(scenario: AnyScenario, result: RunResult) -> Iterator[An
 def _with_fewer_limits(scenario: AnyScenario) -> Iterator[AnyScenario | None]:
     """Yield variants in which one overridden threshold (limit) is back at its default.
 
-    Only the scenarios of random walks (short randomized tests) have such limits.
+    Only the scenarios of random walks have such limits.
     """
     limits = getattr(scenario, "limits", ())
     for index in range(len(limits) if isinstance(limits, tuple) else 0):

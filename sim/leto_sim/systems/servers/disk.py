@@ -1,5 +1,6 @@
-"""A simulated file system with slow operations, and torn writes after power cuts. A server submits
-disk jobs, each a sequence of operations, and gets each result as an event.
+"""A simulated file system with slow operations, and torn writes after power cuts.
+
+A server submits disk jobs, each a sequence of operations, and gets each result as an event.
 
 It guarantees only contract 4 of `leto.server.world`: synced data survives a power cut, and so does
 an arbitrary subset of the unsynced sectors and directory changes. Killing a process loses nothing.
@@ -263,9 +264,8 @@ class DiskQueue:
     cannot_read: bool = False  # set by the nemesis
     free_space: FreeSpace = FreeSpace.ENOUGH  # set by the nemesis
     sync_delay_us: Micros = 0  # added to each job that syncs; set by the nemesis
-    on_rename_or_delete: Callable[[], None] | None = (
-        None  # called once, during the next job that renames or deletes a file
-    )
+    # Called once, during the next job that renames or deletes a file.
+    on_rename_or_delete: Callable[[], None] | None = None
     _queue: deque[world.DiskJob] = attrs.field(factory=deque[world.DiskJob])
     _finish_times: deque[Micros] = attrs.field(factory=deque[Micros])  # one per queued job
     _stalled_until: Micros = 0

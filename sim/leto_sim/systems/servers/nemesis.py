@@ -1,5 +1,6 @@
-"""Fault injection and healing for a cluster of complete servers. A fault's victim is a node's
-index, or a role such as `LEADER`. See `leto_sim.nemesis`.
+"""Fault injection and healing for a cluster of complete servers.
+
+See `leto_sim.nemesis`.
 """
 
 from collections.abc import Sequence

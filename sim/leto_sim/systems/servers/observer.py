@@ -1,8 +1,5 @@
 """The observer that reports each server's events to the checkers.
 
-A turn is one iteration of a server's event loop, and an incarnation is one run of the server from
-its start to its exit.
-
 Log writes and Raft messages are decoded from the bytes that the server writes to its disk and its
 peers. Only its status and its applied entries are taken from inside the server.
 """
@@ -106,9 +103,8 @@ class ServerIncarnation:
         self.name = machine.name
         cluster.journal.restored_at_event.pop(self.name, None)
         self.memory_log = LogImage()
-        self.user_state_machine = (
-            user_state_machine  # None unless a user's state machine is replicated
-        )
+        # None unless a user's state machine is replicated.
+        self.user_state_machine = user_state_machine
         self.reply_comparer = ReplyComparer()  # used without a user's state machine
         self.chunks_received = 0  # of the snapshot that is being received
         self.node_id = _UNKNOWN_NODE_ID  # until it is read from the disk
@@ -184,13 +180,13 @@ class ServerIncarnation:
         if type(event) is world.BytesReceived:
             return  # a shortcut, since these are half of all events
         if isinstance(event, world.DiskJobDone):
-            if self.has_started or not self._may_be_replaced:
+            if self.has_started or not self._may_restart_as_new_node:
                 self._check_durable_writes()
         elif isinstance(event, world.StopRequested):
             self._is_stopping = True
 
     @property
-    def _may_be_replaced(self) -> bool:
+    def _may_restart_as_new_node(self) -> bool:
         """True if the server may start with a new id and log, because it repairs damaged data.
 
         That requires a scenario with repairs, and a disk on which files were damaged or deleted.
@@ -238,7 +234,7 @@ class ServerIncarnation:
             case world.LogLine(level=world.LogLevel.ERROR, event=event) if event.startswith(
                 "repair:"
             ):
-                if not self._may_be_replaced:
+                if not self._may_restart_as_new_node:
                     raise node_violation(NO_NEEDLESS_REPAIR, self, f"logs {action}")
                 if self.has_started:
                     self._checkers.coverage.record(CoveragePoint.DAMAGE_FOUND_WHILE_RUNNING)
@@ -296,7 +292,7 @@ class ServerIncarnation:
     def _register_if_started(self) -> None:
         """Register the node with the checkers if its Raft node has just appeared."""
         if (cluster_view := self.server.status.cluster_view) is not None:
-            if self._may_be_replaced:
+            if self._may_restart_as_new_node:
                 self._read_log_after_damage(cluster_view.identity.node_id)
             self._status = cluster_view.raft
             self.node_id = self._disk.node_id or _UNKNOWN_NODE_ID

@@ -1,5 +1,4 @@
-"""Simulation of a node from an earlier release, which advertises an old command level. The command
-level is the version of the log's commands that a node supports.
+"""Simulation of a node from an earlier release, which advertises an old command level.
 
 The log must not get a command that some member does not know: that member would skip it, and its
 data would diverge.

@@ -1,6 +1,4 @@
-"""The simulated administrator (operator) of complete servers, which follows the manual and uses
-only their commands. After the loss of a quorum it forces a recovery, in which a survivor adopts a
-configuration without the lost members.
+"""The operator of complete servers, who follows the manual and uses only their commands.
 
 A server that exits is restarted. A machine that has lost its disk returns empty under its old name;
 unless it repairs itself, it must be rejected until LEAVE has removed the old member.
@@ -415,8 +413,10 @@ class ServerOperator(Operator[ServerMachine]):
                 self._removal = None
 
     def _destroy_nodes(self, machines: Collection[MachineState]) -> None:
-        """Destroy nodes. If all machines share one list of addresses to join, also stop the
-        survivors for a while, to check that the empty machines do not form a new cluster.
+        """Destroy nodes.
+
+        If all machines share one list of addresses to join, also stop the survivors for a while, to
+        check that the empty machines do not form a new cluster.
         """
         super()._destroy_nodes(machines)
         cluster = self._cluster

@@ -1,6 +1,7 @@
-"""A simulated process: a sans-IO server or client with its clock, sockets and disk. The program
-receives input events and returns I/O actions. A turn is one call of the
-program, for one event or for a batch (round) of them.
+"""A simulated process: a sans-IO server or client with its clock, sockets and disk.
+
+The program receives input events and returns I/O actions. Each turn handles one event, or a batch
+(round) of them.
 """
 
 from collections.abc import Callable, Mapping, Sequence

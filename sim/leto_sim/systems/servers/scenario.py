@@ -106,9 +106,8 @@ _LINK_TIMES: Final = (
     "dial_backoff_max_us",
     "handshake_within_us",
 )
-_FUZZER_DATA_BYTES: Final = (
-    500  # added to the chunk size, because the fuzzers leave data of every type
-)
+# Added to the chunk size, because the fuzzers leave data of every type.
+_FUZZER_DATA_BYTES: Final = 500
 _CLUSTER_SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5)
 _TOO_FEW_FOR_OLD_VERSION: Final = 2  # the old node gets priority 0; the rest must be a quorum
 _SHARE_OF_TRANSFERS: Final = 0.2

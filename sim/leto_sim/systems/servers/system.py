@@ -1,4 +1,4 @@
-"""The base class of clusters of whole servers, with their simulated administrator (operator)."""
+"""The base class of clusters of whole servers, with their simulated administrator."""
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -96,8 +96,10 @@ class ServerSystem(ClusterSystem):
             super().compare_contents()
 
     def _describe_node_history(self, fault: PropertyViolated) -> Iterator[str]:
-        """Yield the failure report's lines about the node, the last writes to the keys that the
-        violation names, and the last cluster-wide commands.
+        """Yield the lines of a failure report.
+
+        They describe the node, the last writes to the keys that the violation names, and the last
+        cluster-wide commands.
         """
         yield from super()._describe_node_history(fault)
         checkers = self.cluster.checker_set

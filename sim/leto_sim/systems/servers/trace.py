@@ -1,7 +1,4 @@
-"""Recording of a simulated run of servers, for its digest and its readable trace.
-
-A turn is one iteration of a process's event loop.
-"""
+"""Recording of a simulated run of servers, for its digest and its readable trace."""
 
 from collections import Counter, deque
 from collections.abc import Callable, Mapping

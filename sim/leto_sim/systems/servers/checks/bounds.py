@@ -97,9 +97,8 @@ _FOR_EACH_NODE: Final = (  # counting the nodes of all shards
     ),
     *("Links.rejection_reasons", "LogClock._next_warning_at", "RepairState.requested_at"),
 )
-_PENDING_PIPELINES_MAX: Final = (
-    200  # the most pipelines that all simulated clients have pending at once
-)
+# The most pipelines that all simulated clients have pending at once.
+_PENDING_PIPELINES_MAX: Final = 200
 
 
 def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:

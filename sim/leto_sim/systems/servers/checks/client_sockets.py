@@ -1,6 +1,4 @@
-"""Checks of a server's replies to its clients, based on the bytes at its sockets. A server
-receives input events and returns I/O actions. A turn is one iteration
-of its event loop. A failed check raises `PropertyViolated`, which ends the run.
+"""Checks of a server's replies to its clients, based on the bytes at its sockets.
 
 Every request must be answered in time, unless the client has stopped reading.
 """
@@ -132,17 +130,14 @@ class ClientConnectionChecker:
     _ends_tracking_at_split: bool = False
     _simulated_now: Callable[[], Micros] = int
     proxy_broke_at: Micros = 0  # the simulated time at which a proxy's connection was last reset
-    key_command_timeout_us: float = (
-        inf  # a tighter limit for key commands, set once all nodes are healthy
-    )
-    last_rejection: tuple[Request, str] | None = (
-        None  # the last reply if it was an error, for reports
-    )
+    # A tighter limit for key commands, set once all nodes are healthy.
+    key_command_timeout_us: float = inf
+    # The last reply if it was an error, for reports.
+    last_rejection: tuple[Request, str] | None = None
     _clients: dict[world.ConnectionId, _Client] = attrs.Factory(dict)
     _next_check_at: Micros = 0
-    _has_skipped_check: bool = (
-        False  # the last check was skipped, because the server had been paused
-    )
+    # The last check was skipped, because the server had been paused.
+    _has_skipped_check: bool = False
     # The JOIN and LEAVE requests that were acknowledged in this turn.
     _acknowledged_changes: list[tuple[_Client, Request]] = attrs.Factory(list)
 

@@ -1,6 +1,6 @@
-"""The history of client operations, for the linearizability check at the end of a run. A token is a
-unique string that identifies a write. A forced recovery, after the loss of a quorum, may discard
-writes and so splits the history in two.
+"""The history of client operations, for the linearizability check at the end of a run.
+
+A forced recovery, after the loss of a quorum, may discard writes and so splits the history in two.
 
 The first part ends at the recovery. The second begins with the operations that the survivor's log
 kept.
@@ -22,8 +22,9 @@ from leto_sim.systems.servers.checks.reply_checker import (
 
 
 class History:
-    """All operations on all keys, with their invocations and returns in one total order. A position
-    is an index into that order.
+    """All operations on all keys, with their invocations and returns in one total order.
+
+    A position is an index into that order.
     """
 
     def __init__(self, reply_checker: ReplyChecker, now: Callable[[], Micros] = int) -> None:

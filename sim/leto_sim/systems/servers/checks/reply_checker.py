@@ -1,6 +1,6 @@
-"""Checks that the replies to writes agree with what the log contains. Each distinguishable write
-carries a unique string, its token, such as `<c1.7>`. A failed check raises `PropertyViolated`,
-which ends the run.
+"""Checks that the replies to writes agree with what the log contains.
+
+Each distinguishable write carries a unique string, its *token*, such as `<c1.7>`.
 
 The checker searches the raw bytes of log entries for tokens, so that it does not depend on the
 server's own code.

@@ -1,5 +1,6 @@
-"""A server's write-ahead log as the checkers read it from the durable bytes on its disk, and a
-reference key-value machine. A token is a unique string that identifies a client's request.
+"""A server's write-ahead log, as the checkers read it from the durable bytes on its disk.
+
+This module also has a reference key-value machine.
 """
 
 from collections.abc import Callable, Mapping, Sequence

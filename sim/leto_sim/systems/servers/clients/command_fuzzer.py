@@ -1,5 +1,7 @@
-"""A simulated Redis client that sends random commands to any node. Each is sent in a context:
-alone, in a transaction or in a script. Calling the client returns its next pipeline of requests.
+"""A simulated Redis client that sends random commands to any node.
+
+Each is sent in a context: alone, in a transaction or in a script. Calling the client returns its
+next pipeline of requests.
 
 It does not check the replies. Bugs are found by comparing the nodes' data and their replies to each
 log entry.
@@ -164,8 +166,8 @@ class CommandFuzzer(RequestSource):
     def _wrap_in_script(self, syntax: CommandSyntax, request: Request) -> ClientRequest:
         """Wrap a request in a script call; sometimes register it to have its effects verified.
 
-        A registered script carries a unique string (its token), by which the reply checker finds it
-        in the log. The reference model then reruns it and compares the effects.
+        A registered script carries a token, by which the reply checker finds it in the log. The
+        reference model then reruns it and compares the effects.
         """
         reply_checker, rng = self._cluster.reply_checker, self._rng
         if syntax.name in _NONDETERMINISTIC or rng.random() < _HALF:

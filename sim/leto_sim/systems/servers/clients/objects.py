@@ -1,6 +1,7 @@
 """Simulated programs that call the commands of a replicated object through their embedded servers.
-Each call appends a unique string (its token) to the object, which must contain each acknowledged
-call exactly once, and no failed call.
+
+Each call appends a token to the object, which must contain each acknowledged call exactly once, and
+no failed call.
 
 Some commands are deliberately faulty, as a user's may be. Each program also watches for changes, as
 `until()` does.

@@ -1,5 +1,4 @@
-"""Simulated clients of a user's state machine: programs that have a server embedded in their
-process.
+"""Simulated clients of a user's state machine: programs with an embedded server.
 
 A client calls the server of its chosen node directly (`leto.server.program`). If that process dies,
 its requests are never answered.

@@ -1,6 +1,7 @@
-"""A simulated Redis client with one connection at a time. It is a sans-IO program: it receives
-network and timer events and returns I/O actions. A request source
-supplies its pipelines.
+"""A simulated Redis client with one connection at a time.
+
+It is a sans-IO program: it receives network and timer events and returns I/O actions. A request
+source supplies its pipelines.
 """
 
 from collections import deque

@@ -1,6 +1,7 @@
 """The basic workloads of simulated Redis clients: their requests, and the checks of the replies.
-Calling a client returns its next pipeline. A token is a unique string that identifies a write, and
-the history records operations for the linearizability check.
+
+Calling a client returns its next pipeline. The history records operations for the linearizability
+check.
 """
 
 from collections.abc import Sequence

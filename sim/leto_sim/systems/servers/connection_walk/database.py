@@ -1,5 +1,7 @@
-"""The keys of the connection walk's model. A key-value machine executes the commands, which
-`kv-walk` has checked. What has changed is found by comparing the keys before and after.
+"""The keys of the connection walk's model.
+
+A key-value machine executes the commands, which `kv-walk` has checked. What has changed is found by
+comparing the keys before and after.
 """
 
 from collections.abc import Callable, Mapping, Sequence

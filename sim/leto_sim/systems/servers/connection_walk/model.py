@@ -1,5 +1,7 @@
-"""A plain model of one Redis server with its connections. It executes each request at once, and
-tells the clients what to expect. The nodes of a cluster must together behave like it.
+"""A plain model of one Redis server with its connections.
+
+It executes each request at once, and tells the clients what to expect. The nodes of a cluster must
+together behave like it.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,5 +1,7 @@
-"""The actions of the connection walk. In each step one client sends a pipeline, and the cluster
-then runs until every client has received all that the model expects.
+"""The actions of the connection walk.
+
+In each step one client sends a pipeline, and the cluster then runs until every client has received
+all that the model expects.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,5 +1,6 @@
-"""The model of the *production* cluster in a randomized test of disasters: the shards that are in
-service, and the values that their keys may have. A machine is a simulated host.
+"""The model of the disaster walk's production cluster.
+
+*Production* is the set of shards in service. The model has the values that their keys may have.
 
 Restored shards, empty nodes and other clusters run next to production. A restored shard becomes
 part of it when a production node has it in its shard map.

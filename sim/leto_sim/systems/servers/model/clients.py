@@ -381,9 +381,7 @@ class ModelClients(ClientGroup):
         rng, db_index = self._rng, self._workload.db_indexes[0]
 
         def send() -> None:
-            """Send an operation to each target server that has none pending, reconnecting if
-            needed.
-            """
+            """Send an operation to each target that has none pending; reconnect if needed."""
             for machine in [candidate for candidate in machines if candidate.is_leader] or machines:
                 client = clients.get(machine.name)
                 if client is None or not (client.connection.is_open or client.result_count):

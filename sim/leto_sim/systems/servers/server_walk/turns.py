@@ -1,4 +1,4 @@
-"""The classification of a server's turns (the iterations of its event loop), for the walks."""
+"""The classification of a server's turns, for the walks."""
 
 from typing import Final
 
@@ -13,7 +13,8 @@ _EXPECTED_ERRORS: Final = ("disk full", "memory full", "RECOVERY", "RAFT FOUND",
 
 
 class TurnRecorder(EventRecorder):
-    """An event recorder that classifies each turn (one iteration of a server's event loop).
+    """An event recorder that classifies each turn.
+
     A turn's signature is the set of the kinds of I/O that the server requested in it.
 
     Attributes:

@@ -1,6 +1,7 @@
-"""A simulated cluster of several shards, each with its own set of checkers. A split moves some
-members (the splitting members) to a new shard, whose log continues the old one after the split
-entry.
+"""A simulated cluster of several shards, each with its own set of checkers.
+
+A split moves some members (the splitting members) to a new shard, whose log continues the old one
+after the split entry.
 
 A node moves to the new shard's checkers when it issues the write that names that shard. Its disk
 follows when the write is durable. After a crash, the disk determines the node's shard.
@@ -117,9 +118,7 @@ class _ShardIncarnation(ServerIncarnation):
         self._switch_shard(cluster.shard_of(machine))
 
     def on_ended(self) -> None:
-        """Report the end of the process, and record coverage if it interrupted a move between
-        shards.
-        """
+        """Report the end of the process, and record whether it interrupted a move to a shard."""
         super().on_ended()
         if self._shard is not self._cluster.shard_of(self._host_machine):
             self._checkers.coverage.record(CoveragePoint.MOVE_INTERRUPTED)

@@ -1,5 +1,6 @@
-"""The nemesis (fault injector) that requests shard splits, and injects faults at specific phases of
-each split. The extra machines are those that the splits move to new shards.
+"""The nemesis that requests shard splits, and injects faults at specific phases of each.
+
+The extra machines are those that the splits move to new shards.
 """
 
 from collections import Counter
