@@ -4,6 +4,7 @@ The simulator calls the hooks of `Checkers` as things happen, and the first viol
 `PropertyViolated`. Linearizability is checked separately, at the end of a run
 (`leto_sim.lincheck.search`).
 
+- `checker`: the base class, whose hooks a checker overrides.
 - `observed_node`, `machine_state`: the checkers' view of a node, and of its machine.
 - `quorum`, `forced_recovery`: definitions that several checkers share.
 - `election`, `log`, `state_machine`, `configuration`: Raft's safety properties.
@@ -15,6 +16,7 @@ The simulator calls the hooks of `Checkers` as things happen, and the first viol
 - `coverage`: counters for rare situations.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Self, TypeAlias, get_args
 
@@ -35,16 +37,14 @@ from leto.raft.events import (
 from leto.raft.messages import (
     AppendEntries,
     AppendEntriesResponse,
-    InstallSnapshot,
     InstallSnapshotResponse,
     Message,
     PreVote,
-    PreVoteResponse,
     RequestVote,
-    RequestVoteResponse,
     TimeoutNow,
 )
 from leto.raft.types import EntryId, Index, Micros, NodeId
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.configuration import ConfigurationChecker
 from leto_sim.checkers.coverage import CoverageCounter, CoveragePoint
 from leto_sim.checkers.election import ElectionChecker, TermChecker
@@ -66,7 +66,6 @@ from leto_sim.checkers.state_machine import DeterminismChecker, StateMachineSafe
 if TYPE_CHECKING:
     from leto_sim.checkers.log import StatusSummary
     from leto_sim.checkers.memory import ObservedCore
-    from leto_sim.checkers.traffic import TrafficChecker
     from leto_sim.world.durable_log import DurableState
     from leto_sim.world.time import Clock
 
@@ -74,6 +73,7 @@ SendListener: TypeAlias = Callable[[ObservedNode, Send], None]
 # Cached, because looking up an enum member is slower than the comparisons that use it.
 _CANDIDATE: Final = RoleName.CANDIDATE
 _LEADER: Final = RoleName.LEADER
+_HOOK_NAMES: Final = tuple(name for name in vars(Checker) if name.startswith("on_"))
 _VOTING_TYPES: Final = (PreVote, RequestVote, TimeoutNow)
 _ACKNOWLEDGEMENT_TYPES: Final = (AppendEntriesResponse, InstallSnapshotResponse)
 
@@ -94,8 +94,14 @@ class Checkers:
     `trusts_clocks` says that clock drift stays within the bound that leases tolerate.
     """
 
-    def __init__(self, *, trusts_clocks: bool = True, config: Config | None = None) -> None:
-        """Create all checkers, and register which of them see each type of outgoing message.
+    def __init__(
+        self,
+        *,
+        trusts_clocks: bool = True,
+        config: Config | None = None,
+        coverage: CoverageCounter | None = None,
+    ) -> None:
+        """Create all checkers.
 
         If `trusts_clocks` is false, clocks may drift beyond what leases tolerate, so lease reads
         are allowed to be stale. `config` gives the Raft timeouts that some checks depend on.
@@ -111,7 +117,7 @@ class Checkers:
         self._previous: dict[NodeId, _PreviousState] = {}
         # The leader that a node knew just before it handled a forced recovery request.
         self._leader_before: NodeId | None = None
-        self.coverage = CoverageCounter()
+        self.coverage = coverage or CoverageCounter()
         self.committed_log = CommittedLog()
         self.configurations = ConfigurationChecker(self.committed_log)
         self.safety = StateMachineSafety(self.committed_log)
@@ -130,20 +136,36 @@ class Checkers:
         self.is_transfer_target = self._elections.is_transfer_target
         self._terms = TermChecker(config or Config())
         self.forced_recoveries = ForcedRecoveryChecker(self._elections)
-        self._logs = LogMatchingChecker()
-        self._traffic: TrafficChecker | None = None
         self._durability = DurabilityChecker(self._nodes)
-        check_durable, check_votes = self._durability.on_send, self._elections.on_send
+        self._hooks = defaultdict[str, list[Callable[..., None]]](list)  # by their names
         self.send_listeners: dict[type[Message], tuple[SendListener, ...]]
-        self.send_listeners = dict.fromkeys(get_args(Message), (check_durable,)) | {
-            AppendEntriesResponse: (self._on_append_response, check_durable),
-            InstallSnapshot: (self.coverage.on_snapshot_chunk_sent, check_durable),
-            PreVote: (check_votes, check_durable),
-            PreVoteResponse: (check_votes, check_durable),
-            RequestVote: (check_votes, check_durable),
-            RequestVoteResponse: (check_votes, check_durable),
-            TimeoutNow: (self._on_timeout_now, self.leases.on_send, check_durable),
+        self.send_listeners = dict.fromkeys(get_args(Message), ()) | {
+            AppendEntriesResponse: (self._on_append_response,),
+            TimeoutNow: (self._on_timeout_now,),
         }
+        for checker in (
+            self._elections,
+            self._terms,
+            self.leases,
+            self._durability,
+            LogMatchingChecker(),
+            self.committed_log,
+            self.configurations,
+            self.safety,
+            self.determinism,
+            self.requests,
+            self.forced_recoveries,
+            self.coverage,
+        ):
+            self.add(checker)
+
+    def add(self, checker: Checker) -> None:
+        """Call the hooks that a checker overrides, after those of the earlier checkers."""
+        for name in _HOOK_NAMES:
+            if getattr(type(checker), name) is not getattr(Checker, name):
+                self._hooks[name].append(getattr(checker, name))
+        for message_type in checker.message_types:
+            self.send_listeners[message_type] += (checker.on_send,)
 
     @property
     def elections(self) -> int:
@@ -155,12 +177,6 @@ class Checkers:
         """The number of committed entries."""
         return self.committed_log.last.index
 
-    def watch_traffic(self, checker: "TrafficChecker") -> None:
-        """Add a check of the bytes that leaders send. It suits only links that lose nothing."""
-        self._traffic = checker
-        for message_type in (AppendEntries, InstallSnapshot):
-            self.send_listeners[message_type] += (checker.on_send,)
-
     def on_node_started(self, node: ObservedNode) -> None:
         """Register a new incarnation of a node, and check the state that it has recovered."""
         self._nodes[node.node_id] = node
@@ -170,21 +186,16 @@ class Checkers:
         self._previous[node.node_id] = _PreviousState(
             node.status.summary, node.status.configuration
         )
-        self._durability.on_node_started(node)
-        self.configurations.on_node_started(node)
-        self.safety.on_node_started(node)
-        self.forced_recoveries.on_node_started(node)
-        self.coverage.on_node_started(node)
-        if self._traffic is not None:
-            self._traffic.on_node_started(node)
+        for hook in self._hooks["on_node_started"]:
+            hook(node)
 
     def fork_for_split(self, index: Index) -> "Checkers":
         """Return checkers for a new shard that shares this shard's log up to `index`.
 
         The new checkers share this one's coverage counters and `on_change` callback.
         """
-        forked = Checkers()
-        forked.coverage, forked.on_change = self.coverage, self.on_change
+        forked = Checkers(coverage=self.coverage)
+        forked.on_change = self.on_change
         forked.committed_log.inherit(self.committed_log, index)
         forked.configurations.inherit(self.configurations, index)
         forked.safety.inherit(self.safety, index)
@@ -221,13 +232,12 @@ class Checkers:
         From now on, the simulator must call `before_event` and `after_event` for this incarnation.
         """
         self.now = now
-        self.leases.on_node_started(node, clock, now)
+        self.leases.attach_clock(node, clock, now)
 
     def on_node_ended(self, node: ObservedNode) -> None:
         """Forget the volatile state of a node that has crashed or stopped."""
-        self._terms.forget_leader_contact(node)
-        self.requests.on_node_ended(node)
-        self.coverage.on_node_ended(node)
+        for hook in self._hooks["on_node_ended"]:
+            hook(node)
 
     def on_disk_lost(self, node_id: NodeId) -> None:
         """Stop counting a node's disk among those that can still vote or be read."""
@@ -235,8 +245,8 @@ class Checkers:
 
     def on_chunk_written(self, node: ObservedNode, size_bytes: int) -> None:
         """Count a received snapshot chunk that a server stores outside of its log."""
-        if self._traffic is not None:
-            self._traffic.on_stored(node, size_bytes)
+        for hook in self._hooks["on_chunk_written"]:
+            hook(node, size_bytes)
 
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
         """Check a storage write that the node has issued, before it changes `node.memory_log`.
@@ -245,18 +255,13 @@ class Checkers:
         forced recovery appends. `has_log_changed` tells `check_state_change` that the log has
         changed.
         """
-        if self._traffic is not None:
-            self._traffic.on_write_issued(node, write)
-        if write.hard_state is not None:
-            self._elections.on_write_issued(node, write.hard_state)
-            self.leases.on_write_issued(node, write.hard_state)
+        for hook in self._hooks["on_write_issued"]:
+            hook(node, write)
         truncates, has_snapshot = write.truncate_from is not None, write.snapshot is not None
         if truncates:
             self._previous[node.node_id].truncated_from = write.truncate_from
             if write.cluster_id is None:  # otherwise it drops entries of the shard that it leaves
                 self.committed_log.check_truncation(node, write)
-        if truncates or has_snapshot:
-            self.coverage.on_write_issued(node, write)
         if write.entries and node.status.role in (_LEADER, _CANDIDATE):
             for entry in write.entries:
                 if type(entry.payload) is not Configuration:
@@ -268,7 +273,7 @@ class Checkers:
                     self.configurations.check_promoted(node, entry.payload, self._durable_states)
         if truncates or has_snapshot or write.entries:
             self._previous[node.node_id].has_log_changed = True
-            self.configurations.on_write_issued(node, write)
+            self.configurations.on_log_written(node, write)
 
     def _on_forced_entry(
         self, node: ObservedNode, entry_id: EntryId, configuration: Configuration
@@ -294,22 +299,13 @@ class Checkers:
         ):  # call it first: a node may still write while it is stopped
             self.on_configuration_forced(configuration)
         self.coverage.record(CoveragePoint.QUORUM_GIVEN_UP)
-        for checker in (
-            self.committed_log,
-            self.configurations,
-            self._elections,
-            self.safety,
-            self.requests,
-            self._logs,
-            self.determinism,
-        ):
-            checker.on_forced_recovery(recovery)
+        for hook in self._hooks["on_forced_recovery"]:
+            hook(recovery)
 
     def on_write_durable(self, node: ObservedNode, write: Write) -> None:
         """Check a write that is becoming durable, before it is applied to `node.durable_state`."""
-        if write.hard_state is not None:
-            self._elections.on_write_durable(node, write.hard_state)
-        self._logs.on_write_durable(node, write)
+        for hook in self._hooks["on_write_durable"]:
+            hook(node, write)
         if write.truncate_from is not None:
             self._durability.check_truncation(node, write)
 
@@ -396,8 +392,8 @@ class Checkers:
 
     def on_applied(self, node: ObservedNode, entries: Sequence[Entry]) -> None:
         """Check entries that a node has just applied, against other nodes and clients' requests."""
-        self.safety.on_applied(node, entries)
-        self.requests.on_applied(node, entries)
+        for hook in self._hooks["on_applied"]:
+            hook(node, entries)
 
     def check_state_change(self, node: ObservedNode) -> None:
         """Check the changes of role, term, commit index and log that an event has caused.

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, Self
 from leto.raft.actions import RoleName, Write
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, MemberRole
 from leto.raft.types import BEFORE_LOG, EntryId, Index, NodeId
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
 from leto_sim.world.durable_log import DurableState, LogImage
@@ -35,7 +36,7 @@ _VOTER: Final = MemberRole.VOTER  # cached for speed
 _LEADER: Final = RoleName.LEADER
 
 
-class ConfigurationChecker:
+class ConfigurationChecker(Checker):
     """A checker that tracks the configuration entries of each node's log, and validates them."""
 
     def __init__(self, committed_log: "CommittedLog") -> None:
@@ -155,7 +156,7 @@ class ConfigurationChecker:
         self._record_entries(node, node.durable_state.log.entries)
         self.check_active_configuration(node)
 
-    def on_write_issued(self, node: ObservedNode, write: Write) -> None:
+    def on_log_written(self, node: ObservedNode, write: Write) -> None:
         """Update a node's configuration history for a write that changes its log or snapshot.
 
         Called before the write is applied to `node.memory_log`. A snapshot must carry the

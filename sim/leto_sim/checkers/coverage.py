@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from leto.raft.actions import RoleName, Send, Write
 from leto.raft.configuration import Configuration
 from leto.raft.messages import InstallSnapshot
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.observed_node import ObservedNode
 
 if TYPE_CHECKING:
@@ -64,8 +65,10 @@ def coverage_points_of(level: str) -> tuple[CoveragePoint, ...]:
     return tuple(point for point in CoveragePoint if level in point.levels)
 
 
-class CoverageCounter:
+class CoverageCounter(Checker):
     """A counter of the coverage points that one run reaches."""
+
+    message_types = (InstallSnapshot,)
 
     def __init__(self) -> None:
         self._counts = Counter[str]()  # by title
@@ -108,7 +111,7 @@ class CoverageCounter:
         if snapshot is not None and snapshot.last_included.index > node.status.last_applied:
             self.record(CoveragePoint.SNAPSHOT_INSTALLED)
 
-    def on_snapshot_chunk_sent(self, node: ObservedNode, send: Send) -> None:
+    def on_send(self, node: ObservedNode, send: Send) -> None:
         """Count a resumed snapshot transfer, recognised by a chunk whose offset skips ahead."""
         link, chunk = (node.node_id, send.to), send.message
         assert type(chunk) is InstallSnapshot, "this listener is registered only for chunks"

@@ -7,7 +7,7 @@ from collections.abc import Set as AbstractSet
 from typing import TYPE_CHECKING, Final, Self
 
 from leto.raft import Config
-from leto.raft.actions import RoleName, Send
+from leto.raft.actions import RoleName, Send, Write
 from leto.raft.configuration import Configuration
 from leto.raft.messages import (
     AppendEntries,
@@ -22,6 +22,7 @@ from leto.raft.messages import (
     TimeoutNow,
 )
 from leto.raft.types import BEFORE_LOG
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.log import BOOTSTRAP_ENTRY
 from leto_sim.checkers.memory import core_container_sizes
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
@@ -29,7 +30,6 @@ from leto_sim.checkers.quorum import has_quorum
 from leto_sim.world.time import format_duration
 
 if TYPE_CHECKING:
-    from leto.raft.entries import HardState
     from leto.raft.types import EntryId, Micros, NodeId, Term
     from leto_sim.checkers.forced_recovery import ForcedRecovery
     from leto_sim.checkers.memory import ObservedCore
@@ -49,8 +49,10 @@ CHECK_QUORUM: Final = "a leader steps down when it loses contact with a quorum"
 _LEADER: Final = RoleName.LEADER  # cached for speed
 
 
-class ElectionChecker:
+class ElectionChecker(Checker):
     """A checker that records all candidates, votes and leaders, and verifies election safety."""
+
+    message_types = (PreVote, PreVoteResponse, RequestVote, RequestVoteResponse)
 
     def __init__(self) -> None:
         self.leaders: dict[Term, NodeId] = {}
@@ -85,13 +87,15 @@ class ElectionChecker:
         if node.node_id in previous_shard._term_and_vote:
             self._term_and_vote[node.node_id] = previous_shard._term_and_vote[node.node_id]
 
-    def on_write_issued(self, node: ObservedNode, hard_state: "HardState") -> None:
+    def on_write_issued(self, node: ObservedNode, write: Write) -> None:
         """Check a new term or vote: the term needs a candidate, whose log must be up to date.
 
         Some node must have campaigned in the term, except in the first term of a new cluster. A
         vote for another node requires that its log was at least as up to date as the voter's when
         it campaigned. A vote for itself records the node as a candidate.
         """
+        if (hard_state := write.hard_state) is None:
+            return
         term, voted_for = hard_state.current_term, hard_state.voted_for
         if self._term_and_vote.get(node.node_id) == (term, voted_for) and voted_for != node.node_id:
             # Term and vote are unchanged. A vote for itself is recorded again: the candidate may
@@ -124,11 +128,13 @@ class ElectionChecker:
                 f"votes for {voted_for}, whose log ends at {candidate_last_entry}, although its own ends at {own_last_entry}",
             )
 
-    def on_write_durable(self, node: ObservedNode, hard_state: "HardState") -> None:
+    def on_write_durable(self, node: ObservedNode, write: Write) -> None:
         """Record a durable vote, and check that no earlier term or vote is forgotten.
 
         `node.durable_state` still holds the previous hard state.
         """
+        if (hard_state := write.hard_state) is None:
+            return
         before, term = node.durable_state.hard_state, hard_state.current_term
         if term < before.current_term:
             raise node_violation(
@@ -277,7 +283,7 @@ def _has_state_changed(node: "ObservedCore", before: dict[object, object]) -> bo
     return any(after.get(key, value) != value for key, value in before.items())
 
 
-class TermChecker:
+class TermChecker(Checker):
     """A checker of how nodes react to the terms in messages, and to silence.
 
     It verifies that stale responses are ignored, that later terms are adopted, leader stickiness
@@ -315,6 +321,9 @@ class TermChecker:
         self._state_before = _capture_state(node) if is_stale_response else {}
         if isinstance(message, _VOTE_REQUEST_TYPES):
             self._term_and_leader_before = term, node.status.leader
+
+    def on_node_ended(self, node: ObservedNode) -> None:
+        self.forget_leader_contact(node)
 
     def forget_leader_contact(self, node: ObservedNode) -> None:
         """Forget a node's last contact with its leader, so that it may vote again at once.

@@ -14,8 +14,7 @@ from typing import Final
 
 import attrs
 
-from leto.raft.actions import Readable, Send
-from leto.raft.entries import HardState
+from leto.raft.actions import Readable, Send, Write
 from leto.raft.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -24,6 +23,7 @@ from leto.raft.messages import (
     TimeoutNow,
 )
 from leto.raft.types import Micros, NodeId, Term
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.configuration import ConfigurationChecker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
@@ -65,8 +65,10 @@ class _Voter:
 
 
 @attrs.define(eq=False)
-class LeaseChecker:
+class LeaseChecker(Checker):
     """A checker that tracks the voters' lease promises, and verifies leases against them."""
+
+    message_types = (TimeoutNow,)
 
     _configurations: ConfigurationChecker
     _durable_states: dict[NodeId, DurableState]
@@ -75,7 +77,7 @@ class LeaseChecker:
     _voters: dict[NodeId, _Voter] = attrs.Factory(dict)
     _now: Callable[[], Micros] = int  # virtual time; set when the first node starts
 
-    def on_node_started(self, node: ObservedNode, clock: Clock, now: Callable[[], Micros]) -> None:
+    def attach_clock(self, node: ObservedNode, clock: Clock, now: Callable[[], Micros]) -> None:
         """Carry the promises of a node's previous incarnation over to its new clock.
 
         A promise is the node's commitment not to vote before a leader's lease ends. `clock` is the
@@ -160,11 +162,13 @@ class LeaseChecker:
                 if round_ >= acked_round
             }
 
-    def on_write_issued(self, node: ObservedNode, hard_state: HardState) -> None:
+    def on_write_issued(self, node: ObservedNode, write: Write) -> None:
         """Check that the node does not vote while one of its promises is in force.
 
         The vote that a leadership transfer requests (`exempt_vote`) is allowed.
         """
+        if (hard_state := write.hard_state) is None:
+            return
         voter = self._voters.get(node.node_id)
         vote = (hard_state.current_term, hard_state.voted_for)
         if voter is None or vote == voter.vote:

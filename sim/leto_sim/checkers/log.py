@@ -9,12 +9,13 @@ Invariants:
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, Self, TypeAlias
+from typing import TYPE_CHECKING, Final, Self, TypeAlias, get_args
 
 from leto.raft.actions import RoleName, Write
 from leto.raft.configuration import Configuration
-from leto.raft.messages import AppendEntriesResponse, InstallSnapshotResponse
+from leto.raft.messages import AppendEntriesResponse, InstallSnapshotResponse, Message
 from leto.raft.types import BEFORE_LOG, EntryId, Index, NodeId, Term
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
 
@@ -70,7 +71,7 @@ def check_monotonic(
         )
 
 
-class LogMatchingChecker:
+class LogMatchingChecker(Checker):
     """A checker of the log matching property (figure 3.2)."""
 
     def __init__(self) -> None:
@@ -110,7 +111,7 @@ class LogMatchingChecker:
             previous_id = entry.id
 
 
-class CommittedLog:
+class CommittedLog(Checker):
     """The ids of all entries that any node has considered committed."""
 
     def __init__(self) -> None:
@@ -267,8 +268,10 @@ def _find_electable_without(
 # --- Durability ----------------------------------------------------------------------------------
 
 
-class DurabilityChecker:
+class DurabilityChecker(Checker):
     """A checker that nodes send only durable state, and keep the entries that they acknowledge."""
+
+    message_types = get_args(Message)
 
     def __init__(self, nodes: Mapping[NodeId, ObservedNode]) -> None:
         self._nodes = nodes

@@ -10,6 +10,7 @@ from leto.raft.actions import RoleName
 from leto.raft.configuration import Configuration
 from leto.raft.events import ConfigurationForced
 from leto.raft.types import NodeId, RequestId
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.forced_recovery import ForcedRecovery
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
@@ -25,7 +26,7 @@ FORCED_AS_ORDERED: Final = "a forced recovery keeps exactly the requested voters
 SURVIVORS_LOSE_NOTHING: Final = "a forced recovery keeps every entry that a survivor has"
 
 
-class ForcedRecoveryChecker:
+class ForcedRecoveryChecker(Checker):
     """A checker that each forced recovery is requested and needed, and loses no survivor's data."""
 
     def __init__(self, elections: "ElectionChecker") -> None:

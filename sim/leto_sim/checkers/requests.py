@@ -22,6 +22,7 @@ from leto.raft.events import (
     TransferRequested,
 )
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Term
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.configuration import ConfigurationChecker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
@@ -70,7 +71,7 @@ class UnansweredRequest:
 
 
 @attrs.define(eq=False)
-class RequestChecker:
+class RequestChecker(Checker):
     """A checker that matches the nodes' answers and applied entries against clients' requests."""
 
     _safety: "StateMachineSafety"

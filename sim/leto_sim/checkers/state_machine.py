@@ -16,6 +16,7 @@ import attrs
 from leto.machine import StateMachine
 from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId, Index, NodeId
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.divergence import Replica, describe_divergence, first_difference
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.world.result import PropertyViolated
@@ -52,7 +53,7 @@ class ReferenceMachine(Protocol):
     def snapshot(self) -> bytes: ...
 
 
-class StateMachineSafety:
+class StateMachineSafety(Checker):
     """A checker of the entries that nodes apply, and of the contents that result."""
 
     def __init__(self, committed_log: "CommittedLog") -> None:
@@ -220,7 +221,7 @@ class _FirstResult:
     replica: Replica  # after the command
 
 
-class DeterminismChecker:
+class DeterminismChecker(Checker):
     """A checker that a command gives the same result and content each time it is applied."""
 
     def __init__(self, was_restored: Callable[[ObservedNode], bool] = lambda _: False) -> None:

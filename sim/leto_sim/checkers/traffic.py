@@ -11,6 +11,7 @@ from leto.raft import Config
 from leto.raft.actions import Send, Write
 from leto.raft.messages import AppendEntries, InstallSnapshot, Message
 from leto.raft.types import NodeId, Term
+from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 
 BOUNDED_TRAFFIC: Final = "a follower is sent little more than it lacks"
@@ -23,12 +24,14 @@ def payload_bytes(message: Message) -> int:
     return len(message.data) if type(message) is InstallSnapshot else 0
 
 
-class TrafficChecker:
+class TrafficChecker(Checker):
     """A checker that a follower is sent at most twice what it stores, plus one window.
 
     So a follower that is down gets only heartbeats, once that window is full. The count starts
     again with each term and each start of the follower, which lose the messages in flight.
     """
+
+    message_types = (AppendEntries, InstallSnapshot)
 
     def __init__(self, config: Config, entry_bytes_max: int) -> None:
         message_bytes_max = max(config.append_bytes_max, entry_bytes_max)
@@ -44,10 +47,11 @@ class TrafficChecker:
         self._sent_bytes[node.node_id] = self._stored_bytes[node.node_id] = 0
 
     def on_write_issued(self, node: ObservedNode, write: Write) -> None:
-        chunk_bytes = 0 if write.chunk is None else len(write.chunk.data)
-        self.on_stored(node, chunk_bytes + sum(entry.size_bytes for entry in write.entries))
+        self._stored_bytes[node.node_id] += sum(entry.size_bytes for entry in write.entries)
+        if write.chunk is not None:
+            self.on_chunk_written(node, len(write.chunk.data))
 
-    def on_stored(self, node: ObservedNode, size_bytes: int) -> None:
+    def on_chunk_written(self, node: ObservedNode, size_bytes: int) -> None:
         self._stored_bytes[node.node_id] += size_bytes
 
     def on_send(self, node: ObservedNode, send: Send) -> None:

@@ -42,6 +42,7 @@ from leto_sim.checkers import (
     requests,
     state_machine,
 )
+from leto_sim.checkers.checker import Checker
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND, Clock
 from tests.support.observed import entry, node_with_log, started, voters
@@ -456,3 +457,25 @@ def test_has_quorum_counts_both_parts_of_a_joint_configuration():
     assert configuration.has_quorum(joint, {1, 3, 4}.__contains__)
     assert not configuration.has_quorum(joint, {1, 2, 3}.__contains__)
     assert not configuration.has_quorum(Configuration(), {1}.__contains__)
+
+
+def test_an_added_checker_gets_the_hooks_that_it_overrides():
+    seen = []
+
+    class Observer(Checker):
+        message_types = (PreVote,)
+
+        def on_write_durable(self, node, write):
+            seen.append(write.hard_state)
+
+        def on_send(self, node, send):
+            seen.append(type(send.message))
+
+    cluster = Cluster([1], [1], [1])
+    one, two, _ = cluster.nodes
+    cluster.checkers.add(Observer())
+
+    cluster.sounds_out(one, two)
+    cluster.votes(one, 2, one)
+
+    assert [PreVote, HardState(2, one.node_id)] == seen

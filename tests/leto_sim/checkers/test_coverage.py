@@ -34,6 +34,6 @@ def test_a_transfer_that_skips_a_part_is_resumed():
 
     for transfer, offset in ((1, 0), (1, 1), (2, 0), (2, 5)):
         chunk = InstallSnapshot(term=1, transfer=transfer, snapshot=MARK, offset=offset, data=b"x")
-        situations.on_snapshot_chunk_sent(node_with_log(1), Send(NodeId(2), chunk))
+        situations.on_send(node_with_log(1), Send(NodeId(2), chunk))
 
     assert {"snapshot resumed": 1} == situations.counts
