@@ -14,13 +14,14 @@ from leto.kv.sharding.changes import HeldSlots
 from leto.kv.sharding.shard_map import ShardMap
 from leto.raft import Config
 from leto.raft.types import Micros
-from leto.resp import ErrorReply, Reply, ReplyParser, encode_request
+from leto.resp import ErrorReply, Reply, encode_request
 from leto.server import Server, Settings, WriteMode, world
 from leto.server.log.cluster_view import ClusterView
 from leto.server.sharding.restored_log import RestoredLog
 from leto_sim.reports.trace import Journal
 from leto_sim.systems.servers.disk import DiskQueue, DiskTiming, SimulatedDirectory
-from leto_sim.systems.servers.network import Sockets, StreamConditions, StreamNetwork
+from leto_sim.systems.servers.model.connection import RawConnection, describe_replies, words
+from leto_sim.systems.servers.network import StreamConditions, StreamNetwork
 from leto_sim.systems.servers.process import MachineClock, SansIoProcess
 from leto_sim.systems.servers.trace import EventRecorder
 from leto_sim.world.randomness import stream
@@ -28,7 +29,6 @@ from leto_sim.world.time import MS, SECOND, Scheduler
 
 NO_REPLY: Final = ErrorReply("UNKNOWN no reply")
 _REPLY_TIMEOUT_US: Final = 5 * SECOND
-_CLIENT_HOST: Final = "10.0.2.1"
 _RAFT_CONFIG: Final = Config(
     heartbeat_interval_us=200 * MS,
     election_timeout_min_us=500 * MS,
@@ -44,6 +44,14 @@ class Snapshot:
     index: int
     command_level: int
     store_id: int
+
+
+@attrs.frozen
+class _Endpoint:
+    """The target of a connection. A redirect gives only its address, which is also its name."""
+
+    name: str
+    client_address: str
 
 
 @attrs.define(eq=False)
@@ -122,9 +130,10 @@ class Datacenter(EventRecorder):
         """Create the simulated network, without any machines yet."""
         super().__init__(journal)
         self.machines: list[DatacenterMachine] = []
+        self.journal = journal
         self._seed = seed
-        self._scheduler = scheduler
-        self._network = StreamNetwork(scheduler, seed, StreamConditions())
+        self.scheduler = scheduler
+        self.network = StreamNetwork(scheduler, seed, StreamConditions())
         self._start_count = 0
 
     @property
@@ -146,10 +155,10 @@ class Datacenter(EventRecorder):
         """Start a server process on the machine, with its disk and its ports, unless one runs."""
         if machine.server is not None:
             return
-        self._journal.log_event(f"{machine.name} starts")
+        self.journal.log_event(f"{machine.name} starts")
         self._start_count += 1
-        start_rng, network = stream(self._seed, "start", self._start_count), self._network
-        settings, scheduler = machine.settings, self._scheduler
+        start_rng, network = stream(self._seed, "start", self._start_count), self.network
+        settings, scheduler = machine.settings, self.scheduler
         machine.server = server = Server(settings, start_rng)
         machine.process = process = SansIoProcess(
             machine.name, machine.host, server, MachineClock(), scheduler, network, self, start_rng
@@ -182,9 +191,9 @@ class Datacenter(EventRecorder):
             held=held_slots,
             store_id=snapshot.store_id,
         )
-        self._journal.log_event(f"{machine.name} is restored: entry {snapshot.index}, {held_slots}")
+        self.journal.log_event(f"{machine.name} is restored: entry {snapshot.index}, {held_slots}")
         rng = stream(self._seed, "restore", self._start_count)
-        unix_ms = MachineClock().unix_ms(self._scheduler.now)
+        unix_ms = MachineClock().unix_ms(self.scheduler.now)
         for operation in log.create([snapshot.content], machine.settings, rng, unix_ms):
             machine.directory.perform(operation)
         self.start(machine)
@@ -192,21 +201,21 @@ class Datacenter(EventRecorder):
     def cut_links(self, side: Sequence[DatacenterMachine], for_us: Micros, *, resets: bool) -> None:
         """Separate some machines from the others for a while, and perhaps end connections."""
         names = ", ".join(machine.name for machine in side)
-        self._journal.log_event(f"the links of {names} are cut{' and reset' * resets}")
+        self.journal.log_event(f"the links of {names} are cut{' and reset' * resets}")
         others = [machine for machine in self.machines if machine not in side]
         pairs = [(inside.host, outside.host) for inside in side for outside in others]
         links = [*pairs, *[pair[::-1] for pair in pairs]]
-        self._network.cut(links)
-        self._scheduler.after(for_us, self._network.restore, links)
+        self.network.cut(links)
+        self.scheduler.after(for_us, self.network.restore, links)
         for pair in pairs if resets else ():
-            self._network.reset(*pair)
+            self.network.reset(*pair)
 
     def run_until(self, is_done: Callable[[], object], timeout_us: Micros) -> bool:
         """Run the simulation until `is_done()` or the timeout; return whether it is done."""
-        deadline = self._scheduler.now + timeout_us
-        self._scheduler.at(deadline, lambda: None)
-        while not is_done() and self._scheduler.now < deadline:
-            self._scheduler.step()
+        deadline = self.scheduler.now + timeout_us
+        self.scheduler.at(deadline, lambda: None)
+        while not is_done() and self.scheduler.now < deadline:
+            self.scheduler.step()
         return bool(is_done())
 
     def run_for(self, duration_us: Micros) -> None:
@@ -217,25 +226,13 @@ class Datacenter(EventRecorder):
         self, address: str, command: str, *, give_up_if: Callable[[], object] = lambda: False
     ) -> Reply:
         """Send a command over a new connection, and wait for its reply; or return `NO_REPLY`."""
-        parser, replies, network = ReplyParser(), list[Reply](), self._network
-
-        def on_event(event: world.ServerEvent) -> None:
-            """Send the command once connected, and collect its reply or the connection's end."""
-            if isinstance(event, world.ConnectionDialled):
-                network.transmit(
-                    sockets, event.connection, encode_request(command.encode().split())
-                )
-            elif isinstance(event, world.BytesReceived):
-                parser.feed(event.data)
-                replies.extend(parser.take(1))
-            elif isinstance(event, world.DialFailed | world.ConnectionClosed):
-                replies.append(NO_REPLY)
-
-        sockets = Sockets(_CLIENT_HOST, on_event)
-        network.dial(sockets, world.DialId(1), address)
-        self.run_until(lambda: replies or give_up_if(), _REPLY_TIMEOUT_US)
+        replies, request = list[Reply](), words(command)
+        connection = RawConnection(self, _Endpoint(address, address), replies.append)
+        connection.write(encode_request(request))
+        show_result = connection.show([request])
+        self.run_until(lambda: replies or connection.is_closed or give_up_if(), _REPLY_TIMEOUT_US)
+        connection.close(abort=True)
+        show_result(describe_replies(replies) if replies else None)
         reply = replies[0] if replies else NO_REPLY
-        for connection in list(sockets.ends):
-            network.close(sockets, connection, abort=True)
-        self._journal.log_event(f"to {address}: {command}: {reply!r}")
+        self.journal.log_event(f"to {address}: {command}: {reply!r}")
         return reply

@@ -100,6 +100,11 @@ class RawConnection:
         return not (self._is_closed or (self._socket is not None and self._socket.peer.is_gone))
 
     @property
+    def is_closed(self) -> bool:
+        """True once this side has closed the connection, or has noticed its end."""
+        return self._is_closed
+
+    @property
     def peer_sockets(self) -> Sockets | None:
         """The sockets of the server that has accepted the connection, once that is known."""
         return None if self._socket is None else self._socket.peer.sockets
