@@ -28,6 +28,8 @@ _KILL_ATTEMPTS_MAX: Final = 1_000
 _CLOCK_READS_MAX: Final = 1_000  # in one time slice; more than that is a busy loop
 _CLOCK_READS_PER_STEP: Final = 50
 _BUSY_STEP_MAX_US: Final = 10 * MS
+# The original method. A subclass's `start`, or a wrapper such as Sentry's, has already run.
+_START_THREAD: Final = threading.Thread.start
 
 
 class BaseProcess:
@@ -283,7 +285,7 @@ class SimulatedThread:
         attributes, run = vars(self.real_thread), self.real_thread.run
         is_daemon = self.real_thread.daemon
         attributes.update(run=lambda: self._run(run), _daemonic=True)
-        threading.Thread.start(self.real_thread)  # a subclass has already run its own `start`
+        _START_THREAD(self.real_thread)
         attributes["_daemonic"] = is_daemon
 
     def _run(self, run: Callable[[], None]) -> None:

@@ -89,6 +89,24 @@ def test_a_process_inherits_no_context_variable_from_the_one_that_starts_it():
     assert "new" == HostWorld(1).run(test)
 
 
+def test_a_program_may_wrap_the_start_of_threads_as_tracing_libraries_do():
+    def main():
+        start, calls = threading.Thread.start, []
+
+        def traced_start(thread):
+            run = thread.run
+            thread.run = lambda: (time.sleep(1), calls.append("wrapper"), run())
+            start(thread)
+
+        threading.Thread.start = traced_start  # the simulator restores it after the run
+        thread = threading.Thread(target=calls.append, args=["target"])
+        thread.start()
+        thread.join()
+        return calls
+
+    assert ["wrapper", "target"] == result_of(main)
+
+
 def test_the_finalizers_of_a_program_that_crashes_run_on_its_host():
     class Saver:
         def __del__(self):
