@@ -12,6 +12,7 @@ import ftplib
 import importlib
 import io
 import os
+import re
 import smtplib
 import socket
 import ssl
@@ -19,12 +20,14 @@ import sys
 import time
 import urllib.request
 from pathlib import Path
+from wsgiref.simple_server import make_server
 
 from leto_sim.programs import world
 
 PORT = 8000
 URL = f"http://n1:{PORT}"
 NETWORK_FAULTS = ["kill", "pause", "partition", "packet_loss"]
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 on_hosts = world.test(hosts=2, seeds=3)
 
 
@@ -48,8 +51,7 @@ def check_service(w, serve, ask):
 
 
 def get(number):
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(f"{URL}/{number}", timeout=1) as reply:
+    with OPENER.open(f"{URL}/{number}", timeout=1) as reply:
         return int(reply.read())
 
 
@@ -107,8 +109,6 @@ def test_bottle(w):
 @on_hosts
 def test_falcon(w):
     def serve():
-        from wsgiref.simple_server import make_server
-
         import falcon
 
         app = falcon.App()
@@ -437,6 +437,169 @@ def test_zeo(w):
     check_service(w, serve, ask)
 
 
+@on_hosts
+def test_boto3(w):
+    def serve():
+        def get_object(environment, start_response):
+            start_response("200 OK", [])
+            return [environment["PATH_INFO"].removeprefix("/bucket/").encode()]
+
+        make_server("n1", PORT, get_object).serve_forever()
+
+    import boto3
+    import botocore.config
+
+    options = botocore.config.Config(connect_timeout=1, read_timeout=1, proxies={})
+    session = boto3.Session("test", "test", region_name="us-east-1")
+    s3 = session.client("s3", endpoint_url=URL, config=options)
+    check_service(
+        w, serve, lambda n: int(s3.get_object(Bucket="bucket", Key=str(n))["Body"].read())
+    )
+
+
+@on_hosts
+def test_dnspython(w):
+    def serve():
+        import dns.message
+        import dns.query
+        import dns.rrset
+
+        udp = socket.socket(type=socket.SOCK_DGRAM)
+        udp.bind(("n1", PORT))
+        udp.settimeout(0)
+        while True:
+            query, _, sender = dns.query.receive_udp(udp)
+            reply, name = dns.message.make_response(query), query.question[0].name
+            reply.answer.append(dns.rrset.from_text(name, 0, "IN", "TXT", name[0].decode()))
+            dns.query.send_udp(udp, reply, sender)
+
+    def ask(number):
+        import dns.resolver
+
+        resolver = dns.resolver.Resolver(configure=False)
+        resolver.port, resolver.nameservers = PORT, [socket.gethostbyname("n1")]
+        return int(resolver.resolve(f"{number}.test.", "TXT")[0].strings[0])
+
+    check_service(w, serve, ask)
+
+
+@on_hosts
+def test_asyncssh(w):
+    async def serve():
+        import asyncssh
+
+        server = type("Server", (asyncssh.SSHServer,), {"begin_auth": lambda *_: False})
+        await asyncssh.create_server(
+            server,
+            "n1",
+            PORT,
+            server_host_keys=[asyncssh.generate_private_key("ssh-ed25519")],
+            process_factory=lambda process: process.exit(int(process.command)),
+        )
+        await asyncio.Event().wait()
+
+    async def ask(number):
+        import asyncssh
+
+        without_files = dict.fromkeys(("agent_path", "client_keys", "config", "known_hosts"))
+        async with asyncssh.connect("n1", PORT, username="user", **without_files) as connection:
+            status = (await connection.run(str(number))).exit_status
+        if status is None:
+            raise ConnectionError
+        return status
+
+    check_service(w, serve, blocking(ask))
+
+
+@on_hosts
+def test_rpyc(w):
+    def serve():
+        import rpyc
+
+        echo = type("Echo", (rpyc.Service,), {"exposed_echo": lambda _, number: number})
+        rpyc.ThreadedServer(echo, hostname="n1", port=PORT).start()
+
+    def ask(number):
+        import rpyc
+
+        with rpyc.connect("n1", PORT, config={"sync_request_timeout": 1}) as connection:
+            return connection.root.echo(number)
+
+    check_service(w, serve, ask)
+
+
+@on_hosts
+def test_prometheus(w):
+    def serve():
+        import prometheus_client
+
+        for number in range(4):
+            prometheus_client.Gauge(f"g{number}", "A number").set(number)
+        prometheus_client.start_http_server(PORT, "n1")[1].join()
+
+    def ask(number):
+        with OPENER.open(URL, timeout=1) as reply:
+            return float(re.search(rb"\ng%d (.*)" % number, reply.read())[1])
+
+    check_service(w, serve, ask)
+
+
+# --- Exporters of telemetry ---
+
+
+def check_exporter(w, export):
+    """`export()` sends data to `URL` forever. Some must arrive after a storm."""
+    arrived_at = []
+
+    def collect():
+        def receive(environment, start_response):
+            environment["wsgi.input"].read(int(environment["CONTENT_LENGTH"]))
+            arrived_at.append(time.time())
+            start_response("200 OK", [])
+            return []
+
+        make_server("n1", PORT, receive).serve_forever()
+
+    w.hosts[0].start(collect)
+    w.hosts[1].start(export)
+    w.storm(4, faults=NETWORK_FAULTS, every_s=1)
+    time.sleep(20)
+    assert time.time() - arrived_at[-1] < 10
+
+
+@on_hosts
+def test_sentry(w):
+    def export():
+        import sentry_sdk
+
+        sentry_sdk.init(
+            f"http://test@n1:{PORT}/1", release="1", http_proxy="", auto_enabling_integrations=False
+        )
+        while True:
+            sentry_sdk.capture_message("tick")
+            time.sleep(2)
+
+    check_exporter(w, export)
+
+
+@on_hosts
+def test_opentelemetry(w):
+    def export():
+        from opentelemetry import trace
+        from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+        from opentelemetry.sdk.trace import TracerProvider
+        from opentelemetry.sdk.trace.export import BatchSpanProcessor
+
+        provider = TracerProvider()
+        provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter(URL, timeout=1)))
+        trace.set_tracer_provider(provider)
+        while True:
+            with trace.get_tracer("test").start_as_current_span("sleep"):
+                time.sleep(1)
+
+    check_exporter(w, export)
+
+
 # --- Workers that take jobs from the `leto` server ---
 
 
@@ -632,6 +795,24 @@ def test_loguru(w):
         logger.add("log", format="{message}", rotation="100 B")
         lines = [line for path in Path().glob("log*") for line in path.read_text().split()]
         return lines, logger.info
+
+    check_store(w, open_store)
+
+
+@on_hosts
+def test_numpy_pandas(w):
+    def open_store():
+        import numpy as np
+        import pandas as pd
+
+        def add(key):
+            np.save("new.npy", np.arange(3))
+            pd.DataFrame({"key": [key]}).to_csv("new.csv")
+            Path("new.npy").rename(f"{key}.npy")
+            Path("new.csv").rename(f"{key}.csv")
+
+        keys = [pd.read_csv(path, dtype=str)["key"][0] for path in Path().glob("[0-9]*.csv")]
+        return [key for key in keys if len(np.load(f"{key}.npy")) == 3], add
 
     check_store(w, open_store)
 
