@@ -4,11 +4,13 @@ import errno
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from leto.server.world import FileFound
 from leto_adapters.runtime.directory import LOCK_FILE, DataDirectory, DirectoryUnusable
+from leto_sim.hosts import HostWorld
 
 
 def test_directory_and_its_parents_are_made(tmp_path):
@@ -82,3 +84,18 @@ def test_path_that_is_a_file_is_refused_with_the_remedy(tmp_path):
 
     with pytest.raises(DirectoryUnusable, match=r"cannot use .*file: it is a file; choose another"):
         DataDirectory(path)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_directory_that_somebody_else_has_created_survives_a_power_cut(seed):
+    def create_and_open():
+        Path("data").mkdir()
+        DataDirectory(Path("data")).close()
+
+    def test(w):
+        [host] = w.hosts
+        host.run(create_and_open)
+        host.cut_power()
+        return host.run(os.path.isdir, "data")
+
+    assert HostWorld(1, seed=seed).run(test)

@@ -63,7 +63,7 @@ class DataDirectory:
         """
         self.path = path
         try:
-            _create_durably(path.resolve())
+            create_durably(path.resolve())
             self.descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
             self._lock = os.open(LOCK_FILE, flags, 0o600, dir_fd=self.descriptor)
@@ -110,11 +110,14 @@ class DataDirectory:
             os.pwrite(self._lock, b"%d\n" % os.getpid(), 0)
 
 
-def _create_durably(path: Path) -> None:
+def create_durably(path: Path) -> None:
     """Create a directory and any missing parents, syncing the parent of each."""
     if path.is_dir():
+        # Whoever created it may not have synced its parent, which may be unreadable or read-only.
+        with suppress(OSError):
+            sync_directory(path.parent)
         return
-    _create_durably(path.parent)
+    create_durably(path.parent)
     path.mkdir(mode=0o700, exist_ok=True)
     sync_directory(path.parent)
 

@@ -18,7 +18,7 @@ from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.network.certificates import Tls
 from leto_adapters.replicated import replicate
 from leto_adapters.replicated.disk_node import DiskNode
-from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.directory import create_durably, sync_directory
 from leto_adapters.runtime.disk import sync_descriptor
 
 _RECORD_FILE: Final = "node.json"
@@ -119,7 +119,7 @@ class NodeSettings:
         """Store the node's name, which must outlast a change of its address."""
         record = {"name": self._node_name, "has_address": self.address is not None}
         if record != self._read_record():
-            self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            create_durably(self.directory)
             partial = self.directory / f"{_RECORD_FILE}.{os.getpid()}.partial"
             with partial.open("w") as file:
                 json.dump(record, file)
