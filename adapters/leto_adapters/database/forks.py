@@ -12,7 +12,7 @@ import threading
 from contextlib import ExitStack
 from typing import Final
 
-from leto_adapters.database.node.hosting import Host, hosts_lock, started_hosts
+from leto_adapters.database.node.hosting import Host, Hosts, current_hosts
 from leto_adapters.database.vfs import open_files
 
 _RESTART_DELAY_S: Final = 1.0  # a server forks its workers one after the other
@@ -20,6 +20,8 @@ _RESTART_DELAY_S: Final = 1.0  # a server forks its workers one after the other
 
 class _Fork(threading.local):
     """The fork that a thread is in."""
+
+    hosts: Hosts
 
     def __init__(self) -> None:
         self.locks = ExitStack()
@@ -30,8 +32,9 @@ _fork: Final = _Fork()
 
 
 def _prepare() -> None:
-    _fork.locks.enter_context(hosts_lock)  # no connection can be opened either
-    _fork.stopped_hosts = started_hosts()
+    _fork.hosts = current_hosts()
+    _fork.locks.enter_context(_fork.hosts.lock)  # no connection can be opened either
+    _fork.stopped_hosts = _fork.hosts.started()
     for host in _fork.stopped_hosts:
         host.stop()
     for file in list(open_files.values()):
@@ -47,6 +50,7 @@ def _resume_parent() -> None:
 
 def _resume_child() -> None:
     with _fork.locks:
+        _fork.hosts.adopt()
         for file in list(open_files.values()):
             file.on_forked()
 

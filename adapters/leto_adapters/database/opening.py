@@ -10,7 +10,7 @@ from leto.server.settings import InvalidSettings
 from leto_adapters.database.connection import Connection, combine
 from leto_adapters.database.file import DatabaseFile
 from leto_adapters.database.forks import register_fork_handlers
-from leto_adapters.database.node.hosting import hosts_lock, start_host, stop_hosts
+from leto_adapters.database.node.hosting import current_hosts, stop_hosts
 from leto_adapters.database.node.link import Link
 from leto_adapters.database.node.settings import NodeArguments, NodeSettings
 from leto_adapters.database.vfs import calls, uri_for
@@ -61,9 +61,10 @@ def connect(
     node_arguments: Any = {name: arguments.pop(name) for name in NODE_ARGUMENTS & arguments.keys()}
     settings = NodeSettings.of(directory, **node_arguments)
     arguments |= {"uri": True, "timeout": _BUSY_TIMEOUT_S, "factory": combine(Connection, factory)}
-    with hosts_lock:
+    hosts = current_hosts()
+    with hosts.lock:
         uri = uri_for(settings.directory)
-        link = Link(start_host(settings), cluster_timeout, timeout)
+        link = Link(hosts.start(settings), cluster_timeout, timeout)
         calls.opening = DatabaseFile(settings.directory, link, is_stale=bool(stale))
         try:
             connection: Connection = sqlite3.connect(uri, **arguments)
@@ -95,7 +96,7 @@ def start_node(directory: str | os.PathLike[str], **arguments: Unpack[NodeArgume
     """
     if unknown := arguments.keys() - NODE_ARGUMENTS:
         raise TypeError(f"start_node() got an unexpected keyword argument {min(unknown)!r}")
-    start_host(NodeSettings.of(directory, **arguments))
+    current_hosts().start(NodeSettings.of(directory, **arguments))
 
 
 def stop_node(directory: str | os.PathLike[str]) -> None:

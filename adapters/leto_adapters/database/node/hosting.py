@@ -6,10 +6,12 @@ the node. The others stay connected to its socket, and try for the lock when tha
 
 import asyncio
 import atexit
+import os
 import threading
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
+from weakref import WeakValueDictionary
 
 from leto.server.settings import InvalidSettings
 from leto.server.world import LogLevel
@@ -25,11 +27,6 @@ _POLL_INTERVAL_S: Final = 0.05
 _RESTART_DELAY_S: Final = 1.0
 _RESTART_DELAY_MAX_S: Final = 30.0
 
-hosts_lock: Final = threading.RLock()
-"""Protects the set of hosts, and the start of their threads. A fork holds it."""
-
-_hosts: Final[dict[Path, "Host"]] = {}
-
 
 class Host:
     """This process's part in running the node of one directory.
@@ -38,10 +35,11 @@ class Host:
         failure: Why the node has stopped or could not start, until the next attempt to run it.
     """
 
-    def __init__(self, settings: NodeSettings) -> None:
+    def __init__(self, settings: NodeSettings, lock: "threading.RLock") -> None:
         self.settings = settings
         self.directory = settings.directory
         self.failure: str | None = None
+        self._lock = lock
         self._thread: threading.Thread | None = None
         self._task: asyncio.Task[None] | None = None
         self._is_wanted = False  # true once a connection waits for the node
@@ -54,7 +52,7 @@ class Host:
     def start(self, *, delay_s: float = 0) -> None:
         """Start the thread unless it runs. It waits `delay_s`, or until the next such call."""
         self._is_wanted = not delay_s
-        with hosts_lock:
+        with self._lock:
             if not self.is_started:
                 loop = asyncio.new_event_loop()
                 self._task = loop.create_task(self._follow_or_host(delay_s))
@@ -65,7 +63,7 @@ class Host:
 
     def stop(self) -> None:
         """Stop the thread, and the node if it runs here."""
-        with hosts_lock:
+        with self._lock:
             if self._thread is not None and self._task is not None and self.is_started:
                 self._task.get_loop().call_soon_threadsafe(self._task.cancel)
                 self._thread.join()
@@ -124,36 +122,60 @@ def _run_task(task: asyncio.Task[None]) -> None:
         loop.run_until_complete(loop.shutdown_asyncgens())
 
 
-def start_host(settings: NodeSettings) -> Host:
-    """Return this process's host for a directory, and start it if it is new.
+class Hosts:
+    """The hosts of one process, by directory.
 
-    Raises:
-        InvalidSettings: The settings are invalid, or differ from those of the running host.
+    Attributes:
+        lock: Protects the set of hosts, and the start of their threads. A fork holds it.
     """
-    with hosts_lock:
-        host = _hosts.get(settings.directory)
-        if host is None or not host.is_started:
-            settings.validate()
-            if not _hosts:
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self._hosts = WeakValueDictionary[Path, Host]()  # its thread and its connections keep one
+
+    def start(self, settings: NodeSettings) -> Host:
+        """Return the host for a directory, and start it unless it runs.
+
+        Raises:
+            InvalidSettings: The settings are invalid, or differ from those of the running host.
+        """
+        with self.lock:
+            host = self._hosts.get(settings.directory)
+            if host is None or not host.is_started:
+                settings.validate()
+                host = self._hosts.setdefault(settings.directory, Host(settings, self.lock))
+                host.settings, host.failure = settings, None
+                host.start()
+                atexit.unregister(stop_hosts)  # so that it runs only once
                 atexit.register(stop_hosts)
-            host = _hosts.setdefault(settings.directory, Host(settings))
-            host.settings, host.failure = settings, None
-            host.start()
-        elif settings not in (host.settings, NodeSettings(directory=settings.directory)):
-            raise InvalidSettings(
-                f"this process already uses {settings.directory} with other settings"
-            )
-        return host
+            elif settings not in (host.settings, NodeSettings(directory=settings.directory)):
+                raise InvalidSettings(
+                    f"this process already uses {settings.directory} with other settings"
+                )
+            return host
+
+    def started(self) -> list[Host]:
+        """Return the hosts whose threads run."""
+        return [host for host in self._hosts.values() if host.is_started]
+
+    def adopt(self) -> None:
+        """Make these the hosts of the calling process, which is the child of a fork."""
+        _hosts_by_pid.clear()
+        _hosts_by_pid[os.getpid()] = self
 
 
-def started_hosts() -> list[Host]:
-    """Return the hosts whose threads run in this process."""
-    return [host for host in _hosts.values() if host.is_started]
+_hosts_by_pid: Final[dict[int, Hosts]] = {}  # the processes of a simulation share this module
+
+
+def current_hosts() -> Hosts:
+    """Return the hosts of the calling process."""
+    return _hosts_by_pid.setdefault(os.getpid(), Hosts())
 
 
 def stop_hosts(directory: Path | None = None) -> None:
     """Stop this process's host for a directory, or all of its hosts."""
-    with hosts_lock:
-        for host in started_hosts():
+    hosts = current_hosts()
+    with hosts.lock:
+        for host in hosts.started():
             if directory in (None, host.directory):
                 host.stop()

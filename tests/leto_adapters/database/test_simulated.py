@@ -1,0 +1,142 @@
+"""Read-then-write transactions on simulated hosts, in storms."""
+
+import random
+import socket
+import sqlite3
+import threading
+import time
+from contextlib import closing
+
+import attrs
+import pytest
+
+from leto.raft import Config
+from leto_adapters.database import NotCommitted, OutcomeUnknown, connect
+from leto_adapters.database.node import service
+from leto_adapters.database.storage.machine import PageMachine
+from leto_sim.hosts import HostWorld
+
+PEERS = "n1:7000,n2:7000,n3:7000"
+CONFIG = Config(snapshot_after_entries=30, trailing_entries=5, snapshot_chunk_bytes=8192)
+CREATE = "create table if not exists chain (position, token, filler default (randomblob(300)))"
+
+
+@attrs.define
+class History:
+    """What the applications have seen. Each transaction appends one row to a chain.
+
+    The history is strictly serializable if each one has read all rows that were acknowledged or
+    read before it began, and if the final chain has every row at the position that it has read.
+    """
+
+    seen_length: int = 0
+    acknowledged: list = attrs.Factory(list)
+    rejected: set = attrs.Factory(set)
+    final_rows: dict = attrs.Factory(dict)
+    is_over: bool = False
+
+    def __reduce__(self):
+        raise TypeError("the programs share it, instead of getting copies")
+
+
+def append_row(db, history):
+    token, length_at_start = random.randbytes(8), history.seen_length
+    try:
+        db.execute(random.choice(["begin immediate", "begin immediate", "begin"]))
+        db.execute(CREATE)
+        [(length,)] = db.execute("select count(*) from chain")
+        assert length >= length_at_start, "a stale read, or a lost write"
+        history.seen_length = max(history.seen_length, length)
+        time.sleep(random.choice([0, 0, 0.01, 0.2]))
+        db.execute("insert into chain (position, token) values (?, ?)", [length + 1, token])
+        db.execute("commit")
+    except OutcomeUnknown:
+        pass
+    except sqlite3.OperationalError as error:
+        if isinstance(error, NotCommitted):
+            history.rejected.add(token)
+    else:
+        history.acknowledged.append((length + 1, token))
+        history.seen_length = max(history.seen_length, length + 1)
+    db.rollback()
+
+
+def read_all(db, history):
+    try:
+        assert [("ok",)] == db.execute("pragma integrity_check").fetchall()
+        rows = db.execute("select position, token, filler from chain order by rowid").fetchall()
+    except NotCommitted:
+        return
+    history.final_rows[socket.gethostname()] = rows
+
+
+def run_in_a_storm(seed, storm_s=8, **storm_options):
+    history = History()
+
+    def work():
+        address = f"{socket.gethostname()}:7000"
+        options = {"address": address, "peers": PEERS, "config": CONFIG, "cluster_timeout": 2}
+        with closing(connect("data", isolation_level=None, **options)) as db:
+            while True:
+                time.sleep(random.random() * 0.6)
+                (read_all if history.is_over else append_row)(db, history)
+
+    def application():
+        threading.Thread(target=work, daemon=True).start()
+        work()
+
+    def test(w):
+        for host in w.hosts:
+            host.start(application)
+        while not history.acknowledged:
+            time.sleep(0.5)
+        w.storm(storm_s, **storm_options)
+        while w.is_stormy:
+            time.sleep(0.5)
+        history.is_over = True
+        deadline = time.monotonic() + 60
+        while len(copies := list(history.final_rows.values())) < 3 or copies != copies[:1] * 3:
+            assert time.monotonic() < deadline, "the hosts differ, or one does not serve"
+            time.sleep(0.5)
+        chain = [(position, token) for position, token, _ in copies[0]]
+        assert list(range(1, len(chain) + 1)) == [position for position, _ in chain]
+        assert set(history.acknowledged) <= set(chain), "an acknowledged write is lost"
+        assert history.rejected.isdisjoint(token for _, token in chain)
+        return len(history.acknowledged)
+
+    return HostWorld(3, seed=seed, time_limit_s=storm_s + 120).run(test)
+
+
+def test_transactions_are_strictly_serializable_in_a_storm():
+    assert run_in_a_storm(0, storm_s=3) > 0
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(1, 201))
+def test_transactions_are_strictly_serializable_in_many_storms(seed):
+    assert run_in_a_storm(seed) > 0
+
+
+async def skip(*_arguments):
+    pass
+
+
+def apply_to_any_base(machine, part, apply=PageMachine._apply):
+    return apply(machine, attrs.evolve(part, base_id=machine._head.version_id))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "owner, name, replacement",
+    [
+        (PageMachine, "_apply", apply_to_any_base),
+        (service._Session, "_pass_barrier", skip),
+        (PageMachine, "sync", lambda _machine: None),
+    ],
+)
+def test_a_missing_base_check_barrier_or_sync_is_found(monkeypatch, owner, name, replacement):
+    monkeypatch.setattr(owner, name, replacement)
+
+    with pytest.raises((AssertionError, sqlite3.DatabaseError)):  # noqa: PT012
+        for seed in range(50):
+            run_in_a_storm(seed)
