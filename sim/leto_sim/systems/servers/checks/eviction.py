@@ -24,6 +24,8 @@ _POLICIES: Final = (
 _PATTERNS: Final = ("???[ehls]*", "???[ehls]*", "*s*", "?b*")  # none matches the job queue
 _DATABASES: Final = ("*", "*", "*", "0", "1")
 _LIMITS_BYTES: Final = (100, 300, 600, 1_500)  # a key takes at least 150
+_CACHED_COUNT: Final = 4
+_CACHED_BYTES: Final = 200
 
 
 def draw_eviction_command(rng: Random) -> str:
@@ -31,6 +33,12 @@ def draw_eviction_command(rng: Random) -> str:
     limit_bytes = rng.choice(_LIMITS_BYTES)
     settings = b" ".join(draw_eviction_settings(rng, _PATTERNS)).decode()
     return f"CONFIG SET maxmemory {limit_bytes} {settings}"
+
+
+def draw_cache_writes(rng: Random) -> Sequence[str]:
+    """Return writes that exceed most of the memory limits, with keys that match all patterns."""
+    value, expiry = "c" * _CACHED_BYTES, rng.choice(("", " EX 1000", " EX 1000"))
+    return [f"SET {{b}}spare{rng.randrange(10)} {value}{expiry}" for _ in range(_CACHED_COUNT)]
 
 
 def draw_eviction_settings(rng: Random, patterns: Sequence[str]) -> Request:

@@ -19,7 +19,7 @@ from leto_sim.runs.system_under_test import (
 from leto_sim.runs.walk import Frequency, action
 from leto_sim.runs.walk_scenario import WalkScenario
 from leto_sim.systems.servers.checks import duties
-from leto_sim.systems.servers.checks.eviction import draw_eviction_command
+from leto_sim.systems.servers.checks.eviction import draw_cache_writes, draw_eviction_command
 from leto_sim.systems.servers.clients.groups import Fuzzers, KeyClients
 from leto_sim.systems.servers.cluster import ServerMachine
 from leto_sim.systems.servers.key_value_system import KeyValueSystem
@@ -354,11 +354,12 @@ class ServerWalk(ServerClusterWalk):
             self._choose_server(rng), f"CONFIG SET maxmemory {rng.choice((0, 1, 600))}"
         )
 
-    @action(share=0.2, weight=4)
+    @action(share=0.25, weight=4)
     def configure_eviction(self, rng: Random) -> None:
-        """Set a tiny `maxmemory`, an eviction policy, and the keys and databases to evict from."""
+        """Fill a cache, and set a tiny `maxmemory`, an eviction policy, and what it may evict."""
         self.system.may_limit_memory = True
-        self._operator.send(self._choose_server(rng), draw_eviction_command(rng))
+        commands = *draw_cache_writes(rng), draw_eviction_command(rng)
+        self._operator.send(self._choose_server(rng), *commands)
 
     @action(share=0.6, weight=0.5)
     def upgrade(self, rng: Random) -> None:
