@@ -1,6 +1,6 @@
-"""A cluster of complete servers on simulated machines. One bootstraps it, and the others join. A
-host is a machine's IP address, and an incarnation is one run of a server from its start to its
-exit. The command level is the version of the commands that a server supports.
+"""A cluster of complete servers on simulated machines.
+
+One bootstraps it, and the others join. A host is a machine's IP address.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -307,8 +307,9 @@ class ServerCluster:
 
     @property
     def is_fully_formed(self) -> bool:
-        """True if the committed configuration's voters are exactly the machines, at their current
-        ports, and no membership change is in progress.
+        """True if the committed configuration's voters are exactly the machines.
+
+        They must be at their current ports, and no membership change may be in progress.
         """
         leader = self.leader
         if leader is None or not leader.status.is_ready:

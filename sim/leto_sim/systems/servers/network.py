@@ -1,6 +1,7 @@
-"""A TCP-like network of ordered streams, which can be fragmented, slow, half-open or reset. A host
-is an IP address, a link is one direction between two hosts, and a dial is a connection attempt.
-Processes are notified by events of the type `ServerEvent`.
+"""A TCP-like network of ordered streams, which can be fragmented, slow, half-open or reset.
+
+A host is an IP address, a link is one direction between two hosts, and a dial is a connection
+attempt. Processes are notified by events of the type `ServerEvent`.
 
 A cut link delays the bytes of a connection that outlives the cut, but loses none. It can lose the
 notice that a connection has ended. Each link's random numbers are independent of the faults, so
@@ -410,9 +411,7 @@ class StreamNetwork(Links[str]):
             self._fail_dial(dial, _REFUSED)
 
     def _on_dial_timeout(self, dial: _Dial, end: ConnectionEnd) -> None:
-        """Fail a dial whose acceptance took too long, and reset the connection that the peer
-        accepted.
-        """
+        """Fail a dial that was accepted too late, and reset the connection at the peer."""
         if not end.is_gone:
             self._reset_peer(end)
             self._discard_end(end)

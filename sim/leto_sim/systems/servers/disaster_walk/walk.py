@@ -1,6 +1,4 @@
-"""The disaster walk: a randomized test with splits, lost disks and shards, backups, and an operator
-who makes mistakes. Each `@action` method is a kind of random step. *Production* is the set of
-shards in service, with a model of their keys' values; a machine is a simulated host.
+"""The disaster walk: splits, lost disks and shards, backups, and an operator who makes mistakes.
 
 The operator sends RAFT MEET, SERVE, RECOVER and SPLIT CANCEL to any node, with any address. After
 each such step, gossip gets time to settle. In the end, the operator repairs the cluster as the
