@@ -107,9 +107,8 @@ class Checkers:
         are allowed to be stale. `config` gives the Raft timeouts that some checks depend on.
         """
         self.on_change: Callable[[], None] | None = None  # checks the user's invariants
-        self.on_configuration_forced: Callable[[Configuration], None] | None = (
-            None  # called on a forced recovery
-        )
+        # Called on a forced recovery.
+        self.on_configuration_forced: Callable[[Configuration], None] | None = None
         self.now: Callable[[], Micros] = int  # virtual time; set by `attach_clock`
         self._nodes: dict[NodeId, ObservedNode] = {}  # each node's latest incarnation
         self._durable_states: dict[NodeId, DurableState] = {}
@@ -330,19 +329,24 @@ class Checkers:
         self.coverage.record(CoveragePoint.LEADERSHIP_HANDED_OVER)
 
     def before_event(
-        self, node: "ObservedCore", event: MessageReceived | ConfigurationForced
+        self,
+        node: "ObservedCore",
+        event: MessageReceived | ConfigurationForced,
+        *,
+        continues_batch: bool = False,
     ) -> None:
         """Record the node's state just before it handles a message or a forced recovery.
 
         `after_event` compares against this record. It also clears `has_granted_pre_vote`, so that
-        the flag shows whether this message made the node grant a pre-vote.
+        the flag shows whether this message made the node grant a pre-vote. `continues_batch` is
+        true if the node got the previous event with `is_last=False`.
         """
         if type(event) is ConfigurationForced:
             self._leader_before = node.status.leader
             return
         assert type(event) is MessageReceived, "the caller passes no other type of event"
         message = event.message
-        self._terms.before_message(node, message)
+        self._terms.before_message(node, message, continues_batch=continues_batch)
         self._elections.has_granted_pre_vote = False
         if type(message) is AppendEntries:
             if message.lease_us or self.leases.has_seen_lease:

@@ -310,15 +310,20 @@ class TermChecker(Checker):
             NodeId, tuple[Term, Configuration, dict[NodeId, Micros]]
         ] = {}
 
-    def before_message(self, node: "ObservedCore", message: Message) -> None:
+    def before_message(
+        self, node: "ObservedCore", message: Message, *, continues_batch: bool
+    ) -> None:
         """Capture the node's state, to compare it after the message has been handled.
 
         The term and leader are saved for a vote request. The full state is saved for a response
-        from an earlier term, which must change nothing.
+        from an earlier term, which must change nothing. But within a batch, the node may do the
+        work that it has deferred for the earlier events, so its state can change for that reason.
         """
         term = node.status.current_term
         is_stale_response = message.term < term and isinstance(message, _RESPONSE_TYPES)
-        self._state_before = _capture_state(node) if is_stale_response else {}
+        self._state_before = (
+            _capture_state(node) if is_stale_response and not continues_batch else {}
+        )
         if isinstance(message, _VOTE_REQUEST_TYPES):
             self._term_and_leader_before = term, node.status.leader
 

@@ -166,6 +166,15 @@ def test_an_earlier_term_counts_for_nothing(cluster):
         cluster.checkers.after_event(one, late, 0)
 
 
+def test_the_deferred_work_of_a_batch_is_not_blamed_on_a_stale_response(cluster):
+    one, two, _ = cluster.nodes
+    late = MessageReceived(two.node_id, answer_of(term=0))
+    cluster.checkers.before_event(one, late, continues_batch=True)
+    one.status.commit_index = 1
+
+    cluster.checkers.after_event(one, late, 0)  # does not raise
+
+
 def test_a_leader_steps_down_if_no_quorum_answers(cluster):
     one, two, _ = cluster.nodes
     cluster.elects(one, two, term=2)

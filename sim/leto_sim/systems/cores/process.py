@@ -122,6 +122,7 @@ class CoreProcess:
         self._send_listeners = cluster.checker_set.send_listeners
         self._transmit, self._traps = cluster.network.send, cluster.traps
         self._batches_events = scenario.batches_events
+        self._is_within_batch = False
         self._digest_key = b"%d.%d" % identity
         self.clock = Clock.draw(stream(cluster.seed, "clock", *identity), scenario.clock_drift)
         self._timer_at: Micros | None = None  # when the timer fires, in simulated time
@@ -233,9 +234,10 @@ class CoreProcess:
         self._journal.record_event(self._digest_key, self._journal.digest_form(event))
         local_now = self.clock.reading_at(now)
         if type(event) is MessageReceived or type(event) is ConfigurationForced:
-            self._checkers.before_event(self, event)
+            self._checkers.before_event(self, event, continues_batch=self._is_within_batch)
         processor = self.processor
         is_last = not (processor.waiting and self._batches_events) or processor.is_deferring
+        self._is_within_batch = not is_last
         try:
             actions = node.handle(event, local_now, is_last=is_last)
         except Exception as error:

@@ -103,6 +103,7 @@ class RaftWalk(ClusterWalk):
         "raft.snapshot_after_bytes": (None, None, None, 300),
         "raft.trailing_entries": (None, 0, 0, 2),
         "raft.trailing_bytes": (None, None, 100),
+        "raft.unapplied_bytes_max": (None, None, 30),
         "network.delay_tail_us": (None, 50, 5 * MS),
         "disk.sync_tail_us": (None, 50, 5 * MS),
         "disk.completes_separately": (None, 1),
@@ -353,9 +354,21 @@ class RaftWalk(ClusterWalk):
 
         A partition that heals delivers a heartbeat first. This lets any other message be the first.
         """
+        if process := self._choose_request_target(rng):
+            self._leak_message_to(process, rng)
+
+    @action(share=0.4, weight=3)
+    def batch_with_message(self, rng: Random) -> None:
+        """Let a proposal and a leaked message wait for a node, which then handles both at once."""
         process = self._choose_request_target(rng)
-        if process is None:
+        if process is None or process.processor.is_deferring:
             return
+        process.pause()
+        for deliver in rng.sample((self._clients.write, self._leak_message_to), 2):
+            deliver(process, rng)
+        process.resume()
+
+    def _leak_message_to(self, process: CoreProcess, rng: Random) -> None:
         recent = [
             (source, send.message)
             for sent in self._sent_by_message_type.values()
