@@ -153,10 +153,17 @@ class Load(ClientGroup):
         self._send(client, machine, self._clients.draw_operation(self._rng, client, wrapping))
 
     def send_writes(self, rng: Random, machine: ServerMachine, count: int) -> None:
-        """Send `count` writes to a node, each on a connection of its own."""
-        for _ in range(count):
+        """Send `count` writes to a node, each on a connection of its own.
+
+        Every third one is a deletion, which a node accepts even if it is short of space.
+        """
+        for number in range(count):
             client = self._clients.connect_for_operations(machine)
-            write = self._clients.draw_operation(rng, client, Wrapping.PLAIN, writes=True)
+            write = (
+                self._clients.draw_operation(rng, client, Wrapping.PLAIN, writes=True)
+                if number % 3
+                else self._clients.create_write(client, "DEL k2", _LARGE_KEY, 1)
+            )
             self._send(client, machine, write)
 
     def send_slow_writes(self, machine: ServerMachine, each_us: Micros, until: Micros) -> None:

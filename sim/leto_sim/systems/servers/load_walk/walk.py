@@ -99,7 +99,7 @@ class LoadWalk(Walk):
     def impair_follower(self, rng: Random) -> None:
         """Give a follower one or two faults, for less or for more than a write may be delayed."""
         victim = rng.choice([machine for machine in self._voters if not machine.is_leader])
-        index, for_us = self._cluster.machines.index(victim), rng.choice((2, 6, 16)) * SECOND
+        index, for_us = self._cluster.machines.index(victim), rng.choice((2, 6, 16, 16)) * SECOND
         others = (1 << len(self._cluster.machines)) - 1 - (1 << index)
         disk_faults = (
             faults.SlowDisk(index, 800 * MS, for_us),
