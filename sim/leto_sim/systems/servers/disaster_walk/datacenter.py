@@ -1,5 +1,4 @@
-"""The simulated machines of the disaster walk, a randomized test in which disks are wiped, and
-shards are restored from backups. A machine is a host that runs one server.
+"""The simulated machines of the disaster walk, each of which runs one server.
 
 A restored server continues no other server's log, so the Raft checkers do not observe these.
 """
