@@ -45,7 +45,7 @@ def test_what_commands_come_to_is_compared_between_nodes():
         other.compare(StandingNode(), [entry(3, command)], determinism)
 
 
-class PlanBounds(Servers):
+class ServersWithPrograms(Servers):
     """Three servers, and a client that asks when it is told to."""
 
     def __init__(self):
@@ -62,10 +62,10 @@ class PlanBounds(Servers):
 
 
 def test_programs_are_answered():
-    stage = PlanBounds()
+    servers = ServersWithPrograms()
 
-    bought = [seen.result for seen in stage.call(BUY, BUY)]
+    bought = [seen.result for seen in servers.call(BUY, BUY)]
 
     assert [b"seat 1", b"seat 2"] == bought
-    assert [3] == [seen.result for seen in stage.call(NEXT)]
-    assert stage.all.is_idle
+    assert [3] == [seen.result for seen in servers.call(NEXT)]
+    assert servers.all.is_idle
