@@ -28,6 +28,8 @@ from leto_sim.search.campaign import (
     build_report,
     load_state,
     run_campaign,
+    run_campaign_seed,
+    run_seed_in_any_worker,
     save_state,
 )
 from leto_sim.search.process_pool import WorkerPool, sigterm_as_interrupt
@@ -218,6 +220,7 @@ def _run_remaining_seeds(
             executor,
             totals,
             jobs=arguments.jobs,
+            task=run_seed_in_any_worker if arguments.executor else run_campaign_seed,
             is_over=update_time_and_check_limits,
             on_outcome=on_outcome,
         )

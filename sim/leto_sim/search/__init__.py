@@ -4,6 +4,6 @@
 - `shrinking`: the search for the smallest case that still fails.
 - `report`: the report of a failure, with its page.
 - `scenarios`: the implementation of the interface for the scenarios of all levels.
-- `campaign` and `process_pool`: many seeds in parallel.
+- `campaign`: many seeds in parallel. `process_pool` and `child_process` have its processes.
 - `mutants`: mutation testing, which checks that the simulator finds planted bugs.
 """

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent import futures
 from itertools import islice, pairwise
 from pathlib import Path
-from threading import Lock
+from threading import Lock, current_thread, main_thread
 from typing import Final
 
 import attrs
@@ -21,6 +21,7 @@ from cattrs.preconf.json import make_converter
 
 from leto_sim.checkers.coverage import coverage_points_of
 from leto_sim.levels import WALKS, level_named, run_seed
+from leto_sim.search.child_process import call_in_child
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import RunResult
 
@@ -31,8 +32,7 @@ _SIZES_BEFORE_SPLIT: Final = (1, 2, 3, 3)  # smaller, because more nodes join be
 _SUBMITTED_PER_JOB: Final = 3  # keeps seeds queued, so that no worker is idle
 _POLL_INTERVAL_SECONDS: Final = 0.2  # how often to check whether the campaign should stop
 _WORKER_LOSSES_MAX: Final = 3  # after this many lost workers, the seed itself is blamed
-# A walk replaces constants in the whole process, and a Dask worker runs tasks in several threads.
-_ONE_RUN_AT_A_TIME: Final = Lock()
+_ONE_RUN_AT_A_TIME: Final = Lock()  # a walk replaces constants in the whole process
 
 
 @attrs.frozen(kw_only=True)
@@ -132,10 +132,17 @@ class CampaignTotals:
 
 def run_campaign_seed(campaign: Campaign, seed: int) -> SeedOutcome:
     """Run one seed, usually in a worker process. An exception is returned as a failure."""
-    started = time.thread_time()
     with _ONE_RUN_AT_A_TIME:
+        started = time.process_time()  # simulated hosts run in other threads
         outcome = _run_seed_catching_errors(campaign, seed)
-    return attrs.evolve(outcome, cpu_seconds=time.thread_time() - started)
+        return attrs.evolve(outcome, cpu_seconds=time.process_time() - started)
+
+
+def run_seed_in_any_worker(campaign: Campaign, seed: int) -> SeedOutcome:
+    """Run one seed in a worker of the user's executor, which may be one thread among others."""
+    if current_thread() is main_thread():
+        return run_campaign_seed(campaign, seed)
+    return call_in_child(run_campaign_seed, campaign, seed)
 
 
 def _run_seed_catching_errors(campaign: Campaign, seed: int) -> SeedOutcome:
@@ -203,13 +210,14 @@ def run_campaign(
     totals: CampaignTotals,
     *,
     jobs: int,
+    task: Callable[[Campaign, int], SeedOutcome] = run_campaign_seed,
     is_over: Callable[[], bool] = lambda: False,
     on_outcome: Callable[[SeedOutcome], object] = lambda _: None,
 ) -> None:
     """Run the seeds that `totals` does not contain yet, and add their outcomes to it.
 
-    Stop early once `is_over()` returns true. Seeds still in progress are then discarded, and run
-    again when the campaign resumes.
+    The executor calls `task` for each. Stop early once `is_over()` returns true. Seeds still in
+    progress are then discarded, and run again when the campaign resumes.
 
     Raises:
         BrokenExecutor: A worker process died, and the executor cannot continue.
@@ -223,7 +231,7 @@ def run_campaign(
         while not is_over():
             free_capacity = jobs * _SUBMITTED_PER_JOB - len(running)
             for seed in islice(seeds, max(0, free_capacity)):
-                running[executor.submit(run_campaign_seed, campaign, seed)] = seed
+                running[executor.submit(task, campaign, seed)] = seed
             if not running:
                 return
             done, _ = futures.wait(
@@ -238,7 +246,7 @@ def run_campaign(
                 except (Exception, futures.CancelledError) as error:  # noqa: BLE001 - the worker was lost
                     worker_losses[seed] += 1
                     if worker_losses[seed] < _WORKER_LOSSES_MAX:
-                        running[executor.submit(run_campaign_seed, campaign, seed)] = seed
+                        running[executor.submit(task, campaign, seed)] = seed
                         continue
                     outcome = _lost_worker_outcome(campaign, seed, error, totals)
                 totals.add(outcome)

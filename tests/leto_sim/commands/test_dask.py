@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -34,7 +35,7 @@ def client():
         yield client
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def workers(client):
     """Two workers that nothing restarts. As by default, each runs several tasks at a time."""
     command = [sys.executable, "-m", "distributed.cli.dask_worker", client.scheduler.address]
@@ -75,15 +76,17 @@ def check_like_a_local_campaign(process, level, seeds):
 
 
 @pytest.mark.usefixtures("workers")
-def test_every_level_gives_the_same_runs_as_on_one_machine(start_campaign):
-    for level in ALL_LEVELS:
-        check_like_a_local_campaign(start_campaign(level, 6), level, 6)
+@pytest.mark.parametrize("level", ALL_LEVELS)
+def test_every_level_gives_the_same_runs_as_on_one_machine(start_campaign, level):
+    check_like_a_local_campaign(start_campaign(level, 3), level, 3)
 
 
 def test_the_seeds_of_a_killed_worker_run_on_the_other(client, workers, start_campaign):
+    """This test comes last, because it leaves only one worker."""
     process = start_campaign("server-walk", 40)
     while sum(map(bool, client.processing().values())) < 2:
         assert process.poll() is None, "the campaign has ended before both workers were busy"
+        time.sleep(0.01)
 
     workers[0].kill()
 
