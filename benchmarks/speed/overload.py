@@ -40,7 +40,7 @@ PLACES: Final = ("leader", "followers")
 POLICIES: Final = ("reject", "wait")
 # Each command, with the pipeline depth at which the capacity is measured.
 COMMANDS: Final = {
-    "SET": (encode_request([b"SET", b"key", b"v" * 100]), 100),
+    "SET": (encode_request([b"SET", b"key", b"v" * 100]), 1_000),
     "LREM": (encode_request([b"LREM", b"list", b"0", b"x" * 36]), 2),
 }
 
