@@ -302,9 +302,10 @@ def _check_own_lag(server: ServerStatus, cluster_view: ClusterView) -> Iterator[
     if (raft.lag > LAG_MAX or lag_us >= STALL_US) and not server.admission.is_disk_full_follower:
         leader_name = "" if raft.role is RoleName.LEADER else cluster_view.leader_name
         link_hint = f" and its link to {leader_name}" if leader_name else ""
+        overload = server.admission.overload
         cause = (
-            f", because {server.admission.overload.cause}"
-            if server.admission.overload.is_overloaded
+            f", because {overload.cause}"
+            if overload.is_overloaded or (overload.is_busy and overload.slowest is not None)
             else f". If it does not catch up, check its disk{link_hint}"
         )
         yield Condition(

@@ -345,6 +345,24 @@ def test_the_log_the_metrics_and_the_health_checks_name_the_slow_command(world):
     assert b"LREM" not in render_metrics(machine.node.status, LatencyHistogram())
 
 
+def test_a_follower_without_clients_blames_slow_commands_for_its_lag(world):
+    slow = Slow(world, 3)
+    follower = slow.nodes[2]
+    handle = follower.handle
+
+    def handle_more_slowly(event):
+        handle(event)
+        world.now_us += 50_000 * follower.log.applier.is_mid_entry
+
+    follower.handle = handle_more_slowly
+
+    slow.send(slow.admin, *[SCAN_LIST] * 100)
+    slow.run(3_500_000)
+
+    texts = {each.name: each.text for each in find_conditions(follower.node.status)}
+    assert "LREM" in texts["behind"]
+
+
 @pytest.mark.parametrize("duration_us,is_taken", [(SECOND // 2, False), (3 * SECOND, True)])
 def test_a_snapshot_spares_the_next_restart_a_slow_entry(world, duration_us, is_taken):
     slow = Slow(world, 1)
