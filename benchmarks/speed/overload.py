@@ -1,15 +1,20 @@
 """Measure what three nodes and a redis-server achieve when they are offered more than they can do.
 
-First, 50 clients that wait for their replies measure the capacity. Then the clients send 0.5, 1, 2
-and 10 times that rate, whether they get replies or not. The cheap command is SET, and the expensive
-one is an LREM that scans 100,000 elements. The report gives the rate of successes as a share of the
-capacity, leaving out the first fifth of each run.
+The capacity is the rate of 50 clients that wait for their replies. It is measured before each run,
+and the median counts, because the speed of a shared machine varies. In the four runs, the clients
+send 0.5, 1, 2 and 10 times that rate, whether they get replies or not. The cheap command is SET,
+and the expensive one is an LREM that scans 100,000 elements. The report gives the rate of successes
+as a share of the capacity, leaving out the first fifth of each run.
+
+On Linux with fewer than four cores, the servers share one core. Otherwise the capacity would depend
+on which node the scheduler happens to give a core of its own.
 
 At ten times the capacity, Leto must succeed at 0.8 of it, without an election and with bounded
 memory. With `overload-policy wait` there must be no error, and otherwise fewer than 1 % UNKNOWN.
 """
 
 import contextlib
+import os
 import selectors
 import socket
 import struct
@@ -18,12 +23,14 @@ import time
 from collections.abc import Sequence
 from itertools import product
 from pathlib import Path
+from statistics import median
 from typing import Final
 
 import attrs
 
 from benchmarks.support.client import HOST, Client
 from benchmarks.support.cluster import (
+    NODES,
     READY_WITHIN_S,
     Cluster,
     redis_server,
@@ -47,7 +54,10 @@ COMMANDS: Final = {
 _CLIENT_COUNT: Final = 50
 _LIST_LENGTH: Final = 100_000
 _WARM_UP_SHARE: Final = 0.2
+_CAPACITY_TIME_SHARE: Final = 0.4  # of the time of a run
 _TICK_S: Final = 0.005
+_QUIET_S: Final = 0.5
+_IDLE_PROCESSOR_SHARE_MAX: Final = 0.15
 _REQUESTS_PER_SEND_MAX: Final = 500
 _SUCCESS_SHARE_MIN: Final = 0.8
 _UNKNOWN_SHARE_MAX: Final = 0.01
@@ -204,7 +214,26 @@ def _offer(
         return tally, max(program.memory_bytes() for program in programs)
 
 
-def _wait_until_idle(ports: Sequence[int]) -> float:
+def _wait_until_idle(programs: Sequence[Program]) -> None:
+    """Wait until the servers have finished the requests that the last run has left behind."""
+
+    def is_idle() -> bool:
+        before_s = sum(program.processor_s() for program in programs)
+        time.sleep(_QUIET_S)
+        used_s = sum(program.processor_s() for program in programs) - before_s
+        return used_s < _IDLE_PROCESSOR_SHARE_MAX * _QUIET_S
+
+    wait_until("idle servers", is_idle, timeout_s=READY_WITHIN_S)
+
+
+def _share_one_core_if_scarce(programs: Sequence[Program]) -> None:
+    """Bind the servers' event loops to one core, unless each node and the clients can have one."""
+    if sys.platform == "linux" and len(cores := os.sched_getaffinity(0)) <= NODES:
+        for program in programs:
+            os.sched_setaffinity(program.pid, {max(cores)})
+
+
+def _seconds_until_write(ports: Sequence[int]) -> float:
     """Wait until a write succeeds at each port, and return the seconds that this took."""
 
     def accepts_writes(port: int) -> bool:
@@ -223,21 +252,26 @@ def _measure_curve(
     with Client(ports[0]) as client:
         for start in range(0, _LIST_LENGTH if command == "LREM" else 0, 2_000):
             client.call("RPUSH", "list", *[f"{n:036}" for n in range(start, start + 2_000)])
+    _share_one_core_if_scarce(programs)
     idle_bytes = max(program.memory_bytes() for program in programs)
-    capacity, memory_bytes = _offer(ports, command, None, seconds, programs)
+    capacities_per_s: list[float] = []
     tallies: list[Tally] = []
+    memory_bytes = idle_bytes
     for load in LOADS:
-        _wait_until_idle(ports)
-        rate_per_s = load * capacity.successes_per_s
+        _wait_until_idle(programs)
+        capacity, _ = _offer(ports, command, None, _CAPACITY_TIME_SHARE * seconds, programs)
+        capacities_per_s.append(capacity.successes_per_s)
+        _wait_until_idle(programs)
+        rate_per_s = load * median(capacities_per_s)
         tally, memory_bytes = _offer(ports, command, rate_per_s, seconds, programs)
         tallies.append(tally)
     return Curve(
         command=command,
         system=system,
-        capacity_per_s=capacity.successes_per_s,
+        capacity_per_s=median(capacities_per_s),
         tallies=tallies,
         growth_bytes=memory_bytes - idle_bytes,
-        recovery_s=_wait_until_idle(ports),
+        recovery_s=_seconds_until_write(ports),
     )
 
 
