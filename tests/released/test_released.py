@@ -1,11 +1,12 @@
 """What an earlier Leto has stored opens whole, and what its nodes say to each other is understood.
 
 The files were written by Leto itself, and are never written again: each directory by a node that
-was stopped with SIGTERM, `wire-1.0.bin` and `wire-1.1.bin` by `leto.wire.encode`.
+was stopped with SIGTERM, each `wire-*.bin` by `leto.wire.encode`.
 """
 
 from pathlib import Path
 
+import attrs
 import pytest
 
 from leto.raft import messages
@@ -28,6 +29,7 @@ from leto.wire import (
     Proof,
     RejectionCode,
     Subject,
+    UsageReport,
     decode,
 )
 from tests.leto.server.conftest import World
@@ -166,6 +168,21 @@ def test_data_of_command_level_7_keeps_its_small_values_and_its_eviction_setting
     assert expected == {command: client.execute(command) for command in expected}
 
 
+def test_data_of_command_level_8_keeps_the_epoch_of_its_restore():
+    client = client_of("command-level-8", 1_798_432_807_000, 38579)
+    session = 64_461_583_915
+
+    expected = {
+        "MGET text once": (b"hello", b"2"),
+        "HGETALL hash": (b"a", b"1", b"b", b"2"),
+        "LRANGE list 0 -1": (b"x", b"y"),
+        f"SESSION PERFORM {session} 1 1 INCR once": 1,  # saved in the snapshot
+        f"SESSION PERFORM {session} 2 1 INCR once": 2,
+        "SESSION REGISTER": session + 1,
+    }
+    assert expected == {command: client.execute(command) for command in expected}
+
+
 TWO = Member(node_id=NodeId(2), name="id2", address="b:1", role=MemberRole.LEARNER, priority=0)
 MEMBERS = Configuration((Member(node_id=NodeId(1), name="id1", address="a:1"), TWO), lease_us=5)
 LAST = EntryId(2, 9)
@@ -243,7 +260,21 @@ SAID_SINCE = [
 ]
 
 
-@pytest.mark.parametrize("version, said", [("1.0", SAID), ("1.1", SAID_SINCE)])
+SAID_IN_1_3 = [
+    attrs.evolve(SAID_SINCE[0], command_level=7, minor=3),
+    Ping(unix_ms=WRITTEN_MS, term=3, stamp_us=4, has_readers=True),
+    messages.AppendEntriesResponse(term=3, round=4, match_index=9, is_lagging=True),
+    messages.TimeoutNow(term=3, needs_space=True),
+    attrs.evolve(SAID_SINCE[4], until_ms=WRITTEN_MS, is_withdrawn=True),
+    UsageReport(1000, ((0, b"key", 2),)),
+    *SAID[2:],
+    *SAID_SINCE[2:],
+]
+
+
+@pytest.mark.parametrize(
+    "version, said", [("1.0", SAID), ("1.1", SAID_SINCE), ("1.3", SAID_IN_1_3)]
+)
 def test_every_message_of_an_earlier_wire_is_understood(version, said):
     frames = FrameReader().feed((HERE / f"wire-{version}.bin").read_bytes())
 
