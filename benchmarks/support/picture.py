@@ -7,7 +7,7 @@ import attrs
 
 _WIDTH, _LABELS, _LINE = 720, 170, 18
 _COLOURS = ("#3b6ea5", "#d98032", "#6a9a58", "#8e5ea2", "#333333")
-_CHART_HEIGHT, _CHART_SHARE_MAX = 150, 1.25
+_CHART_HEIGHT, _CHART_SHARE_MAX = 150, 1.4
 
 
 @attrs.frozen
