@@ -4,12 +4,12 @@ import json
 import subprocess
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from leto_sim.levels import ALL_LEVELS
 from leto_sim.search.campaign import Campaign, CampaignTotals, run_campaign
+from leto_sim.search.process_pool import WorkerPool
 
 distributed = pytest.importorskip("distributed", reason="`make thorough-dask` installs Dask")
 pytestmark = [pytest.mark.thorough, pytest.mark.plain, pytest.mark.timeout(900)]
@@ -68,7 +68,7 @@ def start_campaign(client, tmp_path):
 def check_like_a_local_campaign(process, level, seeds):
     output, _ = process.communicate()
     report, expected = json.loads(output), CampaignTotals()
-    with ThreadPoolExecutor(1) as executor:
+    with WorkerPool(1) as executor:
         campaign = Campaign(level=level, first_seed=1, last_seed=seeds, events_max=int(SIZE[1]))
         run_campaign(campaign, executor, expected, jobs=1)
     assert (0, []) == (process.returncode, report["violations"]), level
