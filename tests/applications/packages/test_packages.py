@@ -26,7 +26,7 @@ def names_in(module):
 def install(module, directory):
     """Install the packages of a module; return a function that runs pytest and gives its output."""
     target = directory / "site-packages"  # by this name, Leto knows that they are installed
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", target]
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target", target]
     subprocess.run([*pip, "-r", FOLDER / f"{module}.txt"], check=True)
     shutil.copy(FOLDER / f"{module}.py", directory)
     environment = os.environ | {"PYTHONPATH": str(target), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
