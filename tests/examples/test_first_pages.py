@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from leto_adapters.processes import wait_until
-from tests.support.real_nodes import is_free
+from tests.support.real_nodes import free_ports, is_free
 
 pytestmark = pytest.mark.xdist_group("the default ports")
 
@@ -146,6 +146,34 @@ def test_the_readme_shows_an_embedded_node(terminals):
     printed = [terminals.run(f"{sys.executable} visits.py") for _ in range(2)]
 
     assert ["1\n", "2\n"] == printed
+
+
+@pytest.mark.thorough
+def test_the_readme_makes_django_survive_a_dead_host(terminals):
+    [setting] = re.findall(r"```python\n(DATABASES.*?)```", README, re.DOTALL)
+    terminals.run(f"{sys.executable} -m django startproject shop .")
+    ports = free_ports(6)
+    addresses = [f"127.0.0.1:{port}" for port in ports[:3]]
+    managers, servers = [], []
+    for host, web_port in enumerate(ports[3:]):
+        own_first = addresses[host:] + addresses[:host]
+        own = re.sub(r"10\.0\.0\.(\d):7001", lambda m, a=own_first: a[int(m[1]) - 1], setting)
+        own = own.replace("/var/lib/shop/database", str(terminals.folder / f"database{host}"))
+        (terminals.folder / f"host{host}.py").write_text(f"from shop.settings import *\n{own}")
+        managers.append(f"env DJANGO_SETTINGS_MODULE=host{host} {sys.executable} manage.py")
+        servers.append(f"{managers[host]} runserver --noreload 127.0.0.1:{web_port}")
+        terminals.start(servers[host])
+
+    def shell(host, code):
+        return terminals.run(f"{managers[host]} shell -c '{code}'")
+
+    terminals.run(f"{managers[0]} migrate")
+    shell(0, 'from django.contrib.auth.models import User; User.objects.create(username="ann")')
+    terminals.running[servers[0]].kill()
+    shell(1, 'from django.contrib.auth.models import User; User.objects.create(username="bob")')
+
+    listed = shell(2, "from django.contrib.auth.models import User; print(*User.objects.all())")
+    assert listed.endswith("ann bob\n")
 
 
 def test_the_first_tutorial_goes_as_it_is_printed(terminals):
