@@ -12,7 +12,7 @@ from markdown import Extension, Markdown
 from markdown.treeprocessors import Treeprocessor
 from markdown.util import AtomicString
 
-_PHONE_ROW_CHARACTERS_MAX: Final = 90
+_PHONE_ROW_CHARACTERS_MAX: Final = 70
 _SHORT_NAME_CHARACTERS_MAX: Final = 40
 _SHORT_PHRASE_CHARACTERS_MAX: Final = 22
 _AFTER_INLINE_MARKUP: Final = 15  # a priority; cells have their final text below 20
@@ -24,10 +24,11 @@ class _LabelCells(Treeprocessor):
             for code in table.iter("code"):
                 _format_code(code)
             rows = table.findall("tbody/tr")
-            if all(len(_text_of(row)) <= _PHONE_ROW_CHARACTERS_MAX for row in rows):
+            has_figures = any("right" in cell.get("style", "") for cell in table.iter("th"))
+            if has_figures or all(len(_text_of(row)) <= _PHONE_ROW_CHARACTERS_MAX for row in rows):
                 continue
             table.set("data-prose", "")
-            headings = [_text_of(heading) for heading in table.iter("th")]
+            headings = [_text_of(heading).removesuffix("?") for heading in table.iter("th")]
             for row in rows:
                 for cell, heading in zip(row, headings, strict=True):
                     cell.set("data-heading", heading)
