@@ -1,7 +1,7 @@
 """A deterministic simulator for Leto: virtual time, network, disks, clients, faults and checkers.
 
 To test your own state machine, start with `simulate`, `CommandWorkload` and `check_machine`; see
-`docs/reference/simulation-library.md`. The public names are imported lazily, so a program loads
+`docs/reference/choose-a-test.md`. The public names are imported lazily, so a program loads
 only the parts that it uses.
 """
 

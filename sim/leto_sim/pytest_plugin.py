@@ -1,7 +1,7 @@
 """The pytest plugin: fixtures for simulated clusters, seed parametrization, and failure reports.
 
 pytest loads it in every run once Leto is installed, so it imports the simulator only when a test
-needs it. See `docs/reference/simulation-library.md`.
+needs it. See `docs/reference/choose-a-test.md`.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ from pathlib import Path
 import leto_sim
 from leto_sim import pytest_plugin
 
-PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "simulation-library.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "choose-a-test.md").read_text()
 
 
 def test_the_page_names_only_public_tools():

@@ -16,10 +16,9 @@ command(
     "admin noscript loading stale; 2.0.0",
     "Manage settings",
     differs=(
-        "SET changes `notify-keyspace-events`, `maxmemory`, `requirepass` and the eviction"
-        " parameters for the whole cluster. It changes [other parameters](parameters.md) only on"
-        " this node, until the node restarts. REWRITE is not supported. Leto publishes no"
-        " keyspace event when a read misses a key."
+        "SET changes [some parameters](parameters.md), such as `maxmemory` and `requirepass`, for"
+        " the whole cluster. It changes the others only on this node, until the node restarts."
+        " REWRITE is not supported. Leto publishes no keyspace event when a read misses a key."
     ),
 )
 command("CONFIG GET parameter ...", "2.0.0", "Return settings")
