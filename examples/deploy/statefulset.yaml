@@ -62,7 +62,7 @@ spec:
       containers:
         - name: leto
           # Build examples/deploy/Dockerfile, push the image to your registry, and name it here.
-          image: registry.example.com/leto:0.3.0
+          image: registry.example.com/leto:0.4.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
