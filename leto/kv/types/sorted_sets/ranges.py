@@ -128,7 +128,7 @@ class _Options:
         for name, values in split_options(args, arg_counts):
             match name:
                 case b"LIMIT":
-                    self.offset, self.count = map(read_integer, values)
+                    self.offset, self.count = read_integer(values[0]), read_integer(values[1])
                 case b"WITHSCORES":
                     self.with_scores = True
                 case b"REV" if not self.is_reverse:
