@@ -47,6 +47,8 @@ def plain_copy(tmp_path_factory):
     ignore = shutil.ignore_patterns(f"*{EXTENSION_SUFFIXES[0]}")
     for package in ("leto", "leto_sim", "leto_adapters"):
         shutil.copytree(INSTALLED / package, folder / package, ignore=ignore)
+    for metadata in INSTALLED.glob("leto_raft-*.dist-info"):  # its name has the version
+        shutil.copytree(metadata, folder / metadata.name)
     return folder
 
 
