@@ -212,7 +212,7 @@ def test_what_makes_no_executor_is_named(name, complaint, capsys):
 @pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsAreCompiled")
 def test_a_budget_of_processor_time_is_shared_among_the_walks(monkeypatch, capsys):
     monkeypatch.setattr(campaign, "WALKS", ["session-walk", "object-walk"])
-    monkeypatch.setattr("leto_sim.search.campaign.time.thread_time", count().__next__)
+    monkeypatch.setattr("leto_sim.search.campaign.time.process_time", count().__next__)
 
     assert 0 == main(["campaign", "--for", "8s", "--jobs", "1", "--json"])
 
