@@ -5,7 +5,7 @@ import socket
 import sqlite3
 import threading
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 
 import attrs
 import pytest
@@ -61,6 +61,14 @@ def append_row(db, history):
     db.rollback()
 
 
+def count_rows(db, history):
+    length_at_start = history.seen_length
+    with suppress(NotCommitted):
+        if length_at_start:
+            [(length,)] = db.execute("select count(*) from chain")
+            assert length >= length_at_start, "a stale read, or a lost write"
+
+
 def read_all(db, history):
     try:
         assert [("ok",)] == db.execute("pragma integrity_check").fetchall()
@@ -70,20 +78,22 @@ def read_all(db, history):
     history.final_rows[socket.gethostname()] = rows
 
 
-def run_in_a_storm(seed, storm_s=8, **storm_options):
+def run_in_a_storm(seed, storm_s=8, *, has_readers=False, **storm_options):
     history = History()
 
-    def work():
+    def work(step):
         address = f"{socket.gethostname()}:7000"
         options = {"address": address, "peers": PEERS, "config": CONFIG, "cluster_timeout": 2}
         with closing(connect("data", isolation_level=None, **options)) as db:
             while True:
                 time.sleep(random.random() * 0.6)
-                (read_all if history.is_over else append_row)(db, history)
+                (read_all if history.is_over else step)(db, history)
 
     def application():
-        threading.Thread(target=work, daemon=True).start()
-        work()
+        threading.Thread(target=work, args=[append_row], daemon=True).start()
+        if has_readers:
+            threading.Thread(target=work, args=[count_rows], daemon=True).start()
+        work(append_row)
 
     def test(w):
         for host in w.hosts:
@@ -127,16 +137,20 @@ def apply_to_any_base(machine, part, apply=PageMachine._apply):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    "owner, name, replacement",
+    "owner, name, replacement, options",
     [
-        (PageMachine, "_apply", apply_to_any_base),
-        (service._Session, "_pass_barrier", skip),
-        (PageMachine, "sync", lambda _machine: None),
+        (PageMachine, "_apply", apply_to_any_base, {}),
+        (service._Session, "_pass_barrier", skip, {"faults": ["partition"], "has_readers": True}),
+        (PageMachine, "sync", lambda _machine: None, {"faults": ["power"]}),
     ],
 )
-def test_a_missing_base_check_barrier_or_sync_is_found(monkeypatch, owner, name, replacement):
+def test_a_missing_base_check_barrier_or_sync_is_found(
+    monkeypatch, owner, name, replacement, options
+):
+    for seed in range(2):
+        run_in_a_storm(seed, **options)
     monkeypatch.setattr(owner, name, replacement)
 
     with pytest.raises((AssertionError, sqlite3.DatabaseError)):  # noqa: PT012
         for seed in range(50):
-            run_in_a_storm(seed)
+            run_in_a_storm(seed, **options)
