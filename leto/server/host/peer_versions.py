@@ -32,33 +32,32 @@ class PeerVersions:
 
     def supports_forwarding(self, node_id: NodeId) -> bool:
         """Return whether the peer, as a leader, accepts writes forwarded by followers."""
-        hello = self._hellos.get(node_id)
-        return hello is not None and hello.minor >= _FORWARDING_MINOR_VERSION
+        return self._has_minor_version(node_id, _FORWARDING_MINOR_VERSION)
 
     def supports_withdrawal(self, node_id: NodeId) -> bool:
         """Return whether the peer, as a leader, lets followers withdraw forwarded writes."""
-        hello = self._hellos.get(node_id)
-        return hello is not None and hello.minor >= _WITHDRAWAL_MINOR_VERSION
+        return self._has_minor_version(node_id, _WITHDRAWAL_MINOR_VERSION)
 
     def supports_proxying(self, node_id: NodeId) -> bool:
         """Return whether the peer, as a leader, serves requests for a follower with a full disk."""
-        hello = self._hellos.get(node_id)
-        return hello is not None and hello.minor >= _PROXYING_MINOR_VERSION
+        return self._has_minor_version(node_id, _PROXYING_MINOR_VERSION)
 
     def sends_log_time(self, node_id: NodeId) -> bool:
         """Return whether the peer, as a leader, sends the log time in its pings."""
-        hello = self._hellos.get(node_id)
-        return hello is not None and hello.minor >= _PING_TIME_MINOR_VERSION
+        return self._has_minor_version(node_id, _PING_TIME_MINOR_VERSION)
 
     def supports_slot_check(self, node_id: NodeId) -> bool:
         """Return whether the peer, as a leader, checks which slots a proxied request expects."""
-        hello = self._hellos.get(node_id)
-        return hello is not None and hello.minor >= _SLOT_CHECK_MINOR_VERSION
+        return self._has_minor_version(node_id, _SLOT_CHECK_MINOR_VERSION)
 
     def raises_level_for_followers(self, node_id: NodeId) -> bool:
         """Return whether the peer, as a leader, raises the command level for a forwarded batch."""
+        return self._has_minor_version(node_id, _BATCH_LEVEL_MINOR_VERSION)
+
+    def _has_minor_version(self, node_id: NodeId, minor: int) -> bool:
+        """Return whether the peer has connected with this minor wire version or a later one."""
         hello = self._hellos.get(node_id)
-        return hello is not None and hello.minor >= _BATCH_LEVEL_MINOR_VERSION
+        return hello is not None and hello.minor >= minor
 
     def members_below_level(
         self, level: int, configuration: Configuration, own_id: NodeId, unknown_level: int = 1
