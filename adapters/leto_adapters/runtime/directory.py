@@ -111,9 +111,10 @@ class DataDirectory:
 
 
 def create_durably(path: Path) -> None:
-    """Create a directory and any missing parents, syncing the parent of each."""
+    """Create a directory and any missing parents, and make their directory entries durable."""
     if path.is_dir():
-        # Whoever created it may not have synced its parent, which may be unreadable or read-only.
+        # A directory that an operator has just created is not durable yet. The sync may fail,
+        # because the parent can be unreadable or on a read-only file system.
         with suppress(OSError):
             sync_directory(path.parent)
         return

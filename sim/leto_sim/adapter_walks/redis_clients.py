@@ -122,7 +122,7 @@ class RedisClient:
     _connections: dict[str, tuple[RedisConnection, Timeline]] = attrs.Factory(dict)
 
     def run(self) -> None:
-        """Send requests for ever."""
+        """Send writes and reads alternately until the run ends."""
         with self._walk.system.failing_the_run():
             while True:
                 for send_request in (self._write, self._read):
@@ -213,7 +213,7 @@ class RedisClient:
         self._walk.system.log(f"{node} answers {operation} with {reply!r:.100}")
         if not isinstance(reply, ErrorReply):
             results = operation.results_in(reply)
-            # Another shape, such as that of somebody else's reply, fails the model's check.
+            # A reply of another shape, such as one meant for another client, fails the check.
             match results:
                 case (int(position), *others):
                     timeline.on_acknowledged(

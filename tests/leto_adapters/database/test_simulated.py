@@ -23,10 +23,11 @@ CREATE = "create table if not exists chain (position, token, filler default (ran
 
 @attrs.define
 class History:
-    """What the applications have seen. Each transaction appends one row to a chain.
+    """The results that the applications have observed. Each transaction appends a row to a chain.
 
-    The history is strictly serializable if each one has read all rows that were acknowledged or
-    read before it began, and if the final chain has every row at the position that it has read.
+    The history is strictly serializable if each transaction has read all rows that were
+    acknowledged or read before it began, and if each row is at the position that its transaction
+    has computed.
     """
 
     seen_length: int = 0

@@ -88,7 +88,7 @@ def outcome_of(reply: Reply) -> RequestOutcome:
 
 @attrs.define(eq=False)
 class Expectations:
-    """What all clients of a run compare their replies with.
+    """The shared model and logs against which all clients of a run check their replies.
 
     Attributes:
         model: The reference model.
