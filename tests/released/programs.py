@@ -6,6 +6,7 @@ of this Leto, and is run for each release; no line is ever taken away.
 
 import enum
 import inspect
+import sqlite3
 from collections.abc import Iterator, Mapping
 from importlib import import_module
 from inspect import Parameter, Signature
@@ -67,6 +68,10 @@ HANDED_OUT = {
 }
 OPAQUE = {"Recovered", "Step", "Tls"}
 
+_NEED_EXTENSIONS = {
+    "leto_adapters.database:Connection.enable_load_extension",
+    "leto_adapters.database:Connection.load_extension",
+}
 _OURS = {"leto", "leto_sim", "leto_adapters"}
 _NAMED = {Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY}
 _PLACED = {Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD}
@@ -136,6 +141,8 @@ def loss(line: str) -> str | None:
     """What a program that relied on this line can no longer do."""
     path, *errors = line.split(" is ")
     path, has_parameters, parameters = path.partition("(")
+    if path in _NEED_EXTENSIONS and not hasattr(sqlite3.Connection, "load_extension"):
+        return None  # no release has offered it on this build of Python
     module, _, names = path.partition(":")
     value: object = import_module(module)
     for name in names.split("."):
