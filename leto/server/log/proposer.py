@@ -320,13 +320,13 @@ class Proposer:
 
     @property
     def _has_batch_to_prepare(self) -> bool:
-        """True if the leader must execute a queued batch, such as a script, before proposing it."""
-        if self._batches.open_batch.needs_preparation or (
-            self._forwarded_queue and any(batch.has_scripts for _, batch in self._forwarded_queue)
-        ):
-            # A stamp of 0 means a new log, whose first entry may enable this by raising the level.
-            return self._machine.needs_preparation or not self._machine.stamp_ms
-        return False
+        """True if the leader may have to execute a queued batch, such as a script, to propose it.
+
+        That holds even if the log's level needs no preparation yet, because the entry may raise it.
+        """
+        return self._batches.open_batch.needs_preparation or any(
+            batch.has_scripts for _, batch in self._forwarded_queue
+        )
 
     def _should_propose_now(self) -> bool:
         """Return whether to propose now, instead of letting the batch grow during a disk write.

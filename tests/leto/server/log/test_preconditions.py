@@ -229,3 +229,25 @@ def test_a_follower_that_takes_the_log_for_empty_cannot_raise_the_level(world, a
 
     assert [errors.LOADING] == client.received()
     assert 1 == leader.log.machine.command_level
+
+
+@pytest.mark.plain
+def test_a_script_that_raises_the_level_sees_the_writes_that_are_not_applied_yet(world, announced):
+    announced.update(command_level=REDIS_8_LEVEL)
+    leader, *followers = world.cluster()
+    writer, scripter = world.client(leader), world.client(leader)
+    assert OK == writer.execute("SET n 1")
+    assert leader.log.machine.command_level < CONTROL_COMMANDS_LEVEL
+    for follower in followers:
+        follower.holds_disk = True
+
+    writer.send("INCR n")
+    world.run(10)
+    scripter.send("EVAL redis.call('SET','n',redis.call('GET','n')+1) 0")
+    world.run(10)
+    for follower in followers:
+        follower.release_disk()
+    world.run(100)
+
+    assert ([2], [None]) == (writer.received(), scripter.received())
+    assert b"3" == writer.execute("GET n")

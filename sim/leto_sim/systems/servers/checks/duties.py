@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from leto.kv import KeyValueMachine
+from leto.wal import segment_number
 from leto_sim.systems.servers.checks.bounds import obsolete_files
 from leto_sim.systems.servers.checks.eviction import is_evictable
 from leto_sim.systems.servers.cluster import ServerMachine
@@ -63,9 +64,10 @@ def await_compaction(system: ServerSystem, write: Callable[[], None]) -> None:
     """Run until each node's disk has no more of its present log than the settings allow.
 
     A node that has postponed a snapshot takes it after a later entry, which `write` must add to
-    the log of each shard.
+    the log of each shard. The timeout does not include the pauses that the settings require
+    between the chunks of two snapshots: the one that a node may be writing already, and the next.
     """
-    config = system.scenario.config
+    config, limits = system.scenario.config, system.scenario.limits
     applied_indexes: dict[str, int] = {}
     first_files: dict[str, list[str]] = {}
 
@@ -82,7 +84,14 @@ def await_compaction(system: ServerSystem, write: Callable[[], None]) -> None:
         files = [name for name in first_files.setdefault(machine.name, files) if name in files]
         return f"keeps the obsolete files {', '.join(files)}" if files else ""
 
-    _await_duty(system, COMPACTS, find_backlog, write)
+    def pauses_us(machine: ServerMachine) -> int:
+        files = [file for file in machine.directory.listing() if segment_number(file.name) is None]
+        snapshot_bytes = max((file.size_bytes for file in files), default=0)
+        return (
+            2 * (snapshot_bytes // limits.snapshot_chunk_bytes) * limits.snapshot_chunk_interval_us
+        )
+
+    _await_duty(system, COMPACTS, find_backlog, write, pauses_us)
 
 
 def _await_duty(
@@ -90,15 +99,20 @@ def _await_duty(
     rule: str,
     find_backlog: Callable[[ServerMachine], str],
     write: Callable[[], None] = lambda: None,
+    extra_time_us: Callable[[ServerMachine], int] = lambda _machine: 0,
 ) -> None:
     """Run until each node has had no backlog at some moment; fail the run on a timeout."""
     machines, poll_count = list(system.cluster.machines), 0
-    deadline = system.scheduler.now + _TIMEOUT_US
+    began_at = system.scheduler.now
     while machines := [machine for machine in machines if find_backlog(machine)]:
-        if system.scheduler.now > deadline:
-            name, backlog = machines[0].name, find_backlog(machines[0])
-            explanation = f"after {format_duration(_TIMEOUT_US)} without faults, {name} {backlog}"
-            raise PropertyViolated(rule, explanation, node=name)
+        elapsed_us = system.scheduler.now - began_at
+        for machine in machines if elapsed_us > _TIMEOUT_US else ():
+            if elapsed_us > _TIMEOUT_US + extra_time_us(machine):
+                name, backlog = machine.name, find_backlog(machine)
+                explanation = (
+                    f"after {format_duration(elapsed_us)} without faults, {name} {backlog}"
+                )
+                raise PropertyViolated(rule, explanation, node=name)
         poll_count += 1
         if not poll_count % _POLLS_PER_WRITE:
             write()

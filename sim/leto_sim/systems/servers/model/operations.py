@@ -133,7 +133,8 @@ class OperationGenerator:
         """Draw a few keys with their types, the size of the values, and the fraction of reads.
 
         Each key is named after its type and has its own hash tag, as in `{a}list`. The first key is
-        never the channel. `key_types` replaces the random choice. All nodes have `command_level`.
+        never the channel. `key_types` replaces the random choice. All nodes support
+        `command_level`; if it is not the newest, the log may have a lower one until RAFT UPGRADE.
         """
         types = [name for name in COMMANDS_BY_TYPE if _TYPE_LEVELS.get(name, 0) <= command_level]
         weights = [_TYPE_WEIGHTS.get(key_type, _WEIGHT) for key_type in types]
@@ -146,6 +147,11 @@ class OperationGenerator:
             for tag, key_type in enumerate(key_types, ord("a"))
         }
         self._is_sharded = is_sharded
+        self._keys_needing_upgrade = {
+            key
+            for key, key_type in self._type_by_key.items()
+            if key_type in _TYPE_LEVELS and command_level < COMMAND_LEVEL
+        }
         self._padding = b"." * rng.choice((0, 0, 0, 100))
         self._read_share = rng.choice((0.2, 0.5, 0.7))
         self._token_numbers = count(1)
@@ -176,7 +182,8 @@ class OperationGenerator:
         `writes` forces all of its commands to be writes (True) or reads (False). `may_publish`
         allows PUBLISH as a write. With shards, all commands use the same key.
 
-        A session belongs to one shard, so its operations always use the first key.
+        A session belongs to one shard, so its operations always use the first key. A script does
+        not know the commands of a level that the log lacks, so a transaction is sent in its place.
         """
         token = b"<#%d>" % next(self._token_numbers)
         command_count = (
@@ -194,6 +201,8 @@ class OperationGenerator:
             key = self.keys[0] if wrapping is Wrapping.SESSION else keys[0]
             keys = [key] * command_count
             write_flags = write_flags if key in self.keys else [True] * command_count
+        if wrapping is Wrapping.SCRIPT and not self._keys_needing_upgrade.isdisjoint(keys):
+            wrapping = Wrapping.TRANSACTION
         commands = [
             self._fill_template(
                 rng.choice(COMMANDS_BY_TYPE[self._type_by_key[key]][is_write]),
