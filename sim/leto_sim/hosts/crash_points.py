@@ -7,17 +7,19 @@ file or a directory, a sync, or a send.
 from collections import Counter
 from collections.abc import Callable
 from random import Random
+from types import FrameType
 from typing import Final
 
 import attrs
 
 from leto_sim.hosts.current import outside
-from leto_sim.hosts.frames import describe_location, program_frame, system_caller
+from leto_sim.hosts.frames import describe_location, package_of, program_frame, system_caller
 from leto_sim.hosts.threads import current_thread
 
 SEND: Final = "send"
 _PROBABILITIES: Final = (1 / 3, 1 / 8, 1 / 24)  # at a call site that is reached as often as others
 _PROBABILITY_MAX: Final = 0.5
+_COMPILABLE_PACKAGES: Final = ("leto.", "leto_adapters.network.", "leto_adapters.runtime.")
 
 
 @attrs.frozen(eq=False)
@@ -67,8 +69,10 @@ class CrashPoints:
         thread = current_thread()
         if thread is None or thread.process.has_ended:
             return
-        caller = system_caller()
+        caller = _skip_compilable(system_caller())
         frame = program_frame(caller)
+        while (outer := _skip_compilable(frame)) is not frame:
+            frame = program_frame(outer)
         site = call, caller.f_lineno, frame.f_code.co_filename, frame.f_lineno
         self._visits[site] += 1
         self._visit_count += 1
@@ -76,8 +80,21 @@ class CrashPoints:
         rarity = self._visit_count / len(self._visits) / self._visits[site]
         if pending is not None and pending.is_due(call, rarity):
             self.pending = None
-            self.crashed_at.append(f"{call} at {describe_location(frame)}")
+            has_location = package_of(frame) != "threading"
+            self.crashed_at.append(
+                f"{call} at {describe_location(frame)}" if has_location else call
+            )
             thread.is_at_crash_point = True
             with outside():  # or the thread would be suspended before `crash` has finished
                 pending.crash(self.crashed_at[-1])
             thread.stop_if_interrupted()  # an exception would let `finally` blocks flush buffers
+
+
+def _skip_compilable(frame: FrameType) -> FrameType:
+    """Return the innermost frame of a stack that exists in Leto's compiled build too.
+
+    A seed must choose the same crash points in both builds.
+    """
+    while frame.f_back and str(frame.f_globals.get("__name__")).startswith(_COMPILABLE_PACKAGES):
+        frame = frame.f_back
+    return frame

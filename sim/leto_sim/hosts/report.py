@@ -39,9 +39,18 @@ def describe_events(entries: Sequence[Entry], failed_at_us: Micros) -> Iterator[
         yield format_row(entry.time_us, entry.source, width, entry.text)
 
 
+def describe_cautions(kernel: Kernel) -> Iterator[str]:
+    """Yield the ways in which the run has differed from reality, and which may explain a failure."""
+    for text in (
+        *_shared_packages(kernel).values(),
+        *map(_describe_c_io, sorted(kernel.unsimulated)),
+    ):
+        yield f"caution     {text}"
+
+
 def describe_causes(entries: Sequence[Entry], kernel: Kernel) -> Iterator[str]:
     """Yield the lines before which threads have stalled, and the damage of recent power losses."""
-    yield from (f"caution     {_describe_c_io(name)}" for name in sorted(kernel.unsimulated))
+    yield from describe_cautions(kernel)
     lines = list(kernel.stalls.source_lines.values())
     if len(lines) > _CAUSES_MAX:
         yield f"stalled     ({len(lines) - _CAUSES_MAX} other lines)"
@@ -105,12 +114,7 @@ class Totals:
             errors=journal.errors,
             restarts=journal.restarts,
             logged_assertions=journal.logged_assertions,
-            shared_packages={
-                package: _describe_sharing(
-                    package, variable, kernel.packages.with_dependents(package)
-                )
-                for package, variable in kernel.packages.changed.items()
-            },
+            shared_packages=_shared_packages(kernel),
             unsimulated=frozenset(kernel.unsimulated),
             raft_nodes=len(raft.nodes),
             raft_starts=raft.start_count,
@@ -172,6 +176,14 @@ class Totals:
         seconds = f"{self.simulated_us / 1e6:,.0f} simulated s"
         lines = [f"{title:<12}{text}" for title, text in rows.items() if text]
         return "\n".join([f"{pluralize(self.runs, 'run')} passed, in {seconds}", *lines])
+
+
+def _shared_packages(kernel: Kernel) -> dict[str, str]:
+    """Return a warning for each package whose state the processes of the run have shared."""
+    return {
+        package: _describe_sharing(package, variable, kernel.packages.with_dependents(package))
+        for package, variable in kernel.packages.changed.items()
+    }
 
 
 def _describe_sharing(package: str, variable: str, group: set[str]) -> str:

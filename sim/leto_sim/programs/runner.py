@@ -19,7 +19,7 @@ import attrs
 from leto_sim.hosts import HostWorld, OutsideTheWorld, SimulationWarning, Stuck
 from leto_sim.hosts.execution import TEST
 from leto_sim.hosts.fakes import install_fakes
-from leto_sim.hosts.report import Totals
+from leto_sim.hosts.report import Totals, describe_cautions
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.stalls import StallPlan
 from leto_sim.programs.calls import CallTracker, Victim
@@ -119,7 +119,9 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
     def _report(self, failed: _Outcome) -> BaseException:
         assert failed.error is not None, "a failed run has an error"
         if isinstance(failed.error, OutsideTheWorld | Stuck):  # no fault is to blame
-            failed.error.add_note("\n".join(format_commands(**self.commands(failed))))
+            run = failed.run
+            cautions = describe_cautions(run.kernel) if isinstance(run, HostWorld) else ()
+            failed.error.add_note("\n".join([*cautions, *format_commands(**self.commands(failed))]))
             return failed.error
         if isinstance(failed.run, HostWorld):
             self._storm_fault_count = len(failed.run.storms.injected)

@@ -114,3 +114,8 @@ def test_a_dbm_library_in_c_is_named_whether_the_test_passes_or_fails():
         HostWorld(1).run(test)
     with pytest.raises(AssertionError, match="ndbm does its I/O in C"):
         world.test(hosts=1)(lambda w: test(w, passes=False))()
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_a_lock_of_multiprocessing_needs_no_other_process(method):
+    assert run(lambda: multiprocessing.get_context(method).Lock().acquire())

@@ -2,6 +2,7 @@
 
 import _thread
 import asyncio
+import multiprocessing.synchronize
 import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -161,6 +162,16 @@ def _use_executor(
     return real(process.executors[executor] or executor, *arguments, **options)
 
 
+def _init_semaphore(
+    _process: Process, real_init: Function, *arguments: Any, **options: Any
+) -> None:
+    """Initialize a lock of `multiprocessing`, as its `ThreadPool` has, without a name.
+
+    Any other start method than "fork" would start a process that removes the name at the end.
+    """
+    real_init(*arguments, **options | {"ctx": multiprocessing.get_context("fork")})
+
+
 _CONDITION_ACQUIRE: Final = property(  # an old condition has stored its real lock's bound method
     lambda condition: vars(condition)["_lock"].acquire,
     lambda condition, method: vars(condition).update(acquire=method),
@@ -185,6 +196,7 @@ METHODS: Final = [
     (threading.Condition, "acquire", _CONDITION_ACQUIRE),
     fake_method(threading.Condition, "wait", _wait_on_condition),
     fake_method(queue.SimpleQueue, "get", _get_from_real_queue),
+    fake_method(multiprocessing.synchronize.SemLock, "__init__", _init_semaphore),
     fake_method(ThreadPoolExecutor, "__init__", _init_executor),
     fake_method(ThreadPoolExecutor, "shutdown", _use_executor),
     fake_method(ThreadPoolExecutor, "submit", _use_executor),

@@ -1,11 +1,13 @@
 """The state of installed packages belongs to one process, or a warning says that it is shared."""
 
 import importlib
+import subprocess
 import sys
 
 import pytest
 
-from leto_sim.hosts import HostWorld, SimulationWarning
+from leto_sim.hosts import HostWorld, OutsideTheWorld, SimulationWarning
+from leto_sim.hosts.isolation.packages import PackageWatch
 from leto_sim.programs import world
 
 SOURCE = """
@@ -105,6 +107,21 @@ def test_a_package_that_the_test_has_configured_stays_shared_with_a_warning(inst
         SimulationWarning, match=f"share the state of the installed package {package}"
     ):
         world.test(hosts=1, seeds=2)(lambda w: w.hosts[0].run(main))()
+
+
+@pytest.mark.parametrize("fail", [lambda: 1 / 0, lambda: subprocess.call(["true"])])
+def test_the_report_of_a_failure_names_a_shared_package(install, monkeypatch, fail):
+    package = install()
+    monkeypatch.setattr(PackageWatch, "_can_be_private", lambda *_: False)  # as if it had C code
+
+    def main():
+        call(package, "remember", 1)
+        fail()
+
+    with pytest.raises((ZeroDivisionError, OutsideTheWorld)) as failure:
+        world.test(hosts=1, seeds=1)(lambda w: w.hosts[0].run(main))()
+
+    assert f"share the state of the installed package {package}" in "".join(failure.value.__notes__)
 
 
 def test_a_patch_of_the_test_reaches_a_private_package(install, monkeypatch):
