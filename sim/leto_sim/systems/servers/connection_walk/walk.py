@@ -479,7 +479,7 @@ class ConnectionWalk(Walk):
         blocked_at = self.scheduler.now
         self._send(rng, client, self._draw(rng, commands.BLOCKING_FOR_LONG)[:1])
         self._await_output()
-        while client.blocked_on and self.scheduler.now < blocked_at + timeout_us // 3:
+        while client.blocked_on and self.scheduler.now < blocked_at + timeout_us // 2:
             self._wait(timeout_us // 10)
             self._send(rng, self._choose_client(rng), self._draw(rng, commands.PUSHES)[:2])
             self._await_output()
