@@ -63,7 +63,10 @@ def _change_shared_state(state: KeyValueState, args: Request) -> Reply:
         state.stamp_shared_state()
         return stored.load().encode()
     if subcommand == RECORD:
+        changes_users = stored.has_stray_users
         stored.store(stored.load())
+        if changes_users:
+            state.on_shared_state_replaced(stored.version.number)
         return stored.load().encode()
     if subcommand == ADOPT:
         state.adopt_shared_state(decode_stored_state(args[1]))

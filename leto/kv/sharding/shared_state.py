@@ -170,6 +170,15 @@ class StoredSharedState:
                 contents |= {(kind, key): stored.get_string(key) or b"" for key in sorted(stored)}
         return contents
 
+    @property
+    def has_stray_users(self) -> bool:
+        """True if this shard's users differ from its base and overrides. Any `store` undoes that.
+
+        A change that is under way during a split can end up in the new shard's log alone.
+        """
+        state = self.load()
+        return self.contents != state.deviations.apply_to(state.contents) and not self._is_owner
+
     def load(self) -> SharedState:
         """Return this shard's copy. Its deviations include those that are not recorded yet."""
         contents, deviations = self.contents, self.deviations

@@ -333,13 +333,16 @@ class SharedStateSync:
     def _repair(self) -> Plan[None]:
         """Bring all reachable shards to the same users, functions and settings.
 
-        First spread the newest version. If they still differ, or the owner has not assigned that
-        version, publish the owner's state with all local changes, unless a required shard is
-        unreachable.
+        First spread the newest version. If they still differ, the owner has not assigned that
+        version, or this shard has stray users, publish the owner's state with all local changes,
+        unless a required shard is unreachable.
         """
         survey = yield from self.spread_newest_version()
         is_settled = (
-            survey.is_owner_confirmed and survey.are_all_equal and not survey.copies_to_merge
+            survey.is_owner_confirmed
+            and survey.are_all_equal
+            and not survey.copies_to_merge
+            and not self._machine.stored_shared_state.has_stray_users
         )
         if survey.can_synchronize and not is_settled and not survey.blocking_failures:
             yield from self.merge_local_changes(survey)

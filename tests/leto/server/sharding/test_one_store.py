@@ -6,6 +6,8 @@ The key `b` (slot 3300) is in the lower shard. `d` (11298) and `a` (15495) are i
 import attrs
 import pytest
 
+from leto.control_commands import control_command
+from leto.kv import CHANGE_USERS
 from leto.kv.sharding.shard_map import CROSS_SLOT
 from leto.kv.storage.databases import SHARD_MAP_DB
 from leto.levels import SHARED_STATE_LEVEL
@@ -425,6 +427,20 @@ def test_changes_through_any_shard_apply_to_all(store, lower, upper):
     assert upper.node.status.store.eviction_rules is not None
     assert b"77" != store.send(lower, "CONFIG GET maxclients")[1]
     assert b"77" == store.send(upper, "CONFIG GET maxclients")[1]
+
+
+def test_a_change_of_users_that_a_split_has_taken_to_one_shard_is_undone(
+    store, lower, upper, world
+):
+    assert OK == store.send(lower, "ACL SETUSER guest on nopass")
+    users = store.send(lower, "ACL LIST")
+
+    # What a splitting node does with the writes that were under way.
+    upper.log.batches.submit([control_command(CHANGE_USERS, b"SETUSER", b"guest", b"allkeys")])
+    assert users != store.send(upper, "SET a 1", "ACL LIST")
+    world.run(5_000)
+
+    assert users == store.send(lower, "ACL LIST") == store.send(upper, "ACL LIST")
 
 
 def test_an_old_password_and_a_deleted_user_work_nowhere(store, lower, upper):
