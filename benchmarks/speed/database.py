@@ -21,7 +21,7 @@ from benchmarks.support.database_hosts import new_process, open_database, query,
 
 ROW_COUNT = 10_000
 READS_PER_ROUND = 500
-ROUNDS = 9
+ROUNDS = 31
 CREATE = f"""
     create table items (id integer primary key, name text, count integer);
     with recursive n (i) as (select 1 union all select i + 1 from n limit {ROW_COUNT})
@@ -62,7 +62,10 @@ class Outcome:
 
 
 def measure_reads(directory: Path, local_file: Path) -> tuple[float, float]:
-    """Return the processor time of a read from the file and from the cluster, in microseconds."""
+    """Return the processor time of a read from the file and from the cluster, in microseconds.
+
+    Both are from the round with the median ratio, because a machine's speed drifts.
+    """
     import django  # noqa: PLC0415 - only this process needs it
     from django.conf import settings  # noqa: PLC0415
     from django.core.signals import request_started  # noqa: PLC0415
@@ -90,10 +93,8 @@ def measure_reads(directory: Path, local_file: Path) -> tuple[float, float]:
             Item.objects.using(alias).get(id=1 + number * 7919 % ROW_COUNT)
         return (time.thread_time() - started_at) / READS_PER_ROUND * 1e6
 
-    local, replicated = zip(
-        *((measure("default"), measure("replicated")) for _ in range(ROUNDS)), strict=True
-    )
-    return median(local), median(replicated)
+    pairs = [(measure("default"), measure("replicated")) for _ in range(ROUNDS)]
+    return sorted(pairs, key=lambda pair: pair[1] / pair[0])[ROUNDS // 2]
 
 
 def measure_barrier(directory: Path) -> float:

@@ -29,6 +29,7 @@ from leto_adapters.database.vfs import calls
 ResultT = TypeVar("ResultT")
 
 _NO_ROW: Final = object()
+_UNCHECKED: Final = Intent.UNCHECKED
 _ATTEMPTS_MAX: Final = 3  # of a statement that is a transaction of its own
 _WRITE: Final = re.compile(
     r"(?:\s|--[^\n]*\n|/\*(?>.*?\*/))*+"
@@ -70,7 +71,7 @@ class Connection(sqlite3.Connection):
             raise TypeError("use leto_adapters.database.connect to open a connection")
         self._leto_file: DatabaseFile = calls.opening
         self._leto_lock = threading.RLock()
-        self._leto_unfinished = weakref.WeakSet[Cursor]()
+        self._leto_unfinished: set[weakref.ref[Cursor]] = set()  # faster than a `WeakSet`
         self._leto_shares_barrier = False
         super().__init__(*arguments, **keywords)
 
@@ -85,26 +86,32 @@ class Connection(sqlite3.Connection):
             self._leto_shares_barrier, self._leto_file.has_passed_barrier = is_shared, False
 
     def _call(self, intent: Intent, method: Callable[..., ResultT], *arguments: object) -> ResultT:
-        """Call into SQLite, and raise the error that the file has met, even if SQLite does not."""
+        """Call into SQLite, and raise the error that the file has met, even if SQLite does not.
+
+        The caller must hold the connection's lock.
+        """
         file = self._leto_file
-        with self._leto_lock:
-            outer_intent, outer_error = file.intent, calls.error  # a SQL function may have called
-            file.intent, calls.error = intent, None
-            try:
-                return method(*arguments)
-            finally:
-                error, calls.error = calls.error, outer_error
-                if outer_intent is Intent.UNCHECKED:
-                    file.end_call()
-                file.intent = outer_intent
-                if error is not None:
-                    raise error from None
+        outer_intent, outer_error = file.intent, calls.error  # a SQL function may have called
+        file.intent = intent
+        if outer_error is not None:
+            calls.error = None
+        try:
+            return method(*arguments)
+        finally:
+            if (error := calls.error) is not outer_error:
+                calls.error = outer_error
+            if outer_intent is _UNCHECKED:
+                file.end_call()
+            file.intent = outer_intent
+            if error is not None:
+                raise error from None
 
     def _finish_cursors(self) -> None:
         """Buffer the remaining rows of all cursors, so that none of them keeps a snapshot."""
         if self._leto_file.is_locked and self._leto_file.intent is Intent.UNCHECKED:
-            for cursor in list(self._leto_unfinished):
-                cursor._buffer_rows()
+            for reference in list(self._leto_unfinished):
+                if (cursor := reference()) is not None:
+                    cursor._buffer_rows()
             self._leto_unfinished.clear()
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:  # noqa: ANN401 - the factory's type
@@ -157,7 +164,8 @@ class Connection(sqlite3.Connection):
         if name.lower() == "main":
             raise sqlite3.NotSupportedError("deserialize cannot replace the replicated database")
         deserialize = super().deserialize
-        self._call(Intent.READ, lambda: deserialize(data, name=name))
+        with self._leto_lock:
+            self._call(Intent.READ, lambda: deserialize(data, name=name))
 
 
 def _locked(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -211,9 +219,11 @@ class Cursor(sqlite3.Cursor):
     def _run(self, method: Callable[[str, Any], object], sql: str, parameters: object) -> Self:
         connection = self.connection
         file, is_in_transaction = connection._leto_file, connection.in_transaction
-        self._forget_statement()
-        if not is_in_transaction:
-            connection._finish_cursors()
+        if connection._leto_unfinished:
+            self._forget_statement()
+            if not is_in_transaction:
+                connection._finish_cursors()
+        self._leto_rows = self._leto_error = None
         if isinstance(sql, str) and _is_write(sql[:_START_LENGTH]):  # type: ignore[redundant-expr]  # `sqlite3` reports it
             intent = Intent.WRITE
         elif connection._leto_shares_barrier and not is_in_transaction:
@@ -224,14 +234,15 @@ class Cursor(sqlite3.Cursor):
         if file.is_writing and not connection.in_transaction:
             self._leto_rows = deque(connection._call(intent, super().fetchall))  # this commits
         elif file.is_locked and self.description is not None:
-            connection._leto_unfinished.add(self)
+            unfinished = connection._leto_unfinished
+            unfinished.add(weakref.ref(self, unfinished.discard))
         return self
 
     def _forget_statement(self) -> None:
         """Reset a statement whose rows were not all fetched, without reading them."""
         self._leto_rows = self._leto_error = None
-        if self in self.connection._leto_unfinished:
-            self.connection._leto_unfinished.discard(self)
+        if weakref.ref(self) in self.connection._leto_unfinished:
+            self.connection._leto_unfinished.discard(weakref.ref(self))
             self.connection._call(Intent.READ, super().execute, "")
 
     def _buffer_rows(self) -> None:
@@ -280,6 +291,9 @@ class Cursor(sqlite3.Cursor):
 
     def close(self) -> None:
         with self.connection._leto_lock:
-            self.connection._call(Intent.READ, super().close)
+            if self.connection._leto_file.is_locked:
+                self.connection._call(Intent.READ, super().close)
+            else:  # no statement uses the file
+                super().close()
             self._leto_rows = self._leto_error = None
-            self.connection._leto_unfinished.discard(self)
+            self.connection._leto_unfinished.discard(weakref.ref(self))

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from leto.raft.events import ReadPolicy
-from leto.server.program import NodeStopped, NotDone, NotLeader, Refused
+from leto.server.program import NotDone, NotLeader, Refused
 from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.database.errors import PageDamaged
@@ -192,15 +192,9 @@ class _Session:
             await asyncio.wait([request.granted], timeout=lock_timeout_s)
         if not request.granted.done():
             raise _Failure(ReplyType.LOCKED, "another transaction holds the write lock")
-        number, machine = request.granted.result(), self._service.machine
-        if machine.visible.head.number < number:
-            try:
-                async with asyncio.timeout(timeout_s):
-                    await self._node.caller.wait_until(
-                        lambda: machine.visible.head.number >= number
-                    )
-            except (TimeoutError, NodeStopped):
-                raise _Failure(ReplyType.UNAVAILABLE, "this node is behind the leader") from None
+        if self._service.machine.visible.head.number < request.granted.result():
+            # Without being asked, the leader would announce that commit only after a delay.
+            await self._pass_barrier(timeout_s)
 
     async def _commit(self, command: bytes, timeout_s: float) -> bytes:
         try:

@@ -39,7 +39,9 @@ _SCHEMA: Final = f"""
     create table history (slot integer primary key, number integer, id blob);
     create table notes (key blob primary key, value blob) without rowid;
 """
-_SELECT_HEAD: Final = "select cast(value as blob) from notes where key = ? union all select null"
+_SELECT_HEAD: Final = (
+    f"select cast(value as blob) from notes where key = x'{HEAD_KEY.hex()}' union all select null"  # noqa: S608 - a constant
+)
 _HEAD: Final = Struct(f">Q{ID_BYTES}sQQ{ID_BYTES}sIQ")
 
 
@@ -74,7 +76,7 @@ def _begin_reading_head(cursor: sqlite3.Cursor) -> Head:
     That takes a third of the time of BEGIN, SELECT and COMMIT.
     """
     try:
-        [stored] = cursor.execute(_SELECT_HEAD, (HEAD_KEY,)).fetchone()
+        [stored] = cursor.execute(_SELECT_HEAD).fetchone()
     except sqlite3.DatabaseError as error:
         if not is_corruption(error):
             raise
