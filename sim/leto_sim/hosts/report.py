@@ -40,7 +40,7 @@ def describe_events(entries: Sequence[Entry], failed_at_us: Micros) -> Iterator[
 
 
 def describe_cautions(kernel: Kernel) -> Iterator[str]:
-    """Yield the ways in which the run has differed from reality, and which may explain a failure."""
+    """Yield the ways in which the run has differed from reality, which may explain a failure."""
     for text in (
         *_shared_packages(kernel).values(),
         *map(_describe_c_io, sorted(kernel.unsimulated)),
