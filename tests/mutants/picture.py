@@ -1,7 +1,6 @@
-"""Makes docs/images/time-machine.png, the picture in the README: `python tests/mutants/picture.py`.
+"""Take the manual's screenshot docs/images/time-machine.png: `python tests/mutants/picture.py`.
 
-A bug is planted in a copy of the source, hunted, and its run shown in a browser. It
-needs chromium, and what the tests need.
+It plants a bug in a copy of the source, searches for it, and shows the shrunk run in chromium.
 """
 
 import os

@@ -15,9 +15,9 @@ from typing import Any, Final, TypeAlias
 from leto_sim.adapter_walks.backup_walk import SAVED_IS_RESTORED, BackupWalk, Saved
 from leto_sim.adapter_walks.redis_clients import (
     KEY_TYPES,
-    KeyValueReference,
-    RedisClient,
     RedisConnection,
+    SiteClient,
+    UnloggedMachine,
     call_once,
 )
 from leto_sim.adapter_walks.site import DATA, run_leto
@@ -63,8 +63,8 @@ class ArchiveWalk(BackupWalk):
         self._expiry_times: dict[Saved, int] = {}  # in the time of the simulation
         super().__init__(scenario, under_test, traced=traced)
 
-    def _new_reference(self) -> KeyValueReference:
-        return KeyValueReference(self._generator.reads)
+    def _new_reference(self) -> UnloggedMachine:
+        return UnloggedMachine(self._generator.reads)
 
     def _start_leto(self, host: Host, port: int, *flags: str) -> None:
         addresses = "-listen", f"{host.name}:{port}", "-raftbind", f"{host.name}:{_PEER_PORT}"
@@ -81,7 +81,7 @@ class ArchiveWalk(BackupWalk):
         for number in range(max(2, self.scenario.nodes)):
             node = self.system.nodes[number % self.scenario.nodes].name
             rng = stream(self.scenario.seed, "client", number)
-            client = RedisClient(self, node, self._generator, session_ids, rng)
+            client = SiteClient(self, node, self._generator, session_ids, rng)
             Thread(target=client.run, daemon=True).start()
 
     def _read_alone(self, host: Host) -> Reading | None:

@@ -29,7 +29,7 @@ from leto_sim.adapter_walks.timeline import Reading, Timeline, Write
 from leto_sim.systems.servers.disaster_walk.production import SESSION_IDS_ARE_UNIQUE
 from leto_sim.systems.servers.model.connection import words
 from leto_sim.systems.servers.model.operations import (
-    ClientOperation,
+    ModelOperation,
     OperationGenerator,
     Wrapping,
 )
@@ -45,13 +45,13 @@ _NEW_SESSION_SHARE: Final = 0.2
 _WRAPPINGS: Final = (Wrapping.TRANSACTION, Wrapping.SCRIPT, Wrapping.SESSION)
 
 
-class KeyValueReference:
+class UnloggedMachine:
     """A key-value machine that executes each command on its own, without a log."""
 
     def __init__(self, reads: Sequence[Request]) -> None:
         self._reads, self._machine = reads, KeyValueMachine()
 
-    def execute(self, operation: ClientOperation) -> object:
+    def execute(self, operation: ModelOperation) -> object:
         """Return the replies to the commands that follow the one which appends the token."""
         return _as_parsed(tuple([self._machine.apply(each, 0) for each in operation.commands[1:]]))
 
@@ -100,7 +100,7 @@ class RedisConnection:
 
 
 @attrs.define(eq=False)
-class RedisClient:
+class SiteClient:
     """A client that reads and writes at one node, and repeats a session's write at any node.
 
     Args:
@@ -172,7 +172,7 @@ class RedisClient:
         if isinstance(reply, ErrorReply) and not reply.message.startswith("UNKNOWN"):
             timeline.on_rejected(token)
 
-    def _write_in_session(self, operation: ClientOperation) -> None:
+    def _write_in_session(self, operation: ModelOperation) -> None:
         """Send a write in the client's session, and repeat it until its outcome is known."""
         if self._session_id is None or self._rng.random() < _NEW_SESSION_SHARE:
             self._open_session()
@@ -208,7 +208,7 @@ class RedisClient:
             self._session_id, self._sequence_number = reply, 0
 
     def _on_reply(
-        self, operation: ClientOperation, reply: Reply, node: str, timeline: Timeline
+        self, operation: ModelOperation, reply: Reply, node: str, timeline: Timeline
     ) -> None:
         self._walk.system.log(f"{node} answers {operation} with {reply!r:.100}")
         if not isinstance(reply, ErrorReply):

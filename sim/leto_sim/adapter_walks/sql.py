@@ -91,7 +91,7 @@ _LARGE_VALUE_BYTES: Final = 9_000  # more than two pages
 
 
 @attrs.define(eq=False)
-class Transaction:
+class SqlTransaction:
     """The statements of one write.
 
     Attributes:
@@ -111,11 +111,11 @@ class Transaction:
         return f"{self.token} {'; '.join(f'{sql} {values!r:.60}' for sql, values in statements)}"
 
 
-def draw_transaction(rng: Random, token: str, *, creates_tables: bool) -> Transaction:
+def draw_transaction(rng: Random, token: str, *, creates_tables: bool) -> SqlTransaction:
     """Draw a write of up to three statements."""
     setup: list[Statement] = [(sql, ()) for sql in TABLES] if creates_tables else []
     statements = [_draw_statement(rng) for _ in range(rng.choice((1, 1, 2, 3)))]
-    return Transaction(token, [*setup, (_FIRST_WRITE, [token]), *statements], len(setup))
+    return SqlTransaction(token, [*setup, (_FIRST_WRITE, [token]), *statements], len(setup))
 
 
 def _draw_statement(rng: Random) -> Statement:
@@ -145,19 +145,19 @@ class SqlReference:
         has_foreign_keys: Whether to enforce foreign keys.
     """
 
-    def __init__(self, undecided: Sequence[Transaction], *, has_foreign_keys: bool) -> None:
+    def __init__(self, undecided: Sequence[SqlTransaction], *, has_foreign_keys: bool) -> None:
         self._undecided = undecided
         self._database = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
         self._database.execute(f"pragma foreign_keys = {int(has_foreign_keys)}")
 
-    def execute(self, operation: Transaction) -> object:
+    def execute(self, operation: SqlTransaction) -> object:
         """Return the row count and the rows of each statement after the token's, or the error."""
         results = self._run(operation, "commit")
         for transaction in self._undecided:
             self.look_for_error(transaction)
         return results
 
-    def look_for_error(self, transaction: Transaction) -> None:
+    def look_for_error(self, transaction: SqlTransaction) -> None:
         """Note the error that a write would raise in the present state, if any."""
         if isinstance(error := self._run(transaction, "rollback"), sqlite3.Error):
             transaction.possible_errors.add(type(error))
@@ -170,7 +170,7 @@ class SqlReference:
     def close(self) -> None:
         self._database.close()
 
-    def _run(self, transaction: Transaction, ending: str) -> object:
+    def _run(self, transaction: SqlTransaction, ending: str) -> object:
         database, results = self._database, list[object]()
         database.execute("begin")
         try:

@@ -25,7 +25,7 @@ from leto_sim.adapter_walks.sql import (
     EDITS,
     READ_ALL,
     SqlReference,
-    Transaction,
+    SqlTransaction,
     draw_transaction,
 )
 from leto_sim.adapter_walks.timeline import Reading, Timeline, Write
@@ -65,9 +65,11 @@ class SqliteWalk(BackupWalk):
     ) -> None:
         self._rng = stream(scenario.seed, "workload")
         self._references: list[SqlReference] = []
-        self._undecided: list[Transaction] = []  # see `SqlReference`
-        self._failed: list[tuple[Transaction, sqlite3.Error]] = []  # whose errors are unexplained
-        self._to_repeat = deque[Transaction]()
+        self._undecided: list[SqlTransaction] = []  # see `SqlReference`
+        self._failed: list[
+            tuple[SqlTransaction, sqlite3.Error]
+        ] = []  # whose errors are unexplained
+        self._to_repeat = deque[SqlTransaction]()
         self._edited_node: str | None = None  # until it has the right data again
         self._has_noticed_edit = False
         super().__init__(scenario, under_test, traced=traced)
@@ -223,7 +225,7 @@ class SqliteWalk(BackupWalk):
                 timeline.on_acknowledged(token, own.lastrowid, answers, node)
         self._undecided.remove(transaction)
 
-    def _check_error(self, transaction: Transaction, error: sqlite3.Error) -> None:
+    def _check_error(self, transaction: SqlTransaction, error: sqlite3.Error) -> None:
         """Check a write's error, once the model has had every state in which it can have run."""
         if transaction in self._undecided:
             self._undecided.remove(transaction)

@@ -21,7 +21,7 @@ except ModuleNotFoundError as error:
 from leto.raft.actions import RoleName
 from leto_sim.api.machine_check.check import COMMANDS_MAX, MachineBroken
 from leto_sim.api.machine_check.classes import as_bytes_factory, as_class_factory, call_strategy
-from leto_sim.api.machine_check.trial import WELL_BEHAVED, RuleBroken, Trial
+from leto_sim.api.machine_check.trial import WELL_BEHAVED, MachineTrial, RuleBroken
 from leto_sim.api.simulated_cluster import Pending, SimulatedCluster
 from leto_sim.workloads import Query, Registers, encode_write
 from leto_sim.workloads.classes import AnyFactory
@@ -242,7 +242,7 @@ class ClusterStateMachine(RuleBasedStateMachine):
         factory = self._machine_factory
         commands = self.cluster.sent_commands[:COMMANDS_MAX] * 2
         try:
-            Trial(as_bytes_factory(factory), commands, watches_calls=False).run()
+            MachineTrial(as_bytes_factory(factory), commands, watches_calls=False).run()
         except RuleBroken as broken:
             # The machine may raise here because the user's rules would never repeat a command.
             if broken.finding.rule != WELL_BEHAVED:

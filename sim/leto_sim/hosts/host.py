@@ -15,7 +15,7 @@ from leto_sim.hosts.current import outside
 from leto_sim.hosts.failures import is_assertion, is_caused_by_disk_error
 from leto_sim.hosts.isolation.marshalling import Packed, pack_each
 from leto_sim.hosts.isolation.modules import IsolatedModules
-from leto_sim.hosts.journal import Journal
+from leto_sim.hosts.journal import HostJournal
 from leto_sim.hosts.process import Kernel, Process, current_process
 from leto_sim.hosts.raft import RaftChecks
 from leto_sim.hosts.selection import Selection
@@ -34,7 +34,7 @@ class Surroundings(Protocol):
     """What a host needs of its world."""
 
     kernel: Kernel
-    journal: Journal
+    journal: HostJournal
     raft: RaftChecks
     selection: Selection
 

@@ -14,7 +14,7 @@ from leto.raft.types import Micros
 from leto_sim import faults
 from leto_sim.hosts.crash_points import at_random_call
 from leto_sim.hosts.host import Host
-from leto_sim.hosts.journal import Journal
+from leto_sim.hosts.journal import HostJournal
 from leto_sim.hosts.network.base import Network
 from leto_sim.world.time import MS, SECOND
 
@@ -56,7 +56,7 @@ class Injector:
 
     hosts: Sequence[Host]
     _network: Network
-    _journal: Journal
+    _journal: HostJournal
     uses_crash_points: bool
     servers: Sequence[Server] = ()
     _epoch: int = 0  # `heal` increments it, which cancels all that is scheduled

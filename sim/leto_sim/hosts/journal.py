@@ -36,7 +36,7 @@ class Entry:
     is_minor: bool = False  # a stall, or an error that the program has survived
 
 
-class Journal(TrafficObserver):
+class HostJournal(TrafficObserver):
     """The journal of a run. `page.RecordingJournal` extends it with every message.
 
     Attributes:

@@ -9,7 +9,7 @@ from leto.raft.types import NodeId
 from leto.server.world import BytesReceived, ServerEvent
 from leto_sim.hosts.execution import TEST, TEST_ADDRESS
 from leto_sim.hosts.host import Host
-from leto_sim.hosts.journal import Entry, Journal
+from leto_sim.hosts.journal import Entry, HostJournal
 from leto_sim.hosts.network.base import SocketTable
 from leto_sim.hosts.raft import RaftChecks
 from leto_sim.reports.text import ClientOperation, NodeSummary, term_runs
@@ -24,7 +24,7 @@ _PREVIEW_BYTES: Final = 60
 _RUNNING: Final = "running"  # shown in place of a role, for a program without a Raft node
 
 
-class RecordingJournal(Journal):
+class RecordingJournal(HostJournal):
     """A journal that also keeps each message, each Raft event, and the hosts' states.
 
     Attributes:

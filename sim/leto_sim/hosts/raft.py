@@ -21,7 +21,7 @@ from leto.raft.status import Status
 from leto.raft.types import BEFORE_LOG, NodeId
 from leto_sim.checkers import Checkers
 from leto_sim.checkers.observed_node import node_violation
-from leto_sim.hosts.journal import Journal
+from leto_sim.hosts.journal import HostJournal
 from leto_sim.hosts.process import Process, current_process
 from leto_sim.hosts.threads import current_thread
 from leto_sim.world.durable_log import DurableState, LogImage
@@ -229,7 +229,7 @@ class RaftChecks:
         event_count: The number of events that they handled.
     """
 
-    def __init__(self, journal: Journal, group_of: GroupOf | None) -> None:
+    def __init__(self, journal: HostJournal, group_of: GroupOf | None) -> None:
         """Start without nodes.
 
         `group_of` returns a new node's Raft group; None means a single group.

@@ -8,7 +8,7 @@ import attrs
 
 from leto.raft.types import Micros
 from leto_sim.hosts.host import Host
-from leto_sim.hosts.journal import Entry, Journal
+from leto_sim.hosts.journal import Entry, HostJournal
 from leto_sim.hosts.process import Kernel
 from leto_sim.hosts.raft import RaftChecks
 from leto_sim.hosts.storm import Storms
@@ -98,7 +98,7 @@ class Totals:
         cls,
         kernel: Kernel,
         hosts: Sequence[Host],
-        journal: Journal,
+        journal: HostJournal,
         storms: Storms,
         raft: RaftChecks,
     ) -> "Totals":

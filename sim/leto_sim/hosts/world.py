@@ -27,7 +27,7 @@ from leto_sim.hosts.host import Host
 from leto_sim.hosts.injection import NETWORK, Injector
 from leto_sim.hosts.isolation.modules import make_private
 from leto_sim.hosts.isolation.packages import PackageWatch
-from leto_sim.hosts.journal import ROOT_PREFIX, Journal
+from leto_sim.hosts.journal import ROOT_PREFIX, HostJournal
 from leto_sim.hosts.network.base import Address, Network
 from leto_sim.hosts.page import RecordingJournal
 from leto_sim.hosts.process import Kernel
@@ -97,7 +97,7 @@ class HostWorld:
         self._time_limit_s, self._checks_raft = time_limit_s, check_raft
         scheduler, streams = self._create_streams()
         self.journal = (
-            RecordingJournal(scheduler, streams, self.hosts) if recorded else Journal(scheduler)
+            RecordingJournal(scheduler, streams, self.hosts) if recorded else HostJournal(scheduler)
         )
         self.raft = RaftChecks(self.journal, raft_group)
         if isinstance(self.journal, RecordingJournal):

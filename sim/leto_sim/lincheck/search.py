@@ -175,7 +175,7 @@ class Search(Generic[CommandT, ResultT]):
     def _record_order(self, order: Sequence[int], operation_at: Sequence[int]) -> None:
         """Store a sequence of operations as `longest_order`, the best valid order found so far.
 
-        `order` lists positions in the `Timeline`, and `operation_at` maps each to an operation's
+        `order` lists positions in the `EventList`, and `operation_at` maps each to an operation's
         index.
         """
         self.longest_order = [self.operations[operation_at[position]] for position in order]
@@ -194,7 +194,7 @@ class Search(Generic[CommandT, ResultT]):
                 produces (see `find_required_successors`).
             turns_max: The number of turns after which to give up and return `UNKNOWN`.
         """
-        timeline = Timeline(self.operations)
+        timeline = EventList(self.operations)
         following, is_return = timeline.following, timeline.is_return
         operation_at, unlink = timeline.operation_at, timeline.unlink
         step_functions, may_change, has_returned = self._prepare_operations()
@@ -360,7 +360,7 @@ def _find_writers(
     return writers_of
 
 
-class Timeline(Generic[CommandT, ResultT]):
+class EventList(Generic[CommandT, ResultT]):
     """The unplaced invocations and returns in time order, as a doubly linked list in arrays.
 
     Position 0 is the head. An operation that never returned has only its invocation.

@@ -26,8 +26,8 @@ from leto_sim.api.machine_check.trial import (
     RESTORE_ROUND_TRIPS,
     WELL_BEHAVED,
     Finding,
+    MachineTrial,
     RuleBroken,
-    Trial,
     call_detecting_impurity,
 )
 from tests.support import machines
@@ -159,7 +159,7 @@ def test_the_clusters_are_of_that_level_and_have_invariants(level):
 )
 def test_a_broken_promise_is_found(machine, rule, what, commands):
     with pytest.raises(RuleBroken) as broken:
-        Trial(machine, COMMANDS).run()
+        MachineTrial(machine, COMMANDS).run()
 
     found = broken.value.finding
     assert (rule, COMMANDS[:commands]) == (found.rule, found.commands)
@@ -247,7 +247,7 @@ def test_a_machine_must_do_the_same_elsewhere(machine, what):
     with HashSeedProcesses(locate_factory(machine)) as elsewhere:
         try:
             elsewhere.send(tuple(SMALL))
-            elsewhere.compare(SMALL, Trial(machine, SMALL).run(), elsewhere.receive())
+            elsewhere.compare(SMALL, MachineTrial(machine, SMALL).run(), elsewhere.receive())
         except RuleBroken as broken:
             found = str(broken)
 

@@ -34,7 +34,7 @@ from leto_sim.api.machine_check.long_lists import (
     shrink_long_list,
 )
 from leto_sim.api.machine_check.other_processes import HashSeedProcesses, locate_factory
-from leto_sim.api.machine_check.trial import Factory, Finding, RuleBroken, Trial
+from leto_sim.api.machine_check.trial import Factory, Finding, MachineTrial, RuleBroken
 from leto_sim.api.simulation import simulate, simulated
 from leto_sim.reports.text import render
 from leto_sim.runs.invariants import Invariant
@@ -258,7 +258,7 @@ def _check_without_cluster(
             subprocesses.send(tuple(commands))  # they run in parallel with this process
             try:
                 try:
-                    steps = Trial(
+                    steps = MachineTrial(
                         new_factory(),
                         commands,
                         watches_calls=watches,

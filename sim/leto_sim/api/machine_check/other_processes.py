@@ -21,11 +21,11 @@ import attrs
 from leto_sim.api.machine_check.classes import as_bytes_factory
 from leto_sim.api.machine_check.trial import (
     WELL_BEHAVED,
+    AppliedCommand,
     Factory,
     Finding,
+    MachineTrial,
     RuleBroken,
-    Step,
-    Trial,
     compare_steps,
 )
 
@@ -122,7 +122,10 @@ class HashSeedProcesses(AbstractContextManager["HashSeedProcesses"]):
         return responses
 
     def compare(
-        self, commands: Sequence[bytes], expected: Sequence[Step], responses: Sequence[object]
+        self,
+        commands: Sequence[bytes],
+        expected: Sequence[AppliedCommand],
+        responses: Sequence[object],
     ) -> None:
         """Raise `RuleBroken` unless every subprocess has got the same results as this process.
 
@@ -173,7 +176,9 @@ def serve(requests: IO[bytes], responses: IO[bytes]) -> None:
             factory = request.load()
         else:
             try:
-                response = list(Trial(factory, request, watches_calls=False).steps(factory()))
+                response = list(
+                    MachineTrial(factory, request, watches_calls=False).steps(factory())
+                )
             except RuleBroken as broken:
                 response = str(broken)
         pickle.dump(response, responses)

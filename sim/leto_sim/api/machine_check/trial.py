@@ -1,6 +1,5 @@
 """A trial: commands applied to a state machine, with a snapshot and restore after each one.
 
-A `Step` is one command's result with the state after it, and a `Finding` describes a failure.
 
 A trial needs no cluster, so it is fast enough for shrinking. Its time is quadratic in the length of
 the list, unless the number of commands after each restore is limited.
@@ -99,7 +98,7 @@ class Finding:
 
 
 @attrs.frozen
-class Step:
+class AppliedCommand:
     """A command's result, and the machine's state after it."""
 
     result: bytes
@@ -117,8 +116,8 @@ class RuleBroken(Exception):
 
 def compare_steps(
     commands: Sequence[bytes],
-    expected: Sequence[Step],
-    steps: Iterable[Step],
+    expected: Sequence[AppliedCommand],
+    steps: Iterable[AppliedCommand],
     label: str,
     *,
     restored_after: int | None = None,
@@ -160,7 +159,7 @@ def compare_steps(
 
 
 @attrs.frozen
-class Trial:
+class MachineTrial:
     """A test of one list of commands on several instances of a machine. Raises `RuleBroken`."""
 
     _new_state_machine: Factory
@@ -168,13 +167,13 @@ class Trial:
     _watches_calls: bool = attrs.field(default=True, kw_only=True)
     _commands_after_restore: int | None = attrs.field(default=None, kw_only=True)  # None: all
 
-    def run(self) -> Sequence[Step]:
+    def run(self) -> Sequence[AppliedCommand]:
         """Run all checks, and return each command's result and state on a never-restored machine.
 
         After each command, read the content twice, to check that reading it changes nothing.
         """
         machine = self._new_state_machine()
-        expected: list[Step] = []
+        expected: list[AppliedCommand] = []
         for position, step in enumerate(self.steps(machine)):
             expected.append(step)
             if (second_content := self._content(machine, position)) != step.content:
@@ -185,7 +184,7 @@ class Trial:
         attrs.evolve(self, watches_calls=False).compare_with(expected)
         return expected
 
-    def compare_with(self, expected: Sequence[Step]) -> None:
+    def compare_with(self, expected: Sequence[AppliedCommand]) -> None:
         """Check that other instances reproduce `expected`, also after a restore at each point.
 
         `expected` has the result and the content after each command. Snapshots are restored both
@@ -206,7 +205,7 @@ class Trial:
         except RuleBroken as broken:
             raise RuleBroken(attrs.evolve(broken.finding, used_by=self._commands)) from broken
 
-    def steps(self, machine: StateMachine, after: int = 0) -> Iterator[Step]:
+    def steps(self, machine: StateMachine, after: int = 0) -> Iterator[AppliedCommand]:
         """Apply the commands from position `after` on, and yield each result with the new state.
 
         The first item is the state before any of them. Raise `RuleBroken` if `apply` misbehaves.
@@ -224,7 +223,7 @@ class Trial:
             yield self._capture_result_and_state(result, machine, position)
 
     def _check_after_restore(
-        self, expected: Sequence[Step], machine: StateMachine, after: int, label: str
+        self, expected: Sequence[AppliedCommand], machine: StateMachine, after: int, label: str
     ) -> None:
         """Restore the snapshot taken after `after` commands, and compare the following steps."""
         snapshot = expected[after].snapshot
@@ -236,7 +235,7 @@ class Trial:
 
     def _capture_result_and_state(
         self, result: bytes, machine: StateMachine, position: int
-    ) -> Step:
+    ) -> AppliedCommand:
         """Return a command's result together with the machine's current content and snapshot.
 
         `position` is the number of commands applied so far, for error reports. The content is what
@@ -244,7 +243,7 @@ class Trial:
         """
         snapshot = self._call_for_bytes("snapshot()", position, machine.snapshot)
         content = self._content(machine, position) if has_digest(machine) else snapshot
-        return Step(result, content, snapshot)
+        return AppliedCommand(result, content, snapshot)
 
     def _content(self, machine: StateMachine, position: int) -> bytes:
         """Return the machine's digest if it has one, or else its snapshot.

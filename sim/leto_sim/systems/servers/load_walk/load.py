@@ -27,7 +27,7 @@ from leto_sim.systems.servers.key_value_system import KeyValueSystem
 from leto_sim.systems.servers.load_walk.limits import STEP_US, WORK_PER_STEP
 from leto_sim.systems.servers.model.client import ModelClient, outcome_of
 from leto_sim.systems.servers.model.clients import ModelClients
-from leto_sim.systems.servers.model.operations import ClientOperation, Wrapping
+from leto_sim.systems.servers.model.operations import ModelOperation, Wrapping
 from leto_sim.world.exemptions import Exemption
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
@@ -61,7 +61,7 @@ class _Overload:
 class _Request:
     """An operation that waits for its reply, and the rules that apply to it."""
 
-    operation: ClientOperation
+    operation: ModelOperation
     client: ModelClient
     machine: ServerMachine
     sent_at: Micros
@@ -192,9 +192,7 @@ class Load(ClientGroup):
     def has_slow_clients(self) -> bool:
         return bool(self._slow_clients)
 
-    def _send(
-        self, client: ModelClient, machine: ServerMachine, operation: ClientOperation
-    ) -> None:
+    def _send(self, client: ModelClient, machine: ServerMachine, operation: ModelOperation) -> None:
         now, is_excused = self._scheduler.now, machine is self._impaired
         request = _Request(operation, client, machine, now, is_excused, self._overload)
         self._pending[client] = request

@@ -34,7 +34,7 @@ from leto_sim.systems.servers.clients.redis_client import request_outcome_of
 from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
 from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
 from leto_sim.systems.servers.model.logs import MESSAGES_IN_ORDER, LogReplay, ShardLogs
-from leto_sim.systems.servers.model.operations import CHANNEL, ClientOperation, Wrapping
+from leto_sim.systems.servers.model.operations import CHANNEL, ModelOperation, Wrapping
 from leto_sim.systems.servers.model.reference import GRANT, ReferenceModel
 from leto_sim.systems.servers.model.true_clock import EXPIRES_IN_TIME
 from leto_sim.world.exemptions import Exemption
@@ -105,7 +105,7 @@ class Expectations:
 class _Attempt:
     """One sending of an operation, with what was known at that moment."""
 
-    operation: ClientOperation
+    operation: ModelOperation
     is_retry: bool = False
     is_watched: bool = False
     is_logged_script: bool = False  # it goes through the log, even if it only reads
@@ -174,7 +174,7 @@ class ModelClient:
         node = self._cluster.incarnation_with(self.connection.peer_sockets)
         return self._expectations.logs.log_of(node or self._machine.incarnation)
 
-    def _earlier_position(self, operation: ClientOperation) -> int:
+    def _earlier_position(self, operation: ModelOperation) -> int:
         """Return the latest position of the client's operations that must precede this one."""
         if not self._cluster.scenario.planned_splits or (
             self._expectations.orders_across_shards and Feature.STALE_READS not in self.features
@@ -182,7 +182,7 @@ class ModelClient:
             return max(self._positions.values(), default=0)
         return self._positions.get(_scope_of(operation), 0)
 
-    def _advance_position(self, operation: ClientOperation, position: int) -> None:
+    def _advance_position(self, operation: ModelOperation, position: int) -> None:
         scope = _scope_of(operation)
         self._positions[scope] = max(position, self._positions.get(scope, 0))
 
@@ -203,7 +203,7 @@ class ModelClient:
 
     def queue(
         self,
-        operation: ClientOperation,
+        operation: ModelOperation,
         requests: Sequence[Request],
         *,
         is_retry: bool = False,
@@ -236,7 +236,7 @@ class ModelClient:
         if self.is_ready:
             self.connection.flush(keep=keep)
 
-    def queue_watch(self, read: ClientOperation) -> None:
+    def queue_watch(self, read: ModelOperation) -> None:
         """Queue WATCH and a read of the same key. A transaction must follow.
 
         The read shows which value was watched, so that `_check_watch` can later verify that the
@@ -343,7 +343,7 @@ class ModelClient:
         if Feature.CACHE in self.features or Feature.BROADCAST_CACHE in self.features:
             self._cache_results(operation, results)
 
-    def _may_hide_expiring_key(self, operation: ClientOperation) -> bool:
+    def _may_hide_expiring_key(self, operation: ModelOperation) -> bool:
         """Return whether this is a stale read, which hides a key before the log has expired it."""
         return (
             Feature.STALE_READS in self.features
@@ -488,14 +488,14 @@ class ModelClient:
             )
         self._cluster.journal.count_exemption(Exemption.GRANT_IN_OWN_LOG)
 
-    def _violation(self, rule: str, operation: ClientOperation, outcome: str) -> PropertyViolated:
+    def _violation(self, rule: str, operation: ModelOperation, outcome: str) -> PropertyViolated:
         """Return the error for an operation whose reply, described by `outcome`, breaks `rule`."""
         name = self._machine.name
         return PropertyViolated(rule, f"{name} answers {operation} with {outcome:.400}", node=name)
 
     # --- Caches and subscriptions ---
 
-    def _cache_results(self, operation: ClientOperation, results: Sequence[Reply]) -> None:
+    def _cache_results(self, operation: ModelOperation, results: Sequence[Reply]) -> None:
         """Add the results of a read-only operation to the client-side cache."""
         if not operation.writes:
             self._cache.update(zip(operation.commands, results, strict=True))
@@ -541,7 +541,7 @@ class ModelClient:
         return missing if self.connection.is_open and not self.connection.is_leaving else ()
 
 
-def _scope_of(operation: ClientOperation) -> bytes:
+def _scope_of(operation: ModelOperation) -> bytes:
     """Return a name for the operations that are certain to run in the same shard as this one.
 
     PUBLISH has no key, and so runs in the node's shard, unless its script declares one.

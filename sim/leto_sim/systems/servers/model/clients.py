@@ -24,7 +24,7 @@ from leto_sim.systems.servers.model.client import PUSHES_ARRIVE, Expectations, F
 from leto_sim.systems.servers.model.connection import ClientCall, words
 from leto_sim.systems.servers.model.logs import LogReplay, ShardLogs
 from leto_sim.systems.servers.model.one_store import create_key_listing
-from leto_sim.systems.servers.model.operations import ClientOperation, OperationGenerator, Wrapping
+from leto_sim.systems.servers.model.operations import ModelOperation, OperationGenerator, Wrapping
 from leto_sim.systems.servers.model.reference import ReferenceModel
 from leto_sim.systems.servers.model.true_clock import TrueClock
 from leto_sim.workloads import EXACTLY_ONCE
@@ -47,9 +47,7 @@ class _Session:
 
     id: int
     opened_ms: int  # at most the log's time at its registration
-    operations: list[ClientOperation] = attrs.field(
-        factory=list[ClientOperation]
-    )  # numbered from 1
+    operations: list[ModelOperation] = attrs.field(factory=list[ModelOperation])  # numbered from 1
 
 
 class ModelClients(ClientGroup):
@@ -73,7 +71,7 @@ class ModelClients(ClientGroup):
             key_types=key_types,
             command_level=system.scenario.older_level or COMMAND_LEVEL,
         )
-        self._operations: dict[bytes, ClientOperation] = {}  # by token
+        self._operations: dict[bytes, ModelOperation] = {}  # by token
         self._all_clients: list[ModelClient] = []
         self._suspended_clients: list[ModelClient] = []
         self._sending_until: Micros = 0  # when the last client of `keep_sending` is done
@@ -177,7 +175,7 @@ class ModelClients(ClientGroup):
 
     def draw_operation(
         self, rng: Random, client: ModelClient, wrapping: Wrapping, *, writes: bool | None = None
-    ) -> ClientOperation:
+    ) -> ModelOperation:
         """Draw a random operation for `client`, and register it under its unique token.
 
         The reference model uses the token to recognize the operation in the log. `wrapping` says
@@ -194,7 +192,7 @@ class ModelClients(ClientGroup):
 
     def create_write(
         self, client: ModelClient, template: str, key: bytes, count: int
-    ) -> ClientOperation:
+    ) -> ModelOperation:
         """Register a write for `client` that has `count` times the command `template` for `key`."""
         operation = self._workload.create_write(client.db_index, template, key, count)
         self._operations[operation.token] = operation

@@ -63,7 +63,7 @@ class Wrapping(Enum):
 
 
 @attrs.define(eq=False, kw_only=True)
-class ClientOperation:
+class ModelOperation:
     """Commands that take effect atomically, and what is known about their outcome."""
 
     token: bytes
@@ -176,7 +176,7 @@ class OperationGenerator:
         *,
         writes: bool | None = None,
         may_publish: bool,
-    ) -> ClientOperation:
+    ) -> ModelOperation:
         """Draw an operation of one command, or of up to three for a transaction or a script.
 
         `writes` forces all of its commands to be writes (True) or reads (False). `may_publish`
@@ -212,7 +212,7 @@ class OperationGenerator:
             )
             for command_index, (key, is_write) in enumerate(zip(keys, write_flags, strict=True))
         ]
-        return ClientOperation(
+        return ModelOperation(
             token=token,
             db_index=db_index,
             commands=commands,
@@ -221,10 +221,10 @@ class OperationGenerator:
             writes=any(write_flags),
         )
 
-    def create_write(self, db_index: int, template: str, key: bytes, count: int) -> ClientOperation:
+    def create_write(self, db_index: int, template: str, key: bytes, count: int) -> ModelOperation:
         """Return a transaction that has `count` times the command `template` for `key`."""
         token = b"<#%d>" % next(self._token_numbers)
-        return ClientOperation(
+        return ModelOperation(
             token=token,
             db_index=db_index,
             commands=[self._fill_template(template, key, token)] * count,

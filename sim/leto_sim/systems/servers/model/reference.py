@@ -40,7 +40,7 @@ from leto_sim.systems.servers.model.logs import LoggedRequest, LogReplay, is_rel
 from leto_sim.systems.servers.model.operations import (
     CHANNEL,
     TOKEN,
-    ClientOperation,
+    ModelOperation,
     OperationGenerator,
     Wrapping,
 )
@@ -85,7 +85,7 @@ class ReferenceModel:
     def __init__(
         self,
         workload: OperationGenerator,
-        find_operation: Callable[[bytes], ClientOperation | None],
+        find_operation: Callable[[bytes], ModelOperation | None],
         true_clock: TrueClock | None,
         count_exemption: Callable[[Exemption], None] = lambda _: None,
     ) -> None:
@@ -205,7 +205,7 @@ class ReferenceModel:
                     f"the time in entry {len(log.entries)} is {ahead_ms} ms ahead of the true time",
                 )
 
-    def _execute(self, operation: ClientOperation | None, log: LogReplay) -> None:
+    def _execute(self, operation: ModelOperation | None, log: LogReplay) -> None:
         """Execute a client's write that was found in the last entry of a shard's log.
 
         Store in `operation` the expected replies and the position of the resulting state. Fail the
@@ -229,7 +229,7 @@ class ReferenceModel:
         self._record_state(index)
         operation.position = self.position
 
-    def _check_time_of_write(self, operation: ClientOperation, log: LogReplay) -> None:
+    def _check_time_of_write(self, operation: ModelOperation, log: LogReplay) -> None:
         """Check that a write's log time is neither before its sending, nor long after its timeout.
 
         The attempts of a session's write cannot be told apart, so it is not checked.

@@ -9,7 +9,7 @@ from leto.raft.types import EntryId
 from leto.resp import ErrorReply, encode_request
 from leto_sim.systems.servers.model.connection import words
 from leto_sim.systems.servers.model.logs import LogReplay
-from leto_sim.systems.servers.model.operations import ClientOperation, Wrapping
+from leto_sim.systems.servers.model.operations import ModelOperation, Wrapping
 from leto_sim.systems.servers.model.reference import ReferenceModel
 
 READS = (words("GET a"), words("GET b"))
@@ -26,7 +26,7 @@ def log_entry(index, operation, *, disk_is_full=False):
 def test_below_level_3_a_script_that_a_full_disk_stops_keeps_its_earlier_writes():
     scripts = {b"<#1>": ("SET a <#1>", "SET b <#1>"), b"<#2>": ("DEL a", "SET a <#2>", "DEL b")}
     operations = {
-        token: ClientOperation(
+        token: ModelOperation(
             token=token,
             db_index=0,
             commands=[*map(words, commands)],
