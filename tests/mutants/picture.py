@@ -3,6 +3,7 @@
 It plants a bug in a copy of the source, searches for it, and shows the shrunk run in chromium.
 """
 
+import json
 import os
 import shutil
 import subprocess
@@ -13,7 +14,6 @@ from tempfile import TemporaryDirectory
 from playwright.sync_api import sync_playwright
 
 from leto_sim.search.mutants.catalog import read_catalog
-from leto_sim.search.mutants.runner import run_mutant
 
 MUTANTS = Path(__file__).resolve().parent
 PICTURE = MUTANTS.parents[1] / "docs" / "images" / "time-machine.png"
@@ -21,7 +21,6 @@ BUG = "follower_commits_beyond_what_matches"
 
 
 def main():
-    """Plants, hunts, shows, takes the picture."""
     collection = read_catalog(MUTANTS)
     bug = next(bug for bug in collection.mutants if bug.name == BUG)
     with TemporaryDirectory() as name:
@@ -31,18 +30,19 @@ def main():
 
 
 def write_page(collection, bug, source, page):
-    """The page of the first run in which the bug is noticed, made small."""
-    finding = run_mutant(collection, bug).finding
+    """Write the page of the first failing run on three nodes, after shrinking it."""
     source.mkdir()
     collection.copy_with_mutant(bug, source)
-    size = ["--nodes", str(finding.nodes), "--events", str(bug.level.events)]
-    scenario = str(source / "small.toml")
-    leto_sim(source, "shrink", str(finding.seed), *size, "--time", "5m", "--output", scenario)
+    size = ["--level", "node", "--nodes", "3", "--events", "2000"]
+    report, scenario = source / "report.json", str(source / "small.toml")
+    leto_sim(source, "campaign", "--seeds", "0..999", *size, "--maxfail", "1", "--json", report)
+    seed = min(failure["seed"] for failure in json.loads(report.read_text())["violations"])
+    leto_sim(source, "shrink", str(seed), *size, "--time", "1m", "--output", scenario)
     leto_sim(source, "view", scenario, "-o", str(page))
 
 
 def leto_sim(source, *arguments):
-    """Run our own program on the broken source is to find a violation."""
+    """Run `leto-sim` on the broken source, and exit unless it finds a violation."""
     search_path = os.pathsep.join((str(source), os.environ.get("PYTHONPATH", "")))
     ended = subprocess.run(
         [sys.executable, "-P", "-m", "leto_sim.command_line", *arguments],
@@ -54,7 +54,7 @@ def leto_sim(source, *arguments):
 
 
 def take_picture(page, file):
-    """As it opens, in daylight."""
+    """Save a screenshot of the page as it opens, with the light theme."""
     executable = shutil.which("chromium")
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=executable, args=["--disable-gpu"])

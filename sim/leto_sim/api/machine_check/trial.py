@@ -1,6 +1,5 @@
 """A trial: commands applied to a state machine, with a snapshot and restore after each one.
 
-
 A trial needs no cluster, so it is fast enough for shrinking. Its time is quadratic in the length of
 the list, unless the number of commands after each restore is limited.
 """
