@@ -350,6 +350,11 @@ class ServerCluster:
         del machine
         return self.machines
 
+    def checkers_of(self, machine: ServerMachine) -> Checkers:
+        """Return the Raft checkers of a machine's shard."""
+        del machine
+        return self.checker_set
+
     @property
     def incarnation_count(self) -> int:
         """The number of server starts on all current and former machines."""

@@ -334,7 +334,10 @@ class ModelClients(ClientGroup):
 
     def queue_key_listing(self, rng: Random, client: ModelClient) -> None:
         """Queue KEYS or SCAN, which must cover all shards."""
-        client.connection.queue(create_key_listing(rng, self._model, client.db_index))
+        is_stale = Feature.STALE_READS in client.features
+        client.connection.queue(
+            create_key_listing(rng, self._model, client.db_index, is_stale=is_stale)
+        )
 
     def back_up(self, machine: ServerMachine) -> None:
         """Take a backup from `machine`, on a new connection."""

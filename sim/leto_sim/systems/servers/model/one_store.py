@@ -89,14 +89,19 @@ class SharedLibraries:
         )
 
 
-def create_key_listing(rng: Random, model: ReferenceModel, listed_db_index: int) -> ClientCall:
-    """Return a call that lists all keys of a database and checks the reply. The caller sends it."""
+def create_key_listing(
+    rng: Random, model: ReferenceModel, listed_db_index: int, *, is_stale: bool
+) -> ClientCall:
+    """Return a call that lists all keys of a database and checks the reply. The caller sends it.
+
+    `is_stale` says that the client has sent READONLY, so that it may see any earlier state.
+    """
     first_position = 0
 
     def on_sent() -> None:
         """Remember the reference model's newest state at the time of sending."""
         nonlocal first_position
-        first_position = model.position
+        first_position = 0 if is_stale else model.position
 
     def on_replies(replies: Sequence[Reply]) -> None:
         """Fail unless each key that has existed since the sending is listed exactly once.
@@ -110,7 +115,7 @@ def create_key_listing(rng: Random, model: ReferenceModel, listed_db_index: int)
             if db_index != listed_db_index or read[1] in model.expiring_keys:
                 continue  # a listing may leave out a key that is due, before the log expires it
             has_existed = all(state.replies[db_index, read] for state in states)
-            if has_existed and listed.count(read[1]) != 1:
+            if not has_existed <= listed.count(read[1]) <= 1:
                 raise PropertyViolated(
                     LISTS_ALL_KEYS, f"{read[1]!r} should appear exactly once in {listed}"
                 )

@@ -102,14 +102,14 @@ class ServerClusterWalk(ClusterWalk):
         self._has_had_outage = self._has_awaited_file_check = False
         self._traps = Traps()
         self._may_destroy_disks = bool(scenario.option("loses_data")) and not self._is_fault_free
-        # A node of an older release and a new shard need a membership that the simulator controls.
-        has_fixed_members = bool(run.scenario.older_level or run.scenario.planned_splits)
+        # A node of an older release needs a membership that the simulator controls.
+        has_fixed_members = bool(run.scenario.older_level)
         self._keeps_two_voters = (
             bool(scenario.option("keeps_two_voters"))
             and scenario.nodes > _SPARE_INDEX
             and not has_fixed_members
         )
-        self._may_change_members_freely = not (self._is_fault_free or has_fixed_members) and (
+        self._is_reckless = not (self._is_fault_free or has_fixed_members) and (
             self._keeps_two_voters or not self._may_destroy_disks
         )
         self._is_careful = self._may_destroy_disks and not (
@@ -122,6 +122,10 @@ class ServerClusterWalk(ClusterWalk):
             and not run.scenario.older_level
             and bool(stream(scenario.seed, "quorum first").randrange(2))
         )
+
+    @property
+    def _may_change_members_freely(self) -> bool:
+        return self._is_reckless
 
     def start(self) -> None:
         """Wait until all nodes have joined, and enable leader leases if the scenario has them.
@@ -300,9 +304,11 @@ class ServerClusterWalk(ClusterWalk):
         """Start a new node that joins the cluster, if the walk's mode allows membership changes."""
         if self._is_careful:
             self._inject_fault(faults.AddNode())
-        elif len(self._cluster.machines) < _MACHINES_MAX and self._may_change_members_freely:
-            addresses = self._cluster.addresses
-            self._cluster.add_machine(",".join(rng.sample(addresses, len(addresses))))
+        elif self._may_change_members_freely:
+            mates = self._cluster.shard_mates(self._choose_victim(rng))
+            if len(mates) < _MACHINES_MAX:
+                addresses = [mate.client_address for mate in mates]
+                self._cluster.add_machine(",".join(rng.sample(addresses, len(addresses))))
 
     @action(share=0.4, weight=0.5)
     def move_node(self, rng: Random) -> None:

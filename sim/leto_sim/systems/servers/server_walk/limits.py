@@ -180,6 +180,7 @@ SHARD_LIMITS: Final[_Choices] = {
     # At and next to the slots of the clients' keys, which are 15495, 3300, 7365 and 11298.
     "first_slot": (3_301, 7_365, 7_366, 15_495, 15_495),
     "splits_again": (None, None, None, 1),
+    "splits_first": (None, None, 1),
     "is_standalone": (None, 1),
     "DRAIN_US": (None, None, 1),
     "DRAIN_MAX_US": (None, None, 1),

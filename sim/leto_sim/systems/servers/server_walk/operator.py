@@ -7,7 +7,7 @@ from typing import Final
 from leto.raft.configuration import MemberRole
 from leto.resp import ErrorReply, Reply
 from leto.server.world import Stop
-from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
+from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine, leader_among
 from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
 from leto_sim.systems.servers.operator import (
     DAMAGED_MESSAGE,
@@ -150,7 +150,7 @@ class RecklessOperator(ServerOperator):
 
         A node accepts a removal notice only from a leader that is in its own configuration.
         """
-        cluster, leader = self._cluster, self._cluster.leader
+        cluster, leader = self._cluster, leader_among(self._cluster.shard_mates(machine))
         if leader is not None and leader.status.is_ready and machine.has_started:
             status = machine.process_and_incarnation[1].status
             if (
@@ -173,7 +173,7 @@ class RecklessOperator(ServerOperator):
             super()._on_stop(machine, stop)
             return
         cluster = self._cluster
-        committed_configuration = cluster.checker_set.configurations.last_committed()
+        committed_configuration = cluster.checkers_of(machine).configurations.last_committed()
         if (
             committed_configuration
             and machine.node_id
@@ -184,11 +184,11 @@ class RecklessOperator(ServerOperator):
         self._rejoin_empty(machine)
 
     def _rejoin_empty(self, machine: ServerMachine) -> None:
-        """Wipe a stopped machine, and let it join through all the others."""
+        """Wipe a stopped machine, and let it join through all the others of its shard."""
         cluster = self._cluster
         join_addresses = [
             peer_machine.client_address
-            for peer_machine in cluster.machines
+            for peer_machine in cluster.shard_mates(machine)
             if peer_machine is not machine
         ]
         cluster.wipe(machine, ",".join(join_addresses))
@@ -223,6 +223,9 @@ class ShardOperator(RecklessOperator):
                 for mate in staying
             )
         )
+
+    def is_removing(self, machine: ServerMachine) -> bool:
+        return machine.name in self._leave_requested or super().is_removing(machine)
 
     def may_damage(self, machine: ServerMachine) -> bool:
         return self.may_lose_disk(machine)

@@ -283,18 +283,24 @@ class ServerWalk(ServerClusterWalk):
 
     @action(share=0.1, weight=6)
     def push_and_unblock(self, rng: Random) -> None:
-        """Push a job, and at about the same time send CLIENT UNBLOCK for each blocked client.
+        """Start a blocking pop, push a job, and send CLIENT UNBLOCK while that is under way."""
+        self._clients.pop_job(rng, rng.choice(self._cluster.machines))
+        self._wait_until(lambda: bool(self._blocked_clients()))
+        self.system.run_for(rng.randrange(5 * MS))  # a proxy needs time to connect
+        for machine, client_id in self._blocked_clients():
+            self._clients.push_job(self._choose_server(rng))
+            unblock = partial(self._operator.send, machine, f"CLIENT UNBLOCK {client_id}")
+            self._cluster.scheduler.after(rng.randrange(6 * MS), unblock)
 
-        A new client starts a blocking pop, so that the next call has one to unblock.
-        """
-        for machine in self._cluster.machines:
-            node = machine.incarnation
-            for client in list(node.server.status.clients.connected.values()) if node else ():
-                if client.blocked is not None and client.client_mode is ClientMode.PLAIN:
-                    self._clients.push_job(self._choose_server(rng))
-                    unblock = partial(self._operator.send, machine, f"CLIENT UNBLOCK {client.id}")
-                    self._cluster.scheduler.after(rng.randrange(4 * MS), unblock)
-        self._clients.pop_job(rng, self._choose_server(rng))
+    def _blocked_clients(self) -> list[tuple[ServerMachine, int]]:
+        """Return the machine and the id of each client that waits in a blocking command."""
+        return [
+            (machine, client.id)
+            for machine in self._cluster.machines
+            if (node := machine.incarnation)
+            for client in node.server.status.clients.connected.values()
+            if client.blocked is not None and client.client_mode is ClientMode.PLAIN
+        ]
 
     @action(share=0.1, weight=0.3)
     def corrupt_key(self, rng: Random) -> None:
@@ -397,6 +403,18 @@ class ShardWalk(ServerWalk):
             ShardedSystem, sharded_scenario(scenario), scenario, under_test, traced=traced
         )
 
+    @property
+    def _may_change_members_freely(self) -> bool:
+        """False until all splits are complete, because they need the nodes that they name."""
+        return self._is_reckless and self.system.has_split
+
+    def start(self) -> None:
+        """Form the cluster. With the option `splits_first`, also complete all splits."""
+        super().start()
+        if self.scenario.option("splits_first"):
+            self.system.begin_splitting()
+            self.system.run_until(lambda: self.system.has_split, "the cluster does not split")
+
     @action(share=1, weight=4)
     def split(self, rng: Random) -> None:
         """Start the planned shard splits, and run the cluster until some nodes are splitting off.
@@ -411,6 +429,12 @@ class ShardWalk(ServerWalk):
             if not self.system.is_waiting_for_split:
                 return
             self._run_next_turn()
+
+    @action(share=0.7, weight=4)
+    def change_members(self, rng: Random) -> None:
+        """Change the members of a shard. Few walks may, so those do it often."""
+        if self._may_change_members_freely:
+            rng.choice((self.add_node, self.remove_node, self.change_role))(rng)
 
     @action(share=0.3)
     def change_splitting_node(self, rng: Random) -> None:

@@ -19,6 +19,7 @@ from leto.raft.types import EntryId
 from leto.resp import Reply, Request
 from leto.server import world
 from leto.wal import ClusterJoined, Record
+from leto_sim.checkers import Checkers
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.checkers.observed_node import node_violation
 from leto_sim.systems.servers.checks.key_comparison import ReplyComparer
@@ -78,6 +79,9 @@ class ShardedCluster(ServerCluster):
     def shard_mates(self, machine: ServerMachine) -> Sequence[ServerMachine]:
         return self.machines_of(self.shard_of(machine))
 
+    def checkers_of(self, machine: ServerMachine) -> Checkers:
+        return self.shard_of(machine).checker_set
+
     def leader_of(self, shard: Shard) -> ServerIncarnation | None:
         return leader_among(self.machines_of(shard))
 
@@ -92,8 +96,17 @@ class ShardedCluster(ServerCluster):
         return False
 
     def wipe(self, machine: ServerMachine, join: str) -> None:
-        """Give the machine an empty disk, and count it to the shard that it will join."""
         super().wipe(machine, join)
+        self._assign_to_shard(machine, join)
+
+    def _new_machine(self, join: str | None) -> ServerMachine:
+        machine = super()._new_machine(join)
+        if join and self.new_shards:
+            self._assign_to_shard(machine, join)
+        return machine
+
+    def _assign_to_shard(self, machine: ServerMachine, join: str) -> None:
+        """Count a machine with an empty disk to the shard that it will join."""
         contact = self.machine_at(join.partition(":")[0])
         self.shard_on_disk[machine.name] = self.shard_of(contact) if contact else self.first_shard
 

@@ -47,6 +47,15 @@ class ShardedSystem(KeyValueSystem):
             for _, incarnation in (leader.process_and_incarnation for leader in self.leaders())
         )
 
+    @property
+    def has_split(self) -> bool:
+        """True if no split is pending, and the disks of all extra machines are in new shards."""
+        cluster = self.cluster
+        return not self.nemesis.pending_splits and all(
+            cluster.shard_of(machine) is not cluster.first_shard
+            for machine in cluster.extra_machines
+        )
+
     def begin_splitting(self) -> None:
         """Request the scenario's splits, each until it succeeds."""
         if not self._has_begun_splitting:
