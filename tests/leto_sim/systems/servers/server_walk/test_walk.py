@@ -2,6 +2,7 @@
 
 from random import Random
 
+import attrs
 import pytest
 
 from leto_sim.levels import level_named
@@ -11,10 +12,10 @@ from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 
 
-def started_walk(**options):
+def started_walk(level="server-walk", **options):
     limits = tuple(Limit(name, value) for name, value in options.items())
     scenario = WalkScenario(seed=0, nodes=3, events_max=10_000, limits=limits, plan=())
-    walk = level_named("server-walk").create_run(scenario)
+    walk = level_named(level).create_run(attrs.evolve(scenario, level=level))
     walk.start()
     return walk
 
@@ -58,3 +59,52 @@ def test_the_members_report_a_stray_cluster():
 
     with pytest.raises(PropertyViolated, match="TWO CLUSTERS"):
         walk.system.run_for(SECOND)
+
+
+def test_a_removed_node_joins_its_own_shard_again():
+    walk = started_walk("shard-walk", splits_first=1, splitting_nodes=3)
+    cluster = walk._cluster
+    machine, via, _ = cluster.extra_machines
+    walk.system.settle()
+    shard, old_id = cluster.shard_of(machine), machine.node_id
+
+    walk._operator.remove(machine, via)
+    walk.finish()
+
+    assert machine.node_id != old_id
+    assert cluster.leader_of(shard).status.configuration.member(machine.node_id)
+
+
+def test_a_trap_strikes_in_the_middle_of_its_work():
+    walk = started_walk()
+    leader, uncommitted_counts = walk._cluster.leader, []
+    walk.system.settle()
+
+    def strike(machine):
+        status = machine.incarnation.status
+        uncommitted_counts.append(status.last_log.index - status.commit_index)
+
+    walk._traps.set("an uncommitted entry", 0, strike)
+    walk._wait_until(lambda: False)
+    assert not uncommitted_counts
+    walk._operator.send(walk._cluster.machine_of(leader), "SET other value")
+    walk._wait_until(lambda: uncommitted_counts)
+
+    assert [1] == uncommitted_counts
+
+
+def test_a_lost_job_is_excused_only_by_a_fault_that_has_hit_a_pop():
+    walk = started_walk()
+    clients, cluster = walk._clients, walk._cluster
+    leader = cluster.machine_of(cluster.leader)
+    popper, bystander = [machine for machine in cluster.machines if machine is not leader]
+    clients._queue.queue_pop(Random(0), clients.connect(popper).connection)  # it is never sent
+    clients.push_job(leader)
+    walk.system.run_for(SECOND)
+    walk._operator.send(leader, "LPOP {a}queue")  # whose reply the queue does not see
+    walk.system.run_for(SECOND)
+
+    cluster.kill(bystander)
+    assert [b"job-0"] == clients._queue.unexplained_losses(clients._logs)
+    cluster.kill(popper)
+    assert not clients._queue.unexplained_losses(clients._logs)
