@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from leto.server.world import FileFound
+from leto_adapters.archive.folders import Folder
 from leto_adapters.runtime.directory import LOCK_FILE, DataDirectory, DirectoryUnusable
 from leto_sim.hosts import HostWorld
 
@@ -87,10 +88,14 @@ def test_path_that_is_a_file_is_refused_with_the_remedy(tmp_path):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_directory_that_somebody_else_has_created_survives_a_power_cut(seed):
+@pytest.mark.parametrize("is_archive", [False, True])
+def test_a_directory_that_somebody_else_has_created_survives_a_power_cut(is_archive, seed):
     def create_and_open():
         Path("data").mkdir()
-        DataDirectory(Path("data")).close()
+        if is_archive:
+            Folder.for_node(Path("data"), "id1", 1, 1).create()
+        else:
+            DataDirectory(Path("data")).close()
 
     def test(w):
         [host] = w.hosts

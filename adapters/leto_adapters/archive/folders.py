@@ -30,7 +30,7 @@ from leto.kv import KeyValueMachine
 from leto.kv.sharding.slots import format_slot_range
 from leto.raft.types import Index
 from leto_adapters.commands.backup_file import Description
-from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.directory import create_durably, sync_directory
 from leto_adapters.runtime.disk import sync_descriptor
 
 RECORD_FILE: Final = "record"
@@ -113,10 +113,9 @@ class Folder:
 
     def create(self) -> None:
         """Create the folder and the archive directory, unless they exist."""
-        for path in (self.path.parent, self.path):
-            if not path.is_dir():
-                path.mkdir(mode=0o700, exist_ok=True)
-                sync_directory(path.absolute().parent)
+        if not self.path.is_dir():
+            self.path.parent.mkdir(mode=0o700, exist_ok=True)  # fails if a volume is not mounted
+            create_durably(self.path.absolute())
 
     def backup_path(self, index: Index, unix_ms: int) -> Path:
         """Return the path for a backup of the state after entry `index`, taken at `unix_ms`."""

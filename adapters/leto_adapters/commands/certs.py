@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from leto_adapters.commands.subcommand import Failed, Parser, run
-from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.directory import create_durably, sync_directory
 from leto_adapters.runtime.disk import sync_descriptor
 
 try:
@@ -96,7 +96,7 @@ def create_certificates(directory: Path, hosts: Sequence[str]) -> datetime:
         Failed: The directory holds certificates that this command did not create.
     """
     alt_names = [_subject_alt_name(host) for host in dict.fromkeys([*_LOCAL_NAMES, *hosts])]
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    create_durably(directory.absolute())
     ca_key, ca_expires_at = _load_or_create_ca(directory)
     expires_at = min(datetime.now(UTC) + _CERTIFICATE_VALIDITY, ca_expires_at)
     server_auth, client_auth = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
