@@ -111,6 +111,7 @@ class _Attempt:
     is_logged_script: bool = False  # it goes through the log, even if it only reads
     committed_position: int = 0
     node_applied_position: int = 0  # what the client's node had applied
+    node_slots: range | None = None  # the slots that the node had, if it knew of any split
     # The node's log had an unapplied grant of access. Only recorded for stale reads.
     has_unapplied_grant: bool = False
     # Cached reads whose results had changed at that node.
@@ -174,13 +175,24 @@ class ModelClient:
         node = self._cluster.incarnation_with(self.connection.peer_sockets)
         return self._expectations.logs.log_of(node or self._machine.incarnation)
 
-    def _earlier_position(self, operation: ModelOperation) -> int:
+    def _earlier_position(self, attempt: _Attempt) -> int:
         """Return the latest position of the client's operations that must precede this one."""
-        if not self._cluster.scenario.planned_splits or (
-            self._expectations.orders_across_shards and Feature.STALE_READS not in self.features
-        ):
-            return max(self._positions.values(), default=0)
-        return self._positions.get(_scope_of(operation), 0)
+        last_in_any_shard = max(self._positions.values(), default=0)
+        if not self._cluster.scenario.planned_splits:
+            return last_in_any_shard
+        last_in_shard = self._positions.get(_scope_of(attempt.operation), 0)
+        if not self._expectations.orders_across_shards or Feature.STALE_READS in self.features:
+            return last_in_shard
+        if attempt.node_slots != self._node_slots and last_in_shard < last_in_any_shard:
+            self._cluster.journal.count_exemption(Exemption.ORDER_DURING_SPLIT)
+            return last_in_shard
+        return last_in_any_shard
+
+    @property
+    def _node_slots(self) -> range | None:
+        node = self._machine.incarnation
+        store = node and node.server.status.store
+        return store.shard_map.own_slots if store and store.shard_map else None
 
     def _advance_position(self, operation: ModelOperation, position: int) -> None:
         scope = _scope_of(operation)
@@ -270,7 +282,7 @@ class ModelClient:
         applied_index = (
             incarnation.status.last_applied if incarnation and incarnation.has_started else 0
         )
-        attempt.committed_position = self._model.position
+        attempt.committed_position, attempt.node_slots = self._model.position, self._node_slots
         attempt.node_applied_position = self._expectations.logs.log_of(incarnation).position_at(
             applied_index
         )
@@ -378,7 +390,7 @@ class ModelClient:
                 raise self._violation(
                     REPLY_MATCHES_REFERENCE, operation, f"{result!r}, not {expected!r}"
                 )
-        if position <= self._earlier_position(operation) and not attempt.is_retry:
+        if position <= self._earlier_position(attempt) and not attempt.is_retry:
             explanation = (
                 f"{results}, but applied it before an earlier command of the same connection"
             )
@@ -404,7 +416,7 @@ class ModelClient:
             )
 
         committed_min = 0 if Feature.STALE_READS in self.features else attempt.committed_position
-        oldest_allowed = max(committed_min, self._earlier_position(operation))
+        oldest_allowed = max(committed_min, self._earlier_position(attempt))
         position = next(filter(matches_results, range(oldest_allowed, len(states))), None)
         if position is not None:
             self._check_expiry(attempt, filter(matches_results, range(position, len(states))))

@@ -18,6 +18,9 @@ from typing import Final
 import attrs
 
 from leto.kv import KeyValueMachine
+from leto.kv.errors import script_limit_exceeded
+from leto.kv.storage.databases import ENTRY_FULL_REASON
+from leto.raft.config import MIB
 from leto.raft.types import Index, Micros
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, decode_reply, encode_reply
 from leto_sim.systems.servers.checks.reply_checker import RequestOutcome
@@ -37,6 +40,7 @@ KEY: Final = b"{a}queue"
 URGENT_KEY: Final = b"{a}urgent"
 _POPS: Final = ("BLPOP {key} {s}", "BRPOP {urgent} {key} {s}", "BLMPOP {s} 2 {urgent} {key} LEFT")
 _PREFIX: Final = b"job-"
+_ENTRY_FULL: Final = script_limit_exceeded(ENTRY_FULL_REASON)
 # A script that pushes a job, and then returns an error of its own that looks like a rejection.
 _FAILING_PUSH: Final = b"redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.error_reply(ARGV[2])"
 _MISLEADING_CODES: Final = (b"LOADING", b"MOVED 1", b"CLUSTERDOWN")
@@ -95,6 +99,8 @@ class JobQueue:
         def on_replies(replies: Sequence[Reply]) -> None:
             """Record the push as acknowledged if the reply is the script's own error."""
             push.on_replies([1] if replies[0] == ErrorReply(error.decode()) else replies)
+            if replies[0] == _ENTRY_FULL and self._system.scenario.limits.write_bytes_max < MIB:
+                self._pushes[job] = RequestOutcome.REJECTED
 
         return ClientCall([(b"EVAL", _FAILING_PUSH, b"1", KEY, job, error)], on_replies)
 

@@ -176,6 +176,8 @@ SHARD_LIMITS: Final[_Choices] = {
     **_COMMON_LIMITS,
     **_KEY_VALUE_LIMITS,
     **_DAMAGE_LIMITS,
+    # The users and functions must fit into one write, with which they are copied between shards.
+    "server.write_bytes_max": (None, None, None, 1_500),
     "splitting_nodes": (1, 1, 2, 3),
     # At and next to the slots of the clients' keys, which are 15495, 3300, 7365 and 11298.
     "first_slot": (3_301, 7_365, 7_366, 15_495, 15_495),

@@ -71,7 +71,7 @@ _LOAD_ACTIONS_MAX: Final = 60
 _KEY_PIPELINE_COUNT: Final = 4
 _FUZZER_BURST_SIZE: Final = 2
 _ALL_REQUESTS: Final = 100
-_PIPELINED_SCRIPT_COUNT: Final = 6
+_SCRIPT_EFFECTS_BYTES_MIN: Final = 80
 _SPLIT_WAIT_TURNS_MAX: Final = 60
 
 
@@ -215,9 +215,9 @@ class ServerWalk(ServerClusterWalk):
     @action(share=0.8, weight=2)
     def send_script_pipeline(self, rng: Random) -> None:
         """Pipeline more writing scripts than fit into one log entry, if entries are small."""
-        if self.scenario.option("server.write_bytes_max"):
+        if bytes_max := self.scenario.option("server.write_bytes_max"):
             client = self._clients.choose(rng, self._choose_server(rng))
-            for _ in range(_PIPELINED_SCRIPT_COUNT):
+            for _ in range(bytes_max // _SCRIPT_EFFECTS_BYTES_MIN):
                 self._clients.queue_operation(rng, client, Wrapping.SCRIPT, writes=True)
             client.flush()
 
