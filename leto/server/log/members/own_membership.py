@@ -87,13 +87,16 @@ class OwnMembership:
 
         After a start, the shards are unknown until the snapshot has been loaded and any split in
         the log has been applied. Until then, any id may be that of a shard, so the result is False.
-        The same holds for a restored shard that has not met the others yet.
+        The same holds for a follower that is behind its leader, as a new node is while it replays
+        the log from before a split, and for a restored shard that has not met the others yet.
         """
-        identity = self._identity
+        identity, status = self._identity, self._status
+        if status.lag and status.leader not in (None, status.node_id):
+            return False
         known = {NO_CLUSTER, identity.cluster_id, *identity.known_shard_ids}
         # A leader may have truncated the log since the start.
-        required_index = min(identity.shard_ids_known_at_index, self._status.last_log.index)
-        knows_all = self._status.last_applied >= required_index and not identity.has_missing_shards
+        required_index = min(identity.shard_ids_known_at_index, status.last_log.index)
+        knows_all = status.last_applied >= required_index and not identity.has_missing_shards
         return knows_all and cluster_id not in known
 
     def is_removed(self, node_id: NodeId) -> bool:

@@ -73,6 +73,7 @@ _FUZZER_BURST_SIZE: Final = 2
 _ALL_REQUESTS: Final = 100
 _SCRIPT_EFFECTS_BYTES_MIN: Final = 80
 _SPLIT_WAIT_TURNS_MAX: Final = 60
+_UNBLOCKED_MAX: Final = 3
 
 
 class ServerWalk(ServerClusterWalk):
@@ -287,7 +288,8 @@ class ServerWalk(ServerClusterWalk):
         self._clients.pop_job(rng, rng.choice(self._cluster.machines))
         self._wait_until(lambda: bool(self._blocked_clients()))
         self.system.run_for(rng.randrange(5 * MS))  # a proxy needs time to connect
-        for machine, client_id in self._blocked_clients():
+        blocked = self._blocked_clients()
+        for machine, client_id in rng.sample(blocked, min(_UNBLOCKED_MAX, len(blocked))):
             self._clients.push_job(self._choose_server(rng))
             unblock = partial(self._operator.send, machine, f"CLIENT UNBLOCK {client_id}")
             self._cluster.scheduler.after(rng.randrange(6 * MS), unblock)

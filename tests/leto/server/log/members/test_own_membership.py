@@ -174,3 +174,15 @@ def test_a_node_whose_admission_was_rolled_back_asks_again(world):
     own_membership.on_configuration_change(blank.raft.configuration)
 
     assert own_membership._joiner is not None
+
+
+def test_a_follower_that_is_behind_takes_no_unknown_id_for_another_cluster(world):
+    leader, follower, _ = world.cluster()
+    membership = follower.node_at_work.own_membership
+    assert membership.is_of_other_cluster(12345)
+
+    follower.holds_disk = True  # so the next entry, which may be a split, is not applied
+    world.client(leader).execute("SET a b")
+    world.run(100)
+
+    assert not membership.is_of_other_cluster(12345)
