@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from itertools import islice
 from typing import Final, TypeAlias
 
 from leto.kv.requests.envelope import in_database
@@ -322,10 +323,16 @@ class Databases:
     @contextmanager
     def viewed_at(self, stamp_ms: int) -> Iterator[None]:
         """Temporarily hide the keys that expire by this time. Use this context only for reads."""
-        with ExitStack() as stack:
-            for keyspace in self:
-                stack.enter_context(keyspace.viewed_at(stamp_ms))
-            yield
+        used_count = len(self._keyspaces)
+        try:
+            with ExitStack() as stack:
+                for keyspace in self:
+                    stack.enter_context(keyspace.viewed_at(stamp_ms))
+                yield
+        finally:
+            # A database that the read was the first to use has inherited the temporary time.
+            for keyspace in islice(self._keyspaces.values(), used_count, None):
+                keyspace.stamp_ms = self.database_0.stamp_ms
 
     def swap(self, db_index: int, other_index: int) -> None:
         """Swap the contents of two databases, for SWAPDB, and record how to undo that.

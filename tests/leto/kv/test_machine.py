@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from leto.kv import CommandGroup, Kind, errors
+from leto.kv import CommandGroup, Kind, errors, in_database
 from leto.kv.machine import KeyValueMachine
+from leto.kv.storage.databases import SCRIPTS_DB
 from leto.machine import SnapshotUnreadable
 from leto.resp import OK, ErrorReply, Request
 from leto.sessions import SESSION_TTL_MS
@@ -330,3 +331,14 @@ def test_while_expiry_is_held_keys_stay_though_they_are_due():
         assert 1 == one.key_count
         assert b"2" == one.read((b"GET", b"kept"), 0)
         assert 60_000 == one.next_expiry_ms
+
+
+@pytest.mark.parametrize("db_index", [1, SCRIPTS_DB])
+def test_a_stale_read_does_not_advance_the_time_of_a_database_that_it_is_the_first_to_use(db_index):
+    reader, other = KeyValueMachine(), KeyValueMachine()
+
+    reader.begin_stale_read(in_database(db_index, (b"GET", b"k")), 5_000)
+    for machine in reader, other:
+        machine.apply(in_database(db_index, (b"SET", b"k", b"v", b"PXAT", b"2000")), 1_000)
+
+    assert other.digest() == reader.digest()

@@ -103,6 +103,7 @@ class ServerIncarnation:
         self.name = machine.name
         cluster.journal.restored_at_event.pop(self.name, None)
         self.memory_log = LogImage()
+        self.entries_at_start: Sequence[Entry] = ()
         # None unless a user's state machine is replicated.
         self.user_state_machine = user_state_machine
         self.reply_comparer = ReplyComparer()  # used without a user's state machine
@@ -297,9 +298,8 @@ class ServerIncarnation:
             self._status = cluster_view.raft
             self.node_id = self._disk.node_id or _UNKNOWN_NODE_ID
             self._disk.begin_incarnation()
-            self.memory_log = LogImage(
-                self.durable_state.log.before_log, self.durable_state.log.entries
-            )
+            self.entries_at_start = tuple(self.durable_state.log.entries)
+            self.memory_log = LogImage(self.durable_state.log.before_log, self.entries_at_start)
             self._checkers.on_node_started(self)
 
     def _read_log_after_damage(self, running_id: NodeId) -> None:

@@ -112,7 +112,7 @@ class _Attempt:
     committed_position: int = 0
     node_applied_position: int = 0  # what the client's node had applied
     node_slots: range | None = None  # the slots that the node had, if it knew of any split
-    # The node's log had an unapplied grant of access. Only recorded for stale reads.
+    # The node has started with a grant of access that it has not applied. Only for stale reads.
     has_unapplied_grant: bool = False
     # Cached reads whose results had changed at that node.
     outdated: Sequence[tuple[Request, Reply]] = ()
@@ -288,12 +288,17 @@ class ModelClient:
         )
         attempt.outdated = self._outdated_since(attempt.node_applied_position)
         has_restarted = self._machine.incarnation_count > 1
-        if has_restarted and {Feature.GUEST, Feature.STALE_READS} <= set(self.features):
+        if (
+            incarnation
+            and has_restarted
+            and {Feature.GUEST, Feature.STALE_READS} <= set(self.features)
+        ):
             attempt.has_unapplied_grant = any(
                 entry.id.index > applied_index
                 and isinstance(entry.payload, Command)
                 and GRANT in entry.payload.data
-                for entry in self._machine.disk.durable_state.log.entries
+                for entry in incarnation.entries_at_start
+                or self._machine.disk.durable_state.log.entries
             )
         if self._model.true_clock is not None:
             attempt.operation.sent_at_ms = self._model.true_clock.unix_ms

@@ -138,8 +138,12 @@ class OperationGenerator:
         """
         types = [name for name in COMMANDS_BY_TYPE if _TYPE_LEVELS.get(name, 0) <= command_level]
         weights = [_TYPE_WEIGHTS.get(key_type, _WEIGHT) for key_type in types]
+        first_weights = [  # the first key must be writable without RAFT UPGRADE
+            0 if key_type in _TYPE_LEVELS and command_level < COMMAND_LEVEL else weight
+            for key_type, weight in zip(types[:-1], weights, strict=False)
+        ]
         key_types = key_types or [
-            *(["expiring"] if not rng.randrange(4) else rng.choices(types[:-1], weights[:-1])),
+            *(["expiring"] if not rng.randrange(4) else rng.choices(types[:-1], first_weights)),
             *rng.choices(types, weights, k=rng.choice((0, 1, 2)) + is_sharded),
         ]
         self._type_by_key = {
