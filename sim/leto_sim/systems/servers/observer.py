@@ -5,7 +5,7 @@ peers. Only its status and its applied entries are taken from inside the server.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, Protocol, TypeVar
 
 from leto.raft.actions import Send, Write
