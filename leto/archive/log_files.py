@@ -7,12 +7,14 @@ entries' timestamps to Unix time.
     batch:  checksum (4 bytes) | size (8) | last index (8) | clock correction (8) | entries
 
 The entries of a file are consecutive. A file is only appended to, and never again after a failure
-or a restart. So a crash can leave a *torn end*: a last batch that is cut short, or that ends in
-zeros. That loses nothing, because the node archives those entries again in its next file. Any other
-bad batch is *damage*. A reader reports it, and continues with the next intact batch.
+or a restart. Each batch is synced before the next is written. So a crash can leave a *torn end*: a
+last batch that is cut short, or has zeros at its end or in a whole sector. That loses nothing,
+because the node archives those entries again in its next file. Any other bad batch is *damage*. A
+reader reports it, and continues with the next intact batch.
 """
 
 import re
+from itertools import pairwise
 from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -24,6 +26,7 @@ from leto.raft.entries import Entry
 from leto.raft.types import Index
 from leto.wire.values import U32, Parts, Reader, put_entries, read_entries
 
+_SECTOR_BYTES: Final = 512
 _FILE_HEADER: Final = re.compile(rb"leto-archive 1 (\d{1,20})\n")
 _TORN_FILE_HEADER: Final = re.compile(rb"leto-archive 1 \d{0,20}")
 _BATCH_FIELDS: Final = Struct(">QQq")  # size of the entries, last index, clock correction
@@ -119,7 +122,7 @@ def scan_log_file(content: bytes) -> LogFile:
     while offset < len(content):
         next_offset = _find_next_batch(view, offset, batches[-1].last_index + 1 if batches else 0)
         if next_offset is None:
-            is_end_damaged = not _is_torn_end(content, offset)
+            is_end_damaged = not (_is_cut_short(content, offset) or _lacks_sector(content, offset))
             if is_end_damaged:
                 damaged_offsets.append(offset)
             break
@@ -170,8 +173,16 @@ def _find_next_batch(view: memoryview, bad_offset: int, bad_index: Index) -> int
     return None
 
 
-def _is_torn_end(content: bytes, offset: int) -> bool:
-    """Return whether an interrupted write explains the bad bytes from `offset` to the end."""
+def _lacks_sector(content: bytes, offset: int) -> bool:
+    """Return whether a sector from `offset` on is empty, as if only later ones were written."""
+    boundaries = range(offset - offset % _SECTOR_BYTES + _SECTOR_BYTES, len(content), _SECTOR_BYTES)
+    return any(
+        not content[start:end].strip(b"\0") for start, end in pairwise([offset, *boundaries])
+    )
+
+
+def _is_cut_short(content: bytes, offset: int) -> bool:
+    """Return whether the bad bytes from `offset` to the end are only the start of a write."""
     written = content[offset:].rstrip(b"\0")
     if offset == 0:
         return b"leto-archive 1 ".startswith(written) or bool(_TORN_FILE_HEADER.fullmatch(written))

@@ -46,7 +46,9 @@ def archive(tmp_path):
 
 def fill(archive, node_id=1, cluster_id=7, backups=(1, 6), missing=()):
     folder = Folder.for_node(archive, f"node/{node_id}", cluster_id, node_id)
-    LogWriter(folder).append([Batch((e,), 0) for e in ENTRIES if e.id.index not in missing])
+    writer = LogWriter(folder)
+    for entry in ENTRIES:
+        writer.append([] if entry.id.index in missing else [Batch((entry,), 0)])
     return folder, [back_up(folder, index) for index in backups]
 
 

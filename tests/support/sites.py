@@ -199,7 +199,9 @@ class Site:
         batches = [
             Batch((entry,), correction_ms) for entry in machine.applied if entry.id.index > index
         ]
-        LogWriter(folder).append(batches)
+        writer = LogWriter(folder)
+        for batch in batches:
+            writer.append([batch])
         record = FolderRecord(
             retention_ms=10**9,
             complete_until_ms=self.world.unix_ms,

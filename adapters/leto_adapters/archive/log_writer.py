@@ -5,11 +5,10 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-import attrs
-
 from leto.archive.log_files import Batch, LogEnd, encode_batch, encode_file_header
+from leto.raft.entries import Entry
 from leto_adapters.archive.folders import Folder
-from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.directory import sync_directory, sync_file
 from leto_adapters.runtime.disk import sync_descriptor
 
 FILE_BYTES: Final = 16 << 20  # the size at which a file is full; a reader loads a whole file
@@ -25,6 +24,11 @@ class LogWriter:
     def __init__(self, folder: Folder) -> None:
         """Create the folder if necessary, and find out where its log ends."""
         folder.create()
+        # A process that was killed may not have synced what this one will build on.
+        for log in folder.read_catalog().logs[-1:]:
+            sync_file(folder.path / log.file_name)
+        sync_directory(folder.path)
+        sync_directory(folder.path.parent)
         self.folder = folder
         self.end = folder.read_log_end()
         self._path: Path | None = None  # the file to append to; None to begin a new one
@@ -43,18 +47,18 @@ class LogWriter:
         Raises:
             OSError: A file cannot be written.
         """
-        for run in _consecutive_runs(batches, 0 if self.end is None else self.end.last_index):
-            first_index = run[0].entries[0].id.index
+        for batch in _merge(batches, 0 if self.end is None else self.end.last_index):
+            first_index = batch.entries[0].id.index
             if self.end is not None and first_index == self.end.last_index + 1:
                 run_first_index = self.end.run_first_index
             else:
                 run_first_index, self._path = first_index, None
-            encoded = b"".join(map(encode_batch, run))
+            encoded = encode_batch(batch)
             if self._path is None or self._file_bytes >= FILE_BYTES:
                 self._path, self._file_bytes = self.folder.log_path(first_index), 0
                 encoded = encode_file_header(run_first_index) + encoded
             self._write_durably(self._path, encoded)
-            self.end = LogEnd(run_first_index, run[-1].entries[-1].id.index)
+            self.end = LogEnd(run_first_index, batch.entries[-1].id.index)
 
     def _write_durably(self, path: Path, encoded: bytes) -> None:
         """Append to the current file and sync it; on failure, try to remove what was appended.
@@ -80,17 +84,17 @@ class LogWriter:
         self._file_bytes += len(encoded)
 
 
-def _consecutive_runs(batches: Iterable[Batch], last_index: int) -> Iterator[list[Batch]]:
-    """Yield the entries after `last_index` as lists of batches that have no gap between them."""
-    run: list[Batch] = []
+def _merge(batches: Iterable[Batch], last_index: int) -> Iterator[Batch]:
+    """Yield the entries after `last_index` in few batches, since each costs a sync."""
+    merged, correction_ms = list[Entry](), 0
     for batch in batches:
         entries = batch.entries[max(0, last_index + 1 - batch.entries[0].id.index) :]
         if not entries:
             continue
-        if run and entries[0].id.index != last_index + 1:
-            yield run
-            run = []
-        run.append(attrs.evolve(batch, entries=entries))
-        last_index = entries[-1].id.index
-    if run:
-        yield run
+        if merged and (entries[0].id.index, batch.correction_ms) != (last_index + 1, correction_ms):
+            yield Batch(tuple(merged), correction_ms)
+            merged = []
+        merged += entries
+        last_index, correction_ms = entries[-1].id.index, batch.correction_ms
+    if merged:
+        yield Batch(tuple(merged), correction_ms)

@@ -123,6 +123,15 @@ def create_durably(path: Path) -> None:
     sync_directory(path.parent)
 
 
+def sync_file(path: Path) -> None:
+    """Make a file durable. Closing it drops this process's locks on it, so it must need none."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        sync_descriptor(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 def sync_directory(path: Path) -> None:
     """Sync a directory, so that the creation, renaming and deletion of its files are durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)

@@ -29,6 +29,7 @@ from leto_sim.runs.walk_scenario import Step, WalkScenario
 from leto_sim.systems.servers.disaster_walk.production import SESSION_IDS_ARE_UNIQUE
 from leto_sim.systems.servers.model.connection import words
 from leto_sim.systems.servers.model.operations import OperationGenerator
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND
@@ -61,6 +62,7 @@ class ArchiveWalk(BackupWalk):
         rng = stream(scenario.seed, "workload")
         self._generator = OperationGenerator(rng, is_sharded=False, key_types=KEY_TYPES)
         self._expiry_times: dict[Saved, int] = {}  # in the time of the simulation
+        self._session_owners: dict[int, object] = {}
         super().__init__(scenario, under_test, traced=traced)
 
     def _new_reference(self) -> UnloggedMachine:
@@ -77,12 +79,15 @@ class ArchiveWalk(BackupWalk):
         self._start_leto(host, self.port, "-writes", "forward", *join, *archive)
 
     def _start_clients(self) -> None:
-        session_ids = set[int]()
         for number in range(max(2, self.scenario.nodes)):
             node = self.system.nodes[number % self.scenario.nodes].name
             rng = stream(self.scenario.seed, "client", number)
-            client = SiteClient(self, node, self._generator, session_ids, rng)
+            client = SiteClient(self, node, self._generator, self._session_owners, rng)
             Thread(target=client.run, daemon=True).start()
+
+    def _restart_clients(self) -> None:
+        self.journal.count_exemption(Exemption.REPAIR_BELOW_EPOCHS)
+        self._session_owners.clear()
 
     def _read_alone(self, host: Host) -> Reading | None:
         self._start_leto(host, _TRIAL_PORT)

@@ -294,8 +294,13 @@ class BackupWalk(Walk):
         if result.exit_code and is_damaged:
             return None
         self._require_success(result, f"leto {saved.command[0]}")
+        if directory == _RESTORED and is_damaged and "Restart all programs" in result.output:
+            self._restart_clients()
         host.cut_power()
         return saved
+
+    def _restart_clients(self) -> None:
+        """Make the clients forget their sessions, as a command has told the operator to do."""
 
     def _require_success(self, result: CommandResult, command: str) -> None:
         if result.exit_code != 0:

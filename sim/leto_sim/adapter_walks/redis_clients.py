@@ -107,14 +107,14 @@ class SiteClient:
         walk: The walk, which has the timeline.
         node: The name of the client's usual node.
         generator: The source of operations, which all clients share.
-        session_ids: The ids of all sessions that any client has had.
+        session_owners: The client of each session that any client has had.
         rng: The source of its choices.
     """
 
     _walk: BackupWalk
     _node: str
     _generator: OperationGenerator
-    _session_ids: set[int]
+    _session_owners: dict[int, object]
     _rng: Random
     _session_id: int | None = None
     _sequence_number: int = 0
@@ -174,6 +174,8 @@ class SiteClient:
 
     def _write_in_session(self, operation: ModelOperation) -> None:
         """Send a write in the client's session, and repeat it until its outcome is known."""
+        if self._session_owners.get(self._session_id or 0) is not self:
+            self._session_id = None  # the operator has restarted the clients
         if self._session_id is None or self._rng.random() < _NEW_SESSION_SHARE:
             self._open_session()
         if self._session_id is None:
@@ -201,10 +203,10 @@ class SiteClient:
     def _open_session(self) -> None:
         reply = self._connect(self._node)[0].call(words("SESSION REGISTER"))
         if isinstance(reply, int):
-            if reply in self._session_ids:
+            if reply in self._session_owners:
                 explanation = f"{self._node} hands out the session {reply} again"
                 raise PropertyViolated(SESSION_IDS_ARE_UNIQUE, explanation, node=self._node)
-            self._session_ids.add(reply)
+            self._session_owners[reply] = self
             self._session_id, self._sequence_number = reply, 0
 
     def _on_reply(

@@ -66,6 +66,19 @@ def test_a_lost_sector_before_intact_batches_is_damage():
     assert ([BATCHES[0], BATCHES[2]], (ENDS[1],)) == (decoded(log_file), log_file.damaged_offsets)
 
 
+@pytest.mark.parametrize("sector", range(3))
+def test_a_last_batch_with_an_unwritten_sector_is_not_damage(sector):
+    content = bytearray(
+        CONTENT + encode_batch(Batch((Entry(EntryId(2, 9), Command(b"x" * 2000)),), 0))
+    )
+    start, end = max(len(CONTENT), 512 * sector), 512 * (sector + 1)
+    content[start:end] = bytes(end - start)
+
+    log_file = scan_log_file(bytes(content))
+
+    assert (BATCHES, ()) == (decoded(log_file), log_file.damaged_offsets)
+
+
 def test_a_value_that_looks_like_a_batch_does_not_replace_a_torn_one():
     value = encode_batch(Batch((command(9, 2, "FLUSHALL"),), 0)) + b"and more"
     torn = encode_batch(Batch((Entry(EntryId(2, 9), Command(value)),), 0))[:-3]

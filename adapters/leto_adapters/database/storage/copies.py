@@ -13,9 +13,10 @@ from pathlib import Path
 from leto_adapters.database.storage.commits import ID_BYTES, PAGES_PER_PART
 from leto_adapters.database.storage.store import APPLICATION_ID, Head, Snapshot, create_store
 from leto_adapters.database.storage.tree import PAGE_BYTES, PageTree, page_count
-from leto_adapters.replicated.sqlite.files import PAGES_PER_SYNC, copy_database, sync_file
+from leto_adapters.replicated.sqlite.files import PAGES_PER_SYNC, copy_database
 from leto_adapters.replicated.sqlite.integrity import find_corruption
 from leto_adapters.replicated.sqlite.readers import begin_reading, connect_read_only
+from leto_adapters.runtime.directory import sync_file
 
 
 def copy_store(snapshot: Snapshot, file: Path) -> None:

@@ -30,9 +30,8 @@ from leto_adapters.database.storage.store import (
 )
 from leto_adapters.database.storage.tree import PageTree, page_count
 from leto_adapters.replicated.disk_adapter import DataDamaged
-from leto_adapters.replicated.sqlite.files import sync_file
 from leto_adapters.replicated.sqlite.integrity import is_corruption
-from leto_adapters.runtime.directory import DirectoryUnusable, sync_directory
+from leto_adapters.runtime.directory import DirectoryUnusable, sync_directory, sync_file
 
 _HISTORY_SLOTS: Final = 1 << 16
 _WAL_BYTES_KEPT: Final = 32 << 20

@@ -1,12 +1,11 @@
 """Copies of database files that are durable and complete without a WAL."""
 
-import os
 import sqlite3
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from leto_adapters.runtime.disk import sync_descriptor
+from leto_adapters.runtime.directory import sync_file
 
 PAGES_PER_SYNC: Final = 4096
 """A copy is synced in pieces, because one large sync would delay those of the log for seconds."""
@@ -20,12 +19,3 @@ def copy_database(source: sqlite3.Connection, file: Path) -> None:
         source.backup(target, pages=PAGES_PER_SYNC, progress=lambda *_: sync_file(file))
     with closing(sqlite3.connect(file, isolation_level=None)) as target:
         target.execute("pragma journal_mode = delete")  # the copied header may say WAL
-
-
-def sync_file(path: Path) -> None:
-    """Make a file durable. Closing it drops this process's locks on it, so it must need none."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        sync_descriptor(descriptor)
-    finally:
-        os.close(descriptor)

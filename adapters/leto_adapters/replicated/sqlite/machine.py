@@ -23,12 +23,12 @@ from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.replicated.sqlite.calls import COMPARE, NO_RESULT, VOTE, DecodedCall
 from leto_adapters.replicated.sqlite.comparison import Comparison, digest_database
-from leto_adapters.replicated.sqlite.files import copy_database, sync_file
+from leto_adapters.replicated.sqlite.files import copy_database
 from leto_adapters.replicated.sqlite.import_checks import check_import
 from leto_adapters.replicated.sqlite.readers import Readers, begin_reading, connect_read_only
 from leto_adapters.replicated.sqlite.versions import ANY_VERSION, OtherSqliteVersion
 from leto_adapters.replicated.sqlite.writer import Writer
-from leto_adapters.runtime.directory import sync_directory
+from leto_adapters.runtime.directory import sync_directory, sync_file
 
 _DATABASE_NAME: Final = re.compile(r"database-(\d+)\.db")
 _INCOMING_NAME: Final = "incoming.partial"

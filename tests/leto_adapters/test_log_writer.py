@@ -1,0 +1,44 @@
+"""What the writer of an archive's log files leaves on the disk after a crash."""
+
+from pathlib import Path
+
+import pytest
+
+from leto.archive.log_files import Batch, scan_log_file
+from leto.raft.entries import Command, Entry
+from leto.raft.types import EntryId
+from leto_adapters.archive.folders import Folder
+from leto_adapters.archive.log_writer import LogWriter
+from leto_sim.programs import world
+
+
+def append(*indexes):
+    """Append one batch of several sectors for each index, with a new writer."""
+    batches = [
+        Batch((Entry(EntryId(1, index), Command(b"x" * 900)),), correction_ms=index // 3)
+        for index in indexes
+    ]
+    LogWriter(Folder.for_node(Path("archive"), "id1", 1, 1)).append(batches)
+
+
+def read_files():
+    return [scan_log_file(path.read_bytes()) for path in sorted(Path().glob("archive/*/*.log"))]
+
+
+@pytest.mark.parametrize("cuts_power", [False, True])
+def test_a_crash_at_any_point_leaves_no_damage_and_no_gap(cuts_power):
+    @world.test(hosts=1, seeds=4)
+    def test(w):
+        [host] = w.hosts
+        for _ in host.each_crash_point(append, 1, 2, 3, 4, cut_power=cuts_power):
+            host.run(append, 1, 2, 3, 4, 5)
+            host.cut_power()
+
+            files = host.run(read_files)
+            assert not any(file.damaged_offsets for file in files)
+            entries = [
+                e for file in files for batch in file.batches for e in batch.decode().entries
+            ]
+            assert [1, 2, 3, 4, 5] == [entry.id.index for entry in entries]
+
+    test()
