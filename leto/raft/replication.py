@@ -463,6 +463,8 @@ def measure_follower_lag(state: State, leader: Leader) -> None:
     """Time how long each follower needs to store committed entries. This runs at each heartbeat."""
     for progress in leader.progress.values():
         progress.lag.advance(progress.match_index, state.commit_index, state.now)
+        if progress.lag.exceeds(state.config.heartbeat_interval_us // 2, state.now):
+            progress.slow_at = state.now
         if progress.match_index < state.commit_index:
             progress.lag.start(state.commit_index, state.now)
 

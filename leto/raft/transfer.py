@@ -255,7 +255,7 @@ def _best_target(state: State, leader: Leader) -> NodeId | None:
     """Return the most suitable follower to become leader, or None if none is eligible.
 
     Prefer, in this order: free disk space, a fresh response, little lag, fewer failed transfers, a
-    higher priority, a longer matching log, and a lower id.
+    higher priority, a longer time since it was last slow, a longer matching log, and a lower id.
     """
 
     def rank(progress: Progress) -> tuple[int, ...]:
@@ -265,6 +265,8 @@ def _best_target(state: State, leader: Leader) -> NodeId | None:
             int(is_caught_up(state, progress)),
             -progress.failed_transfer_count,
             _priority_of(state, progress.node_id),
+            int(progress.slow_at is None),
+            -(progress.slow_at or 0),
             progress.match_index,
             -progress.node_id,
         )

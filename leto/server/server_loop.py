@@ -147,9 +147,15 @@ class ServerLoop(LogListener):
         """
         if self._has_stopped:
             return ()
+        deadline, previous_turn_at = self._timers.deadline, self._turn.now
         self._turn.begin(now, unix_ms)
-        deadline = self._timers.deadline
-        if deadline is not None and now - deadline > self.settings.limits.reply_within_us:
+        timeout_us = self.settings.limits.reply_within_us
+        # A timer may have been overdue already when it was set.
+        if (
+            deadline is not None
+            and now - deadline > timeout_us
+            and now - previous_turn_at > timeout_us
+        ):
             self._frontend.on_stall()
         for fact in facts:
             # Fast path: half of all events.

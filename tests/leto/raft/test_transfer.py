@@ -166,3 +166,19 @@ def test_leadership_goes_to_no_node_that_has_much_to_apply(cluster):
 
     assert Refused(Refusal.CANNOT_LEAD, NodeId(1)) == leader.answers[asked]
     assert ([], 1) == (leader.sent(TimeoutNow, to=2), len(leader.sent(TimeoutNow, to=3)))
+
+
+def test_a_follower_that_has_been_slow_is_not_preferred(cluster):
+    leader = cluster[1]
+    cluster.cut_off = {2}
+    leader.propose(b"x")
+    for _ in range(3):
+        cluster.beat(1)
+    cluster.cut_off = set()
+    for _ in range(3):
+        cluster.beat(1)
+    assert leader.status.commit_index == cluster[2].status.last_log.index
+
+    transfer(leader)
+
+    assert 3 == leader.status.transfer_target

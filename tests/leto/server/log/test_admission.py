@@ -4,6 +4,7 @@ import pytest
 
 from leto.resp import OK
 from leto.server import WriteMode
+from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.world import DiskSpaceMeasured
 from leto.wire import ForwardedBatch, RejectionCode
@@ -32,6 +33,16 @@ def test_after_a_stall_writes_are_rejected_briefly_and_reads_go_on(world):
 
     assert [errors.STALLED, None] == [client.execute("SET a b"), client.execute("GET a")]
     world.run(200)
+    assert OK == client.execute("SET a b")
+
+
+def test_a_timer_that_is_set_to_a_past_time_is_no_stall(world):
+    machine = world.founded()
+    client = world.client(machine)
+    world.run(10_000)
+
+    Timer(machine.node._timers, lambda: None).set(machine.node._turn.now - 9_000_000)
+
     assert OK == client.execute("SET a b")
 
 

@@ -71,6 +71,7 @@ class DisasterWalk(Walk):
         super().__init__(scenario, system, traced=traced)
         self._datacenter = Datacenter(scenario.seed, self.scheduler, self.journal)
         self._backups = [_empty_backup()]
+        self._cuts_end_at = 0
 
     def start(self) -> None:
         """Form a cluster, write its keys, back it up, and split it."""
@@ -239,7 +240,11 @@ class DisasterWalk(Walk):
 
     @action(share=0.8)
     def lose_disks(self, rng: Random) -> None:
-        """Wipe some or all disks of a shard. The nodes may start again, with empty disks."""
+        """Wipe some or all disks of a shard. The nodes may start again, with empty disks.
+
+        An empty cluster that they bootstrap serves until another shard has reached it, so the
+        clients wait until all planned cuts of links are over.
+        """
         machines = self._choose_shard(rng)
         victims = rng.sample(machines, rng.choice((rng.randint(1, len(machines)), len(machines))))
         if len(victims) == len(self._production.machines):
@@ -248,8 +253,10 @@ class DisasterWalk(Walk):
         for machine in victims:
             machine.wipe()
             machine.join = join
-        for machine in victims if rng.randrange(2) else ():
-            self._datacenter.start(machine)
+        if rng.randrange(2):
+            for machine in victims:
+                self._datacenter.start(machine)
+            self._datacenter.run_for(max(0, self._cuts_end_at - self.scheduler.now))
         self._settle()
 
     @action(share=0.5, weight=2)
@@ -265,9 +272,9 @@ class DisasterWalk(Walk):
             self._datacenter.cut_links(side, rng.randrange(SECOND), resets=bool(rng.randrange(2)))
 
         for number in range(_CUT_COUNT):
-            self.scheduler.after(
-                number * _SETTLE_US + rng.randrange(rng.choice(_CUT_DELAYS_US)), cut
-            )
+            delay_us = number * _SETTLE_US + rng.randrange(rng.choice(_CUT_DELAYS_US))
+            self.scheduler.after(delay_us, cut)
+            self._cuts_end_at = max(self._cuts_end_at, self.scheduler.now + delay_us + SECOND)
 
     # --- The operator ---
 

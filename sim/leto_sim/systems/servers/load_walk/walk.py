@@ -36,6 +36,7 @@ _CATCH_UP_US: Final = 15 * SECOND
 _POLL_INTERVAL_US: Final = 50 * MS
 _ENTRY_BYTES_MAX: Final = 8 * KIB
 _SPLIT_PAUSE_US: Final = SECOND  # the longest that a split pauses the clients, as the manual says
+_STALL_RECOVERY_US: Final = 200 * MS  # a node rejects writes for so long after a very slow turn
 _OVERLOAD_US: Final = 12 * SECOND
 _IDLE_US: Final = 2 * SECOND
 _IDLE_BYTES_PER_SECOND_MAX: Final = 2 * KIB  # for each pair of nodes
@@ -55,6 +56,7 @@ class LoadWalk(Walk):
         super().__init__(scenario, system, traced=traced)
         self._cluster, self._nemesis = self.system.cluster, self.system.nemesis
         self._cluster.event_recorder = TurnRecorder(self.journal)
+        self.system.heals_quorum_first = False  # that would pause nodes with pending requests
         self._clients = ModelClients(self.system, trusts_clocks=True)
         may_wait = bool(scenario.option("requests_wait"))
         self._load = Load(self.system, self._clients, may_wait=may_wait)
@@ -261,6 +263,7 @@ class LoadWalk(Walk):
             )
 
         self._await(CATCHES_UP, has_caught_up, _CATCH_UP_US, f"{machine.name} is behind")
+        self.system.run_for(_STALL_RECOVERY_US)
         self._load.set_impaired(None)
 
     def _await(
