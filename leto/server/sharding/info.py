@@ -63,13 +63,18 @@ class ShardInfo:
         several slots.
         """
         shard_map = self._gossip.shard_map
+        if section == "Raft" and shard_map is None and (view := self._status.cluster_view):
+            # A node that is moving to a new shard has no map yet, but knows its former shard.
+            known_ids = dict.fromkeys(view.identity.known_shard_ids)
+            if other_ids := [each for each in known_ids if each != view.identity.cluster_id]:
+                yield "other_groups", _format_ids(other_ids)
         if section == "Raft" and shard_map is not None:
             other_shard_ids = [
                 shard.shard_id
                 for shard in shard_map.shards
                 if shard.shard_id != shard_map.own_shard_id
             ]
-            yield "other_groups", ",".join([f"{shard_id:016x}" for shard_id in other_shard_ids])
+            yield "other_groups", _format_ids(other_shard_ids)
             if self._machine.stored_shard_map.held_slots is not None:
                 yield "held", 1
         if section != "Groups":
@@ -154,7 +159,7 @@ class ShardInfo:
         elif self._fence.error is not None:
             text = f"{self._status.settings.name} is asking the other shards for its slots"
             yield Condition("loading", Severity.NOT_SERVING, text)
-        if shard_map is None:
+        if shard_map is None or self._status.is_loading:
             return
         if (held := self._machine.stored_shard_map.held_slots) is not None:
             yield self._held_condition(held)
@@ -308,3 +313,7 @@ def _node_views(remote: RemoteShard) -> list[TopologyNode]:
         if (address := parse_address(node.address)) and not remote.foreign_nodes.includes(node)
     ]
     return sorted(nodes, key=lambda node: not node.is_leader)
+
+
+def _format_ids(shard_ids: list[int]) -> str:
+    return ",".join([f"{shard_id:016x}" for shard_id in shard_ids])

@@ -337,12 +337,13 @@ class SharedStateSync:
         version, or this shard has stray users, publish the owner's state with all local changes,
         unless a required shard is unreachable.
         """
+        has_stray_users = self._machine.stored_shared_state.has_stray_users
         survey = yield from self.spread_newest_version()
         is_settled = (
             survey.is_owner_confirmed
             and survey.are_all_equal
             and not survey.copies_to_merge
-            and not self._machine.stored_shared_state.has_stray_users
+            and not has_stray_users
         )
         if survey.can_synchronize and not is_settled and not survey.blocking_failures:
             yield from self.merge_local_changes(survey)

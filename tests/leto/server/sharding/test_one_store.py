@@ -13,6 +13,7 @@ from leto.kv.storage.databases import SHARD_MAP_DB
 from leto.levels import SHARED_STATE_LEVEL
 from leto.resp import OK, ErrorReply, Simple, encode_request
 from leto.server import WriteMode
+from leto.server.admin.health import find_conditions
 from leto.server.log.errors import SLOTS_CHANGED, exec_aborted
 from leto.server.sharding.inbound import InboundProxyConnections
 from leto.server.sharding.shared_changes import NEEDS_SECRET, NEEDS_UPGRADE
@@ -441,6 +442,20 @@ def test_a_change_of_users_that_a_split_has_taken_to_one_shard_is_undone(
     world.run(5_000)
 
     assert users == store.send(lower, "ACL LIST") == store.send(upper, "ACL LIST")
+
+
+def test_the_health_check_does_not_read_the_users_of_a_partly_restored_snapshot(
+    store, lower, upper, monkeypatch
+):
+    assert OK == store.send(lower, "ACL SETUSER guest on nopass")
+    machine, status = upper.log.machine, upper.node.status
+    snapshot = b"".join(machine.snapshot())
+    monkeypatch.setattr(type(upper.consensus.storage), "is_restoring", True, raising=False)
+    machine.begin_restore()
+
+    for offset in range(len(snapshot) - 1):
+        machine.restore_chunk(snapshot[offset : offset + 1])
+        assert "loading" in [condition.name for condition in find_conditions(status)]
 
 
 def test_an_old_password_and_a_deleted_user_work_nowhere(store, lower, upper):

@@ -8,6 +8,7 @@ from leto.resp import OK, ErrorReply
 from leto.server import WriteMode
 from leto.server.host.identity import NodeIdentity
 from leto.server.log import errors
+from leto.server.log.members.probe import parse_probe_result
 from leto.server.sharding import split
 from leto.server.sharding.gossip import ShardGossip
 from leto.server.world import BytesReceived, Port
@@ -302,6 +303,19 @@ def test_a_node_whose_move_waits_for_its_disk_is_not_dialled_without_a_pause(und
 
     assert slow.messages("moving to a new shard")
     assert "link up" not in [log.event for log in leader.logs[before:]]
+
+
+def test_a_node_of_a_new_shard_without_a_leader_tells_a_probe_its_former_shard(undivided, world):
+    (moved, *slow), leader = undivided.new, undivided.leader
+    order_until(undivided, lambda: leader.node.status.machine.shard_map is not None)
+    for machine in slow:
+        machine.holds_disk = True
+    world.run(1_000)
+
+    result = parse_probe_result(world.client(moved).execute("INFO raft"))
+
+    assert result.cluster_id != leader.consensus.identity.cluster_id
+    assert (leader.consensus.identity.cluster_id,) == result.known_shard_ids
 
 
 def test_a_leader_that_has_just_become_a_learner_is_not_divided_off(undivided, world):
