@@ -62,7 +62,7 @@ class Eviction:
         self._tracker = UsageTracker(machine, log.log_clock, host.background)
         self._unreported_reads = UnreportedReads()
         self._prng = Prng()
-        self._round: PendingWrite | None = None  # the EVICT commands of the last round
+        self._round: PendingWrite | None = None  # the EVICT commands that are in flight
         self._peer_limits_bytes: dict[NodeId, int] = {}  # from each peer's last report
         self._update_timer = Timer(host.timers, self.update)
         self._report_timer = Timer(host.timers, self._send_report)
@@ -172,7 +172,8 @@ class Eviction:
                 self._round = log.batches.submit(commands, self._on_round_reply, first=True)
 
     def _on_round_reply(self, reply: Reply) -> None:
-        """Try again soon if the round was rejected, because then no entry will call `update`."""
+        """End the round. Try again soon if it was rejected, because no entry will call `update`."""
+        self._round = None
         if isinstance(reply, ErrorReply):
             self._update_timer.set_in(_RETRY_US)
 
