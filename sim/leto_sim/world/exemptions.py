@@ -24,6 +24,7 @@ class Exemption(Enum):
     PRIORITY_0_WITHHELD = "priority 0 is withheld, because it could leave no node that may lead"
     DAMAGE_WITHHELD = "damage to a disk is withheld, because it could destroy the quorum"
     PROXIED_TO_STOPPING_NODE = "a write gets UNKNOWN because the node of another shard has stopped"
+    SNAPSHOT_PACED_SLOWLY = "compaction is not awaited, because the settings make it too slow"
     REPAIR_BELOW_EPOCHS = "the clients are restarted, because a repair has lost the command level"
     ORDER_DURING_SPLIT = "a request that a split overtakes keeps its order only within its shard"
     UNKNOWN_AT_START_OF_OVERLOAD = "a write that arrives as an overload begins gets UNKNOWN"

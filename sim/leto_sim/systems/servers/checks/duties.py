@@ -13,6 +13,7 @@ from leto_sim.systems.servers.checks.bounds import obsolete_files
 from leto_sim.systems.servers.checks.eviction import is_evictable
 from leto_sim.systems.servers.cluster import ServerMachine
 from leto_sim.systems.servers.system import ServerSystem
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND, format_duration
 
@@ -66,6 +67,7 @@ def await_compaction(system: ServerSystem, write: Callable[[], None]) -> None:
     A node that has postponed a snapshot takes it after a later entry, which `write` must add to
     the log of each shard. The timeout does not include the pauses that the settings require
     between the chunks of two snapshots: the one that a node may be writing already, and the next.
+    If these pauses alone exceed it, the data may outgrow each snapshot, so the node is excused.
     """
     config, limits = system.scenario.config, system.scenario.limits
     applied_indexes: dict[str, int] = {}
@@ -91,7 +93,14 @@ def await_compaction(system: ServerSystem, write: Callable[[], None]) -> None:
             2 * (snapshot_bytes // limits.snapshot_chunk_bytes) * limits.snapshot_chunk_interval_us
         )
 
-    _await_duty(system, COMPACTS, find_backlog, write, pauses_us)
+    def find_unexcused_backlog(machine: ServerMachine) -> str:
+        backlog = find_backlog(machine)
+        if backlog and pauses_us(machine) > _TIMEOUT_US:
+            system.journal.count_exemption(Exemption.SNAPSHOT_PACED_SLOWLY)
+            return ""
+        return backlog
+
+    _await_duty(system, COMPACTS, find_unexcused_backlog, write, pauses_us)
 
 
 def _await_duty(
