@@ -177,7 +177,15 @@ class _ObjectCallers(ClientGroup):
         self._callers.is_over = True
 
     def await_answers(self) -> None:
-        self._system.run_until(lambda: self._callers.is_idle, "clients are not answered")
+        """Run while calls return. A node that has been cut off may have hundreds of them queued."""
+        callers = self._callers
+
+        def has_progressed(count_before: int) -> bool:
+            return callers.is_idle or callers.result_count > count_before
+
+        while not callers.is_idle:
+            is_done = partial(has_progressed, callers.result_count)
+            self._system.run_until(is_done, "clients are not answered")
 
     def check(self) -> None:
         """Check each running node's object against the outcomes of all calls."""
