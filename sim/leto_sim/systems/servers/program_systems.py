@@ -94,7 +94,7 @@ class MachineSystem(ServerSystem):
         can_compare = (
             len(cluster.machines) >= NODES_TO_OUTVOTE_ONE and self.client_pool.has_proposed
         )
-        if can_compare and self.await_catch_up() and cluster.is_fully_formed and cluster.leader:
+        if can_compare and self._do_all_follow_log() and cluster.is_fully_formed and cluster.leader:
             leader = cluster.leader
             machine = cluster.machine_of(leader)
             self.nemesis.log_and_inject(CorruptResults(LEADER))
@@ -102,6 +102,14 @@ class MachineSystem(ServerSystem):
                 lambda: machine.incarnation is not leader,
                 f"{machine.name}, whose results differ, does not stop",
             )
+
+    def _do_all_follow_log(self) -> bool:
+        """Return whether the nodes keep up without snapshots, which have no results to compare."""
+        if not self.await_catch_up():
+            return False
+        first_event = self.journal.events
+        self.run_for(self.scenario.config.election_timeout_max_us)
+        return all(event <= first_event for event in self.journal.restored_at_event.values())
 
     # --- Requests from a user's test, made through a node's embedded server ---
 
