@@ -57,7 +57,8 @@ def test_tls_is_turned_on_and_certificates_are_renewed_while_a_cluster_serves(
     with sentinel.master_for("mymaster") as master, sentinel.sentinels[0]:
         assert b"c" == master.get("b")
     assert ErrorReply(TLS_ALONE) == first.execute("PING")
-    assert 0 == status.main([f"127.0.0.1:{first.port}", *client_flags(tmp_path)])
+    status_flags = [f"127.0.0.1:{first.port}", *client_flags(tmp_path)]
+    assert wait_until(lambda: status.main(status_flags) == 0, 30)  # once all links are up
     settings = tmp_path / "leto.toml"
     settings.write_text(f'listen = {first.port}\ntls-ca = "{tmp_path / "ca.crt"}"')
     assert 0 == status.main(["--config", str(settings)])
