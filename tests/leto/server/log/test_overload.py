@@ -205,6 +205,17 @@ def test_a_pop_behind_a_slow_transaction_of_another_shard_loses_no_job(world, se
     assert left == slow.admin.execute("LLEN jobs")
 
 
+def test_proxied_writes_for_an_overloaded_shard_get_no_unknown(world):
+    slow = Slow(world, 1)
+    clients = slow.clients(16, slow.add_shard())
+    transaction = [(b"MULTI",), *[SCAN_LIST] * 10, (b"EXEC",)]
+    slow.keep_busy(slow.clients(1), transaction, SECOND)  # so that the node knows their cost
+
+    outcomes = slow.keep_busy(clients, transaction, 12 * SECOND)
+
+    assert {OK, errors.OVERLOADED} == outcomes.keys()
+
+
 def test_with_the_policy_wait_requests_for_a_busy_shard_get_their_real_replies(world):
     slow = Slow(world, 1, OverloadPolicy.WAIT)
     client, *others = slow.clients(4, slow.add_shard())
