@@ -6,14 +6,16 @@ file or a directory, a sync, or a send.
 
 from collections import Counter
 from collections.abc import Callable
+from itertools import chain, filterfalse
 from random import Random
+from traceback import walk_stack
 from types import FrameType
 from typing import Final
 
 import attrs
 
 from leto_sim.hosts.current import outside
-from leto_sim.hosts.frames import describe_location, package_of, program_frame, system_caller
+from leto_sim.hosts.frames import describe_location, is_internal, package_of, system_caller
 from leto_sim.hosts.threads import current_thread
 
 SEND: Final = "send"
@@ -69,10 +71,7 @@ class CrashPoints:
         thread = current_thread()
         if thread is None or thread.process.has_ended:
             return
-        caller = _skip_compilable(system_caller())
-        frame = program_frame(caller)
-        while (outer := _skip_compilable(frame)) is not frame:
-            frame = program_frame(outer)
+        caller, frame = _call_site()
         site = call, caller.f_lineno, frame.f_code.co_filename, frame.f_lineno
         self._visits[site] += 1
         self._visit_count += 1
@@ -90,11 +89,16 @@ class CrashPoints:
             thread.stop_if_interrupted()  # an exception would let `finally` blocks flush buffers
 
 
-def _skip_compilable(frame: FrameType) -> FrameType:
-    """Return the innermost frame of a stack that exists in Leto's compiled build too.
+def _call_site() -> tuple[FrameType, FrameType]:
+    """Return the frame that makes the current call, and the innermost frame of the program.
 
-    A seed must choose the same crash points in both builds.
+    A seed must choose the same crash points in Leto's compiled build, so the frames that do not
+    exist there are skipped.
     """
-    while frame.f_back and str(frame.f_globals.get("__name__")).startswith(_COMPILABLE_PACKAGES):
-        frame = frame.f_back
-    return frame
+    frames = (frame for frame, _ in walk_stack(system_caller()) if not _is_compilable(frame))
+    caller = next(frame for frame in frames if package_of(frame) != "leto_sim")
+    return caller, next(filterfalse(is_internal, chain([caller], frames)), caller)
+
+
+def _is_compilable(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith(_COMPILABLE_PACKAGES)
