@@ -207,6 +207,7 @@ def test_a_damaged_node_fetches_a_new_copy_under_open_connections(
         monkeypatch.setattr(service, "VERIFY_INTERVAL_S", 0.2)
     cluster = new_cluster().start()
     cluster.connect(0).executescript(CREATE)
+    values(cluster.connect(1))  # it has become a voter, so two voters remain
     db, directory = cluster.connect(2), cluster.directories[2]
     db.execute("pragma user_version")
 
