@@ -355,12 +355,13 @@ def test_random_calls_have_the_effect_that_they_have_on_a_file(
 def test_ctrl_c_in_a_callback_is_raised_and_damages_nothing(cluster, monkeypatch, method, is_after):
     db, original, armed = cluster.connect(1), getattr(DatabaseFile, method), [True]
 
-    def interrupt(*arguments):
-        if not armed:
-            return original(*arguments)
+    def interrupt(file, *arguments):
+        # At any time, the garbage collector may close a connection of an earlier test.
+        if not armed or file is not db._leto_file:
+            return original(file, *arguments)
         armed.clear()
         if is_after:
-            original(*arguments)
+            original(file, *arguments)
         raise KeyboardInterrupt
 
     rows(db)
