@@ -163,7 +163,8 @@ class PeerGone:
     """A notification that a peer's process has died, which speeds up failover.
 
     Report it only if the peer closed the connection and then refused a new one. A connection that
-    broke, or that this side closed, is not enough evidence.
+    broke, or that this side closed, is not enough evidence. Deliver the peer's last messages first.
+    A later message from the leader is a sign of life, after which the election timeout applies.
 
     Attributes:
         node_id: The id of the peer.

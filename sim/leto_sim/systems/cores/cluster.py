@@ -220,8 +220,8 @@ class CoreCluster:
     def _notify_peers_of_crash(self, crashed: CoreHost) -> None:
         """Schedule `PeerGone` at each reachable host, as if `crashed` had closed its socket.
 
-        It arrives after the shortest round trip of the scenario's network conditions. On a link
-        that keeps the order of its messages, that time starts with the last of them.
+        A connection ends after its last message, and a refused connection then takes a round trip.
+        Stragglers can still arrive later, which must be safe.
         """
         delay_us = 2 * self.scenario.network_conditions.delay_least_us
         for host in self.hosts:

@@ -53,9 +53,8 @@ class _Traffic:
     # Messages in flight, by flight ID. Only used if the link's capacity is limited.
     in_flight: dict[int, Message] = attrs.field(factory=dict[int, Message])
     flight_count: int = 0
-    # Only used if the link's bandwidth is limited.
-    busy_until: Micros = 0
-    last_arrival_at: Micros = 0
+    busy_until: Micros = 0  # only used if the link's bandwidth is limited
+    last_arrival_at: Micros = 0  # see `DatagramNetwork.last_arrival_at`
 
 
 @attrs.define(eq=False)
@@ -134,7 +133,7 @@ class DatagramNetwork(Links[NodeId]):
             self._schedule_delivery(link, traffic, roll[5:], message)
 
     def last_arrival_at(self, link: Link) -> Micros:
-        """Return when the last message on a link with a bandwidth arrives; 0 on other links."""
+        """Return when all messages sent on a link have arrived, except for reordered stragglers."""
         traffic = self._traffic.get(link)
         return 0 if traffic is None else traffic.last_arrival_at
 
@@ -148,11 +147,14 @@ class DatagramNetwork(Links[NodeId]):
         """
         conditions = self.conditions
         delay_us = conditions.delay_least_us + exponential_us(conditions.delay_tail_us, roll[0])
-        if roll[1] < conditions.straggling * DRAW_RANGE:
+        is_straggler = roll[1] < conditions.straggling * DRAW_RANGE
+        if is_straggler:
             delay_us += roll[2] % (conditions.straggling_us + 1)
         delay_us = self.latency_with_faults_us(link, delay_us)
         if conditions.bytes_per_second:
             delay_us = self._wait_for_link_us(traffic, message, delay_us)
+        elif not is_straggler:
+            traffic.last_arrival_at = max(traffic.last_arrival_at, self._scheduler.now + delay_us)
         if not conditions.capacity:
             self._scheduler.after(delay_us, self._deliver, *link, message)
             return

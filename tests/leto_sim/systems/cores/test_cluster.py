@@ -38,3 +38,23 @@ def test_a_death_that_is_told_makes_for_a_quick_election():
         times.append(cluster.scheduler.now - died_at)
 
     assert times[0] < QUICK.election_timeout_min_us < times[1]
+
+
+def test_peers_learn_of_a_crash_only_after_the_last_message_of_the_node():
+    cluster = cluster_of(3, tells_deaths=True)
+    leader = elect(cluster)
+    conditions = cluster.network.conditions
+    cluster.network.conditions = attrs.evolve(conditions, delay_least_us=5_000)
+    sent_before = cluster.scheduler.now
+    links = [(leader.node_id, host.node_id) for host in cluster.hosts if host.process is not leader]
+    wait(
+        cluster,
+        lambda: all(cluster.network.last_arrival_at(link) > sent_before + 5_000 for link in links),
+    )
+    cluster.network.conditions = conditions
+
+    cluster.crash(cluster.host_of(leader.node_id))
+    crashed_at = cluster.scheduler.now
+    wait(cluster, lambda: cluster.leader is not None)
+
+    assert cluster.scheduler.now - crashed_at < QUICK.election_timeout_min_us
