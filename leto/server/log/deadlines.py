@@ -72,7 +72,7 @@ class ReplyDeadlines:
         if remainder in self._pending:
             self._pending.insert(self._pending.index(remainder), first_part)
 
-    def reject_late_writes(self) -> None:
+    def reject_late_writes(self, *, is_forwarded: bool = False) -> None:
         """Reject the unsent writes that would time out before their reply. The node must be busy.
 
         If writes may wait, this only drops those whose clients have disconnected long ago.
@@ -80,7 +80,7 @@ class ReplyDeadlines:
         now, queued = self._timers.now, self._batches.open_batch.pending_replies
         oldest_at = min([pending.received_at for pending in queued], default=now)
         self._overload.on_waited(now - oldest_at)
-        if oldest_at <= (cutoff := self._overload.start_cutoff()):
+        if oldest_at <= (cutoff := self._overload.start_cutoff(is_forwarded=is_forwarded)):
             self._reject_unsent(cutoff)
         elif oldest_at <= now - self._reply_timeout_us:
             self._batches.drop_abandoned()

@@ -140,7 +140,7 @@ class Forwarder:
             behind_since = self._turn.now - 2 * lag_us  # it may need as long again to catch up
             if behind_since <= self._overload.timeout_cutoff(self._reply_timeout_us):
                 return False
-        self._deadlines.reject_late_writes()
+        self._deadlines.reject_late_writes(is_forwarded=True)
         return True
 
     def _check_preconditions(self, leader: NodeId) -> bool:
@@ -211,8 +211,7 @@ class Forwarder:
                 self._batches.reject(batch, error)
             case RejectionCode.LATER:
                 if error == errors.OVERLOADED:
-                    self._overload.on_backlog()
-                    self._overload.record_latency(batch.sent_at)
+                    self._overload.on_batch_returned(batch.sent_at)
                 self._retry_timer.set_in(_RETRY_US)
                 self._batches.requeue(batch, check_current_permissions)
             case RejectionCode.GROWTH:

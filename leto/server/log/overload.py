@@ -165,6 +165,15 @@ class OverloadControl:
         self._previous_latency_us = self._last_latency_us
         self._last_latency_us = self._turn.now - started_at
 
+    def on_batch_returned(self, sent_at: Micros) -> None:
+        """Record that the leader was too busy to propose a batch that was sent at this time.
+
+        Its outcome would have taken longer than this, so it cannot lower the estimated latency.
+        """
+        self.on_backlog()
+        if self._turn.now - sent_at > self._latency_us:
+            self.record_latency(sent_at)
+
     def on_waited(self, waited_us: Micros) -> None:
         """Record that a request has waited this long for other work."""
         if waited_us >= self._reply_timeout_us // 4:
@@ -241,14 +250,25 @@ class OverloadControl:
         """True if no request must time out now, because requests may wait and the node is busy."""
         return self.timeout_cutoff(self._reply_timeout_us) == _NEVER
 
-    def start_cutoff(self) -> Micros:
+    @property
+    def hold_max_us(self) -> Micros:
+        """The longest time that a busy leader keeps a forwarded batch before it sends it back."""
+        return 0 if self.is_stuck else self._reply_timeout_us // 4
+
+    @property
+    def _latency_us(self) -> Micros:
+        """The lower of the last two latencies, so that one slow request does not count."""
+        return min(self._last_latency_us, self._previous_latency_us)
+
+    def start_cutoff(self, *, is_forwarded: bool = False) -> Micros:
         """Return the latest arrival time of a request that would time out if it were started now.
 
-        One slow request among fast ones does not count, since only the lower latency is used.
+        A forwarded write also needs the time to come back from a leader that does not propose it.
+        Until then, this node could only answer `UNKNOWN`.
         """
         timeout_us = self._reply_timeout_us
-        latency_us = min(self._last_latency_us, self._previous_latency_us)
-        margin_us = min(max(2 * latency_us, timeout_us // 10), timeout_us * 5 // 8)
+        margin_min_us = timeout_us // 10 + (self.hold_max_us if is_forwarded else 0)
+        margin_us = min(max(2 * self._latency_us, margin_min_us), timeout_us * 5 // 8)
         return self.timeout_cutoff(timeout_us - margin_us)
 
 

@@ -239,10 +239,11 @@ class Proposer:
 
     def _note_waiting_batches(self) -> None:
         """Limit how long the forwarded batches wait, now that they are being held back."""
-        if self._overload.is_stuck:
+        hold_max_us = self._overload.hold_max_us
+        if hold_max_us == 0:
             self._return_waiting_batches()
         elif self._forwarded_queue and self._return_timer.deadline is None:
-            self._return_timer.set_in(self._limits.reply_within_us // 4)
+            self._return_timer.set_in(hold_max_us)
 
     def _return_waiting_batches(self) -> None:
         """Send the waiting batches back, so that their senders know that they are not proposed."""

@@ -4,6 +4,8 @@ Time passes while the nodes of these tests work: one `SCAN_LIST` takes 50 ms.
 """
 
 from collections import Counter
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +15,7 @@ from leto.server import Limits, OverloadPolicy, WriteMode
 from leto.server.admin.health import find_conditions
 from leto.server.log import errors
 from leto.server.log.latency_histogram import LatencyHistogram
+from leto.server.log.overload import OverloadControl
 from leto.server.world import DiskSpaceMeasured
 from leto_adapters.http.metrics import render_metrics
 
@@ -388,3 +391,27 @@ def test_a_snapshot_spares_the_next_restart_a_slow_entry(world, duration_us, is_
     machine.start()
     world.leader()
     assert is_taken == (machine.node.status.store.meter.work_done < 2 * LIST_LENGTH)
+
+
+def control_at(now_us):
+    turn = SimpleNamespace(now=now_us)
+    return OverloadControl(turn, Mock(), Limits()), turn
+
+
+def test_a_batch_that_comes_back_at_once_does_not_hide_how_slow_the_others_were():
+    overload, turn = control_at(10 * SECOND)
+    overload.record_latency(started_at=9 * SECOND)
+    overload.record_latency(started_at=9 * SECOND)
+    cutoff = overload.start_cutoff()
+
+    overload.on_batch_returned(sent_at=turn.now - 1_000)
+
+    assert cutoff == overload.start_cutoff() == turn.now - 2 * SECOND
+
+
+def test_a_write_is_forwarded_only_if_a_busy_leader_would_return_it_before_its_deadline():
+    overload, turn = control_at(10 * SECOND)
+
+    deadline = overload.start_cutoff(is_forwarded=True) + Limits().reply_within_us
+
+    assert turn.now < turn.now + overload.hold_max_us < deadline
