@@ -49,7 +49,7 @@ class RecoveryPoint:
     position: int
     unaffected_until: int  # replies up to this position depend on no discarded entry
     applied: frozenset[bytes]  # the tokens that were applied before the recovery
-    discarded: frozenset[bytes]  # the applied tokens that the recovery discarded
+    discarded: set[bytes]  # the applied tokens that the recovery discarded for good
 
 
 class ReplyChecker:
@@ -86,6 +86,9 @@ class ReplyChecker:
         # while it applies an entry, before the checker learns of that entry.
         self._awaiting_apply: dict[bytes, None] = {}
         self._discarded: dict[bytes, None] = {}  # applied, then lost in a forced recovery
+        # The discarded writes that were not acknowledged yet, with the recovery that lost them. A
+        # surviving follower still has such a write, and forwards it again to the new leader.
+        self._resendable: dict[bytes, RecoveryPoint] = {}
         self._checked_index: Index = 0
         # For each applied entry: its index, and `history_position()` when it was first applied.
         self._applied_positions: list[tuple[Index, int]] = []
@@ -151,8 +154,14 @@ class ReplyChecker:
         if outcome is RequestOutcome.REJECTED:
             message = f"{token!r} was rejected, but is applied at {index}"
             raise PropertyViolated(REFUSED_NEVER_APPLIED, message)
-        if token in self._applied or token in self._discarded:
-            message = f"{token!r} is applied twice: at index {index}, and before that at {self._applied.get(token)}"
+        if (recovery := self._resendable.pop(token, None)) is not None:
+            recovery.discarded.remove(token)
+            del self._discarded[token]
+        if token in self._discarded:
+            message = f"{token!r} was acknowledged and lost in a forced recovery, but is applied again at index {index}"
+            raise PropertyViolated(ONLY_REQUESTED_APPLIED, message)
+        if token in self._applied:
+            message = f"{token!r} is applied twice: at index {index}, and before that at {self._applied[token]}"
             raise PropertyViolated(ONLY_REQUESTED_APPLIED, message)
         sent_and_written_times = zip(
             self._sent_at[token], self._written_at.get(entry_id, ()), strict=False
@@ -183,21 +192,23 @@ class ReplyChecker:
             ),
             position,
         )
-        applied = frozenset(self._applied)
+        recovery = RecoveryPoint(
+            position=position,
+            unaffected_until=first_discarded_position,
+            applied=frozenset(self._applied),
+            discarded=set(discarded),
+        )
         for token in discarded:
             del self._applied[token], self.log_positions[token]
             self._discarded[token] = None
+            if self._outcomes[token] is not RequestOutcome.ACKNOWLEDGED:
+                self._resendable[token] = recovery
         self._applied_positions = [
             pair for pair in self._applied_positions if pair[0] <= last_kept_index
         ]
         self._checked_index = min(self._checked_index, last_kept_index)
         self.has_forced_recovery = True
-        return RecoveryPoint(
-            position=position,
-            unaffected_until=first_discarded_position,
-            applied=applied,
-            discarded=frozenset(discarded),
-        )
+        return recovery
 
     def check_acknowledged_applied(self) -> None:
         """Raise a violation if any acknowledged write has not been applied."""

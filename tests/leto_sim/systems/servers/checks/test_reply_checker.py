@@ -90,6 +90,26 @@ def test_what_is_given_up_with_a_quorum_is_owed_to_no_client(promises):
     assert not promises.may_be_applied(b"<a.1>---")
 
 
+def test_a_pending_write_that_a_recovery_discards_may_be_forwarded_again_once(promises):
+    promises.on_applied([entry(1, b"<a.1>")])
+    recovery = promises.on_forced_recovery(last_kept_index=0)
+
+    promises.on_applied([entry(1, b"<a.1>")])
+
+    assert (set(), True) == (recovery.discarded, promises.may_be_applied(b"<a.1>"))
+    with pytest.raises(PropertyViolated, match="applied twice"):
+        promises.on_applied([entry(2, b"<a.1>")])
+
+
+def test_an_acknowledged_write_that_a_recovery_discards_must_not_come_back(promises):
+    promises.on_applied([entry(1, b"<a.1>")])
+    promises.on_outcome(b"<a.1>", RequestOutcome.ACKNOWLEDGED)
+    promises.on_forced_recovery(last_kept_index=0)
+
+    with pytest.raises(PropertyViolated, match="is applied again"):
+        promises.on_applied([entry(1, b"<a.1>")])
+
+
 def test_a_forced_configuration_begins_another_history(promises):
     history = History(promises)
     for token in (b"<a.2>", b"<a.3>"):
