@@ -27,6 +27,7 @@ from leto.raft.messages import (
 )
 from leto.raft.types import NodeId
 from leto_sim import faults
+from leto_sim.nemesis.operator import MEMBERS_MAX
 from leto_sim.runs.cluster_system import SlowChecks
 from leto_sim.runs.cluster_walk import HEARTBEAT_US, ClusterWalk
 from leto_sim.runs.level import CLUSTER_CHECKS
@@ -117,7 +118,8 @@ class RaftWalk(ClusterWalk):
         "heals_quorum_first": (None, None, 1),
         "fails_over_in_the_end": (*[None] * 7, 1),
         "watches_healthy_cluster": (*[None] * 30, 1),
-        "DELAYED_MESSAGES_MAX": (None, None, 4),
+        # With less, a candidate's vote requests to the last voters would always be dropped.
+        "DELAYED_MESSAGES_MAX": (None, None, MEMBERS_MAX - 1),
         "LAG_THRESHOLD_ENTRIES": (None, 2),
         "HAND_BACK_DOUBLINGS_MAX": (None, 1),
         "FIRST_CHUNK_BYTES": (None, 3),
