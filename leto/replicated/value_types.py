@@ -11,6 +11,7 @@ from leto.replicated.codec import NotPlain, Type, format_type, format_value
 from leto.replicated.copiers import MISSING, copier_of
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.mutable_parts import has_mutable_part, may_have_mutable_part
+from leto.replicated.union_order import check_union_order
 from leto.replicated.values import codec_of, is_encoding_independent
 from leto.replicated.working_copies import RUNNING_COMMAND
 
@@ -28,6 +29,7 @@ class ValueType:
 
     def __init__(self, annotation: Type, level: int) -> None:
         self.codec = codec_of(annotation, level)
+        check_union_order(annotation)
         self.may_have_mutable_part = may_have_mutable_part(annotation)
         self.is_encoding_independent = is_encoding_independent(annotation)
         self._copier = copier_of(annotation) if level >= PARTIAL_COPIES_LEVEL else None

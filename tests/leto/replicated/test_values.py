@@ -8,8 +8,20 @@ from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
+from functools import reduce
+from operator import or_
 from pathlib import Path
-from typing import Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import (
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    NewType,
+    NotRequired,
+    TypedDict,
+    TypeVar,
+    get_args,
+)
 from uuid import UUID
 
 import attrs
@@ -19,6 +31,7 @@ from hypothesis import strategies as st
 
 from leto.replicated import BytesAdapter, Machine, NotPlain, command
 from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.tagged import is_union
 from leto.replicated.values import codec_of
 
 T = TypeVar("T")
@@ -156,10 +169,11 @@ def nested(inner):
 
 
 def _union(kinds):
-    result = kinds[0]
-    for kind in kinds[1:]:
-        result = result | kind
-    return result
+    """A program must write each union in only one order, so sort the members."""
+    members = [
+        member for kind in kinds for member in (get_args(kind) if is_union(kind) else [kind])
+    ]
+    return reduce(or_, sorted(members, key=repr))
 
 
 TYPES = st.recursive(st.sampled_from(LEAVES), nested, max_leaves=4)
@@ -169,6 +183,28 @@ PAIRS = TYPES.flatmap(lambda one: st.tuples(st.just(one[0]), one[1]))
 def shown(value):
     """All that can be told of a value: equality knows no types, and NaN is never equal."""
     return repr(value), getattr(value, "fold", 0)
+
+
+@pytest.mark.parametrize("place", ["argument", "field", "record"])
+def test_a_union_in_two_orders_causes_a_warning(place):
+    first, second = (attrs.make_class(name, ["x"], frozen=True) for name in ("First", "Second"))
+
+    def machine_with(kind):
+        def put(self, one):
+            pass
+
+        put.__annotations__ = {"one": kind if place == "argument" else int, "return": None}
+        record = attrs.make_class("Record", {"x": attrs.field(type=kind)}, frozen=True)
+        record.__annotations__ = {"x": kind}
+        element = {"argument": int, "field": kind, "record": record}[place]
+        namespace = {"__annotations__": {"kept": list[element]}, "put": command(put)}
+        return BytesAdapter(type("Keeper", (Machine,), namespace)())
+
+    machine_with(first | second | int | str)
+    machine_with(first | second | str | int)  # scalars are stored without a position
+
+    with pytest.warns(RuntimeWarning, match=r"both \S*First \| \S*Second .* and \S*Second \| "):
+        machine_with(second | first | int | str)
 
 
 @given(PAIRS)

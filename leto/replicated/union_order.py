@@ -1,0 +1,49 @@
+"""A warning for a union whose members a program writes in two different orders.
+
+A value of a union is stored with the position of its member (see `tagged`). But `A | B` equals
+`B | A` in Python, so the caches of `typing`, cattrs and Leto may replace one with the other.
+Choosing a fixed order here would change the meaning of data that such a program has stored.
+"""
+
+import typing
+import warnings
+from collections.abc import Iterator
+from typing import Final, get_args
+
+from leto.replicated.codec import SCALARS, Type, format_type, origin_of
+from leto.replicated.tagged import is_union
+
+_FIRST_SPELLINGS: Final[dict[Type, Type]] = {}  # each union of this process, as it was first seen
+
+
+def check_union_order(annotation: Type) -> None:
+    """Warn if a supported type contains a union that was used in another order before."""
+    for union in _unions_in(annotation, set()):
+        first = _FIRST_SPELLINGS.setdefault(union, union)
+        if _tagged_members(first) != _tagged_members(union):
+            warnings.warn(
+                f"replicated types contain both {format_type(first)} and {format_type(union)}, so"
+                " a value may be rejected or taken for another member: use the first order for both",
+                RuntimeWarning,
+                stacklevel=2,
+            )
+
+
+def _tagged_members(union: Type) -> list[tuple[int, Type]]:
+    """Return the members whose values are stored with their position, and these positions."""
+    return [pair for pair in enumerate(get_args(union)) if pair[1] not in SCALARS]
+
+
+def _unions_in(annotation: Type, visited_classes: set[type]) -> Iterator[Type]:
+    """Yield the unions in a type, in its type arguments, and in the fields of its classes."""
+    origin = origin_of(annotation)
+    if origin is typing.Literal:
+        return
+    inner_types = list(get_args(annotation))
+    if is_union(annotation):
+        yield annotation
+    elif isinstance(origin, type) and origin not in visited_classes:
+        visited_classes.add(origin)
+        inner_types += typing.get_type_hints(origin).values()
+    for inner_type in inner_types:
+        yield from _unions_in(inner_type, visited_classes)
