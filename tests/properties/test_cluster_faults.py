@@ -51,7 +51,7 @@ def test_a_failure_shrinks_to_the_faults_that_matter():
         # After the first election: an earlier fault could decide which node a later one hits.
         later = tuple(attrs.evolve(one, at_us=one.at_us + 400 * MS) for one in plan)
         run = LEVEL.create_run(attrs.evolve(QUIET, plan=later)).system
-        run._run_fault_phase()
+        run.run_fault_phase()
         return run.cluster.checker_set.elections > 1
 
     plan = find(plans(), elects_twice, settings=settings(database=None, derandomize=True))

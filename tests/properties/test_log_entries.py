@@ -85,8 +85,9 @@ def test_what_scripts_did_is_the_same_wherever_it_is_applied(requests, is_transa
     outcomes = ScriptEffects(leader, 1_000, 1 << 20)
 
     decided = run_steps(outcomes.rewrite_requests(logged))
+    predicted_digest = outcomes.digest()  # a fork is valid only until its machine changes
 
     assert not any(map(has_script, decided))
     for request in decided:
         leader.apply(request, 1_000)
-    assert outcomes.digest() == leader.digest()
+    assert predicted_digest == leader.digest()

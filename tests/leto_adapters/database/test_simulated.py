@@ -71,12 +71,22 @@ def count_rows(db, history):
 
 
 def read_all(db, history):
+    length_at_start = history.seen_length
     try:
         assert [("ok",)] == db.execute("pragma integrity_check").fetchall()
         rows = db.execute("select position, token, filler from chain order by rowid").fetchall()
     except NotCommitted:
         return
+    assert len(rows) >= length_at_start, "a stale read, or a lost write"
     history.final_rows[socket.gethostname()] = rows
+
+
+def have_hosts_converged(history):
+    """A transaction that began in the storm may still commit after the first final reads."""
+    copies = list(history.final_rows.values())
+    return len(copies) == 3 and all(
+        rows == copies[0] and len(rows) >= history.seen_length for rows in copies
+    )
 
 
 def run_in_a_storm(seed, storm_s=8, *, has_readers=False, **storm_options):
@@ -106,10 +116,10 @@ def run_in_a_storm(seed, storm_s=8, *, has_readers=False, **storm_options):
             time.sleep(0.5)
         history.is_over = True
         deadline = time.monotonic() + 60
-        while len(copies := list(history.final_rows.values())) < 3 or copies != copies[:1] * 3:
+        while not have_hosts_converged(history):
             assert time.monotonic() < deadline, "the hosts differ, or one does not serve"
             time.sleep(0.5)
-        chain = [(position, token) for position, token, _ in copies[0]]
+        chain = [(position, token) for position, token, _ in history.final_rows["n1"]]
         assert list(range(1, len(chain) + 1)) == [position for position, _ in chain]
         assert set(history.acknowledged) <= set(chain), "an acknowledged write is lost"
         assert history.rejected.isdisjoint(token for _, token in chain)

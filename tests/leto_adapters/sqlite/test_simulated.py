@@ -8,6 +8,7 @@ import shutil
 import socket
 import sqlite3
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -154,19 +155,27 @@ def test_a_power_loss_after_each_step_loses_nothing(seed, monkeypatch):
     for method in ("commit", "sync", "install"):
         record_calls(monkeypatch, method, lambda name, step=method: cut_power_if_armed(step, name))
 
-    async def cut_power_after_change(step, w, host):
-        [status] = [node.status for node in w.raft.nodes if node.name == host.name]
-        mark, oldest_segment = status.snapshot, min(host.directory.glob("data/wal-*"))
-        while status.snapshot == mark if step == "mark" else oldest_segment.exists():  # noqa: ASYNC110
+    async def cut_power_after_change(read_state, host):
+        old_state = read_state()
+        while read_state() == old_state:  # noqa: ASYNC110 - in simulated time
             await asyncio.sleep(0.001)
         host.cut_power()
+
+    def snapshot_mark(w, host):
+        return [node.status.snapshot for node in w.raft.nodes if node.name == host.name]
 
     async def test(w):
         shop, (*others, victim) = Shop(w), w.hosts
         await shop.check()
         for step in ("commit", "sync", "mark", "compaction", "install"):
-            if step in {"mark", "compaction"}:
-                task = asyncio.create_task(cut_power_after_change(step, w, victim))
+            if step == "mark":
+                read_mark = partial(snapshot_mark, w, victim)
+                task = asyncio.create_task(cut_power_after_change(read_mark, victim))
+            elif step == "compaction":
+                oldest_segment = min(victim.directory.glob("data/wal-*"))
+                victim.kill()
+                victim.start()  # it begins a new segment, so the next snapshot frees the old one
+                task = asyncio.create_task(cut_power_after_change(oldest_segment.exists, victim))
             else:
                 armed[step] = victim
             if step == "install":

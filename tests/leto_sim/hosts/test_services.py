@@ -9,8 +9,9 @@ import pytest
 
 from leto_adapters.runtime import disk
 from leto_sim.hosts import HostWorld
-from leto_sim.hosts.raft import NEW_INCARNATION, WRITTEN_IS_RESTORED
+from leto_sim.hosts.errors import TookTooLong
 from leto_sim.programs import world
+from leto_sim.world.result import PropertyViolated
 from tests.support.services import SERVICES
 
 ROOT = Path(__file__).parents[3]
@@ -80,8 +81,15 @@ def test_a_seed_gives_the_same_run_in_another_process(services):
     ids=["no RWF_DSYNC", "no directory sync"],
 )
 def test_a_missing_sync_in_letos_own_disk_thread_is_found(name, wrong, monkeypatch):
-    monkeypatch.setattr(disk, name, wrong)
+    """If a majority loses its files, no node starts on them, and the cluster never serves again."""
 
-    with pytest.raises(Exception, match=f"{WRITTEN_IS_RESTORED}|{NEW_INCARNATION}|different data"):  # noqa: PT012
-        for seed in range(20):
-            HostWorld(seed=seed).run(lambda w: SERVICES["replicate"](w, 20))
+    def run(seed):
+        HostWorld(seed=seed, time_limit_s=60).run(lambda w: SERVICES["replicate"](w, 20))
+
+    with monkeypatch.context() as patched:
+        patched.setattr(disk, name, wrong)
+        with pytest.raises((PropertyViolated, TookTooLong)):  # noqa: PT012
+            for seed in range(20):
+                run(seed)
+
+    run(seed)  # the same seed passes without the bug
