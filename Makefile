@@ -46,7 +46,7 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 
 # Each part of `thorough` is a target of its own, and takes less than 45 minutes on two processors.
 EXAMPLES := $(addprefix thorough-examples-,core kv redis other)
-THOROUGH := $(addprefix thorough-,tests processes applications dask compiled mutants)
+THOROUGH := $(addprefix thorough-,tests hosts processes applications dask compiled mutants)
 LONG_TESTS := $(PYTEST) --timeout 2400 -m "thorough and not hypothesis"
 .PHONY: $(THOROUGH)
 
@@ -54,9 +54,13 @@ thorough: $(VENV)/bench.stamp ## Run `test`, then each of the following parts (t
 	$(MAKE) -j1 test $(THOROUGH) $(EXAMPLES) \
 		$$($(BIN)/python -c 'from leto_sim.levels import ALL_LEVELS as L; print(*("thorough-seeds-" + n for n in L))')
 
-thorough-tests: $(VENV)/bench.stamp ## The long tests, except for those of the next three parts
+thorough-tests: $(VENV)/bench.stamp ## The long tests, except for those of the next four parts
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
-	$(LONG_TESTS) tests $(addprefix --ignore tests/,processes benchmarks applications)
+	$(LONG_TESTS) tests $(addprefix --ignore tests/,leto_sim/hosts processes benchmarks applications)
+
+# One file takes most of the time, so the workers share its tests.
+thorough-hosts: $(VENV)/bench.stamp ## The long tests of simulated hosts
+	$(LONG_TESTS) --dist worksteal tests/leto_sim/hosts
 
 thorough-processes: $(VENV)/bench.stamp ## The long tests of real processes
 	$(LONG_TESTS) tests/processes tests/benchmarks
