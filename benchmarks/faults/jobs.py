@@ -1,9 +1,9 @@
 """The producers and workers for Celery and RQ that `queues` starts.
 
-Usage: `python -m benchmarks.faults.jobs celery worker PORT LOG [--wait]`. Each prints a line of
+Usage: `python -m benchmarks.faults.jobs celery worker PORT LOG [--FAULT]`. Each prints a line of
 JSON for every job that is added or finished, and for every warning or error. The producer reads the
-worker's log to keep the backlog short. With `--wait`, RQ's client has no socket timeout; Celery
-never has a short one.
+worker's log to keep the backlog short. With `--slow` or `--restarted`, RQ's client has the setting
+that the manual gives for that fault; Celery needs none.
 """
 
 import json
@@ -15,6 +15,8 @@ import warnings
 from pathlib import Path
 
 import redis
+from redis.backoff import ConstantBackoff
+from redis.retry import Retry
 
 from benchmarks.support.client import HOST
 
@@ -34,7 +36,8 @@ def do(number):
 
 class _Errors(logging.Handler):
     def emit(self, record):
-        say(error=f"{record.name}: {record.getMessage()}"[:300])
+        cause = f" {record.exc_info[1]!r}" if record.exc_info else ""
+        say(error=f"{record.name}: {record.getMessage()}"[:300] + cause)
 
 
 def _celery(port):
@@ -49,7 +52,11 @@ def _celery(port):
 def _rq(port):
     from rq import Queue, SimpleWorker  # noqa: PLC0415
 
-    options = {"socket_timeout": None} if "--wait" in sys.argv else {}
+    options = {}
+    if "--slow" in sys.argv:
+        options["socket_timeout"] = None
+    if "--restarted" in sys.argv:
+        options["retry"] = Retry(ConstantBackoff(0.5), 120)
     connection = redis.Redis(HOST, port, db=2, **options)
     queue = Queue(connection=connection)
     return (

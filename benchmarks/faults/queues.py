@@ -8,7 +8,7 @@ tests/applications`.
 
 With `--fault restarted`, all nodes are stopped and started one after the other, so errors about
 lost connections are expected. With `--fault slow`, another client sends a transaction that takes
-ten seconds, and nodes and clients have the settings that the manual gives for that.
+ten seconds. For these two, nodes and clients have the settings that the manual gives.
 """
 
 import contextlib
@@ -105,11 +105,8 @@ class Report:
         return table((f"{self.fault} {self.times} times", "added", "lost", "twice", "errors"), rows)
 
 
-def command(application, role, port, worker_log, *, waits):
-    """Return the command line of an application's producer or worker.
-
-    With `waits`, it has no socket timeout. The libraries for Node.js have none by default.
-    """
+def command(application, role, port, worker_log, *, fault):
+    """Return the command line of a producer or worker, with the manual's settings for a fault."""
     if application in PYTHON:
         return [
             sys.executable,
@@ -119,7 +116,7 @@ def command(application, role, port, worker_log, *, waits):
             role,
             str(port),
             str(worker_log),
-            *["--wait"] * waits,
+            f"--{fault}",
         ]
     node = shutil.which("node")
     if node is None or not (NODE_MODULES / application).is_dir():
@@ -151,7 +148,7 @@ def measure(parent, applications, *, fault, times):
             halves[name] = producer, worker = [
                 Program(
                     name=f"{name} {role}",
-                    command=command(name, role, port, scratch / f"{name}.worker", waits=waits),
+                    command=command(name, role, port, scratch / f"{name}.worker", fault=fault),
                     log=scratch / f"{name}.{role}",
                 )
                 for role, port in (("producer", at), ("worker", to))
