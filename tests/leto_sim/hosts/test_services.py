@@ -86,6 +86,7 @@ def test_a_missing_sync_in_letos_own_disk_thread_is_found(name, wrong, monkeypat
     def run(seed):
         HostWorld(seed=seed, time_limit_s=60).run(lambda w: SERVICES["replicate"](w, 20))
 
+    run(0)  # a module that is first imported while the bug is planted would keep it
     with monkeypatch.context() as patched:
         patched.setattr(disk, name, wrong)
         with pytest.raises((PropertyViolated, TookTooLong)):  # noqa: PT012
