@@ -54,7 +54,7 @@ thorough: $(VENV)/bench.stamp ## Run `test`, then each of the following parts (t
 	$(MAKE) -j1 test $(THOROUGH) $(EXAMPLES) \
 		$$($(BIN)/python -c 'from leto_sim.levels import ALL_LEVELS as L; print(*("thorough-seeds-" + n for n in L))')
 
-thorough-tests: $(VENV)/bench.stamp ## The long tests, except for those of the next four parts
+thorough-tests: $(VENV)/bench.stamp $(VENV)/check.stamp ## The long tests, except for those of the next four parts
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
 	$(LONG_TESTS) tests $(addprefix --ignore tests/,leto_sim/hosts processes benchmarks applications)
 
