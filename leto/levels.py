@@ -17,6 +17,7 @@ support it (`leto.control_commands.level_command`).
     7      Eviction; a common id and shared users for shards; further Redis 7.4 and 8 behaviour;
            and rollback inside frozen values for application state machines.
     8      The changes of release 0.4; see the constants below.
+    9      The changes of release 0.5; see the constants below.
 
 A released level never changes its meaning. After a release, a new level is needed for a new write
 command, for a new option of an existing one, and for any change to what an entry stores or replies.
@@ -26,7 +27,7 @@ feature has a constant here, and code compares the log's level only with these c
 
 from typing import Final
 
-COMMAND_LEVEL: Final = 8
+COMMAND_LEVEL: Final = 9
 """The highest command level that this version supports."""
 
 # Level 2.
@@ -163,6 +164,8 @@ POSITIVE_EXPIRY_LEVEL: Final = 8
 
 QUOTED_XREAD_ERRORS_LEVEL: Final = 8
 """The error for an unbalanced XREAD or XREADGROUP has the text of Redis 7.4."""
+
+# Level 9.
 
 PROGRAMS_LEVEL: Final = 8
 """The last level that affects application state machines. Their logs need no higher level."""
