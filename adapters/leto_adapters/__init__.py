@@ -17,6 +17,9 @@ Tools for operators:
 - `http`: the status page, health checks and metrics
 - `commands`: subcommands such as `leto status`; `importing` implements `leto import`, and
   `recovery` implements `leto recover`
+- `restoring`: the creation of a new cluster from stored data
+- `cluster_client`, `stored_files` and `errors`: what these tools need to talk to running nodes, to
+  read the files of stopped ones, and to report a failure
 - `demo`: a local cluster of three nodes, started with `processes`
 
 Libraries for programs:

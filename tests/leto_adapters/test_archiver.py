@@ -24,8 +24,8 @@ from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.archive.settings import ArchiveSettings
 from leto_adapters.commands import restore
 from leto_adapters.commands.check import check_directory
-from leto_adapters.commands.histories import survey
 from leto_adapters.network.listening import listen
+from leto_adapters.restoring.sources import survey
 from leto_adapters.runtime.directory import DataDirectory
 from leto_adapters.runtime.driver import Runtime
 

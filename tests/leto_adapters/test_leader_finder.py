@@ -5,19 +5,19 @@ from unittest.mock import patch
 import pytest
 
 from leto.server.addresses import Address
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.shards import Leader, LeaderFinder, RetryLater
+from leto_adapters.cluster_client.connection import Credentials
+from leto_adapters.cluster_client.leaders import Leader, LeaderFinder, RetryLater
 
 
 def test_a_member_of_a_shard_that_only_its_parent_knows_yet_is_waited_for():
-    credentials = subcommand.Credentials()
+    credentials = Credentials()
     leaders = [
         Leader(Address("127.0.0.1", 1), credentials, {"groups": "2", "member0": "name=a1"}),
         Leader(Address("127.0.0.1", 2), credentials, {"groups": "3", "member0": "name=b1"}),
     ]
 
     with (
-        patch.object(subcommand, "connect"),
+        patch("leto_adapters.cluster_client.leaders.connect"),
         patch.object(LeaderFinder, "find_all", return_value=leaders),
         pytest.raises(RetryLater),
     ):

@@ -14,9 +14,9 @@ from leto.kv.sharding.shard_map import Shard
 from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.commands import check, inspect, restore
-from leto_adapters.commands.backup_file import write_backup
-from leto_adapters.commands.histories import survey
-from leto_adapters.commands.stored_node import open_stopped_directory, read_log, read_snapshot
+from leto_adapters.restoring.sources import survey
+from leto_adapters.stored_files.backup_file import write_backup
+from leto_adapters.stored_files.stored_node import open_stopped_directory, read_log, read_snapshot
 from tests.support.stored_logs import append, command, flip, log_files, store
 
 AT_1400_MS = 1_769_868_000_000  # 2026-01-31T14:00Z

@@ -7,8 +7,8 @@ from leto.raft.entries import Entry, Noop
 from leto.raft.types import EntryId
 from leto.wal import snapshot_name
 from leto_adapters.commands import check, repair
-from leto_adapters.commands.stored_node import open_stopped_directory, read_log
 from leto_adapters.runtime.directory import DataDirectory
+from leto_adapters.stored_files.stored_node import open_stopped_directory, read_log
 from tests.support.stored_logs import THREE, append, command, damage, flip, log_files, store
 
 SNAPSHOT = (EntryId(1, 5), b"".join(KeyValueMachine().snapshot(1 << 20)))

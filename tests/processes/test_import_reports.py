@@ -10,7 +10,8 @@ import redis
 
 from leto.resp import RequestParser
 from leto.server.addresses import Address
-from leto_adapters.commands.subcommand import Credentials, Failed
+from leto_adapters.cluster_client.connection import Credentials
+from leto_adapters.errors import Failed
 from leto_adapters.importing import psync
 from leto_adapters.importing.servers import Server
 from leto_adapters.importing.spool import Spool

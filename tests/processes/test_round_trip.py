@@ -5,7 +5,8 @@ from itertools import islice, product
 
 import pytest
 
-from leto_adapters.commands import export, split, subcommand
+from leto_adapters.cluster_client.connection import fetch_info
+from leto_adapters.commands import export, split
 from leto_adapters.importing import dumps, keys
 from leto_adapters.processes import wait_until
 from tests.support.random_keys import RandomKeys, connect, describe_keys
@@ -96,7 +97,7 @@ def follow_and_switch(old_server, node, write):
 
 
 def is_rewriting(server):
-    info = subcommand.fetch_info(server)
+    info = fetch_info(server)
     return "1" in {info["aof_rewrite_in_progress"], info["aof_rewrite_scheduled"]}
 
 

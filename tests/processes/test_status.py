@@ -8,7 +8,9 @@ import pytest
 
 from leto.server.addresses import Address
 from leto.server.log.errors import LOADING_AWAITS_REPAIR
-from leto_adapters.commands import status, subcommand
+from leto_adapters.cluster_client.connection import Client, Credentials, Unreachable
+from leto_adapters.commands import status
+from leto_adapters.errors import Failed
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import is_free, start
 
@@ -42,20 +44,20 @@ def test_it_shows_every_member_and_tells_by_its_exit_code_if_one_is_down(
 
 
 def test_a_password_does_not_hide_that_a_node_waits_for_its_repair(monkeypatch):
-    monkeypatch.setattr(subcommand.Client, "execute", lambda *_: LOADING_AWAITS_REPAIR)
+    monkeypatch.setattr(Client, "execute", lambda *_: LOADING_AWAITS_REPAIR)
 
     with socket.create_server(("127.0.0.1", 0)) as node:
         address = Address(*node.getsockname())
-        with pytest.raises(subcommand.Unreachable, match="has lost data, and is waiting"):
-            status.collect_report([address], subcommand.Credentials(password="password"))
+        with pytest.raises(Unreachable, match="has lost data, and is waiting"):
+            status.collect_report([address], Credentials(password="password"))
 
 
 def test_a_node_that_is_starting_is_reported_with_its_own_problem(monkeypatch):
     info = {"loading": "1", "problem0": "id3 has lost data", "problem1": "id3 is loading its data"}
-    monkeypatch.setattr(subcommand, "fetch_info_at", lambda *_: info)
+    monkeypatch.setattr(status, "fetch_info_at", lambda *_: info)
 
-    with pytest.raises(subcommand.Failed, match=r"is still starting: id3 has lost data$"):
-        status.collect_report([Address("127.0.0.1", 1)], subcommand.Credentials())
+    with pytest.raises(Failed, match=r"is still starting: id3 has lost data$"):
+        status.collect_report([Address("127.0.0.1", 1)], Credentials())
 
 
 def test_a_given_address_is_reported_while_the_address_of_a_member_is_unknown(monkeypatch):
@@ -63,7 +65,7 @@ def test_a_given_address_is_reported_while_the_address_of_a_member_is_unknown(mo
 
     def fetch_info_at(address, *_):
         if address == waiting:
-            raise subcommand.Unreachable(f"{waiting} has lost data")
+            raise Unreachable(f"{waiting} has lost data")
         return {
             "node_id": "1",
             "cluster_id": "1",
@@ -72,9 +74,9 @@ def test_a_given_address_is_reported_while_the_address_of_a_member_is_unknown(mo
             "member1": "name=id2,id=2,role=voter,link=down",
         }
 
-    monkeypatch.setattr(subcommand, "fetch_info_at", fetch_info_at)
+    monkeypatch.setattr(status, "fetch_info_at", fetch_info_at)
 
-    report = status.collect_report([seed, waiting], subcommand.Credentials())
+    report = status.collect_report([seed, waiting], Credentials())
 
     assert f"{waiting} has lost data" in report.problems
 
@@ -96,9 +98,9 @@ def test_a_removed_node_is_named_and_the_newest_configuration_is_shown(monkeypat
         }
 
     infos = {1: info_of(1, [1, 3], "id3"), 2: info_of(2, [1, 2], ""), 3: info_of(3, [1, 3], "id3")}
-    monkeypatch.setattr(subcommand, "fetch_info_at", lambda address, *_: infos[address.port])
+    monkeypatch.setattr(status, "fetch_info_at", lambda address, *_: infos[address.port])
 
-    report = status.collect_report([Address("127.0.0.1", 2)], subcommand.Credentials())
+    report = status.collect_report([Address("127.0.0.1", 2)], Credentials())
 
     assert ("id3", ["id1", "id3"]) == (report.leader, [member.name for member in report.members])
     assert ["id2 was removed"] == [problem[:15] for problem in report.problems]
@@ -107,16 +109,16 @@ def test_a_removed_node_is_named_and_the_newest_configuration_is_shown(monkeypat
 @pytest.mark.thorough
 def test_a_node_that_does_not_answer_is_waited_for_only_once(cluster_of_three, monkeypatch, capsys):
     addresses = [f"127.0.0.1:{node.port}" for node in cluster_of_three]
-    fetch_info_at, attempts = subcommand.fetch_info_at, []
+    fetch_info_at, attempts = status.fetch_info_at, []
 
     def time_out_at_first_node(address, *arguments):
         if str(address) != addresses[0]:
             return fetch_info_at(address, *arguments)
         attempts.append(address)
-        raise subcommand.Unreachable(f"{address} does not answer: timed out")
+        raise Unreachable(f"{address} does not answer: timed out")
 
     assert wait_until(lambda: status.main([addresses[1]]) == 0, timeout_s=60)
-    monkeypatch.setattr(subcommand, "fetch_info_at", time_out_at_first_node)
+    monkeypatch.setattr(status, "fetch_info_at", time_out_at_first_node)
 
     assert (1, 1) == (status.main([",".join(addresses)]), len(attempts))
     assert f"problem: id1: {addresses[0]} does not answer" in capsys.readouterr().out

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from leto_adapters.commands import check, inspect, restore
-from leto_adapters.commands.stored_node import open_stopped_directory, read_log, read_snapshot
 from leto_adapters.replicated import Counter, replicate_blocking
 from leto_adapters.replicated.sqlite import Sqlite
+from leto_adapters.stored_files.stored_node import open_stopped_directory, read_log, read_snapshot
 from tests.support.real_nodes import free_ports
 
 FILES = Path(__file__).parent / "backups-0.3"

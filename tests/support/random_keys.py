@@ -10,8 +10,8 @@ from leto.kv.rdb.packed import STRINGS_PER_CHUNK
 from leto.kv.rdb.values import CHUNK_BYTES, CHUNK_ELEMENTS
 from leto.resp import ErrorReply
 from leto.server.addresses import Address
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Client, Credentials, make_request
+from leto_adapters.cluster_client.connection import Client, Credentials, fetch_info, make_request
+from leto_adapters.cluster_client.info import parse_key_counts
 from leto_adapters.importing.dumps import STRING_BYTES
 
 IN_2100_MS = 4_102_444_800_000
@@ -225,7 +225,7 @@ def describe_keys(client):
     This repeats the writes of idempotent producers, to see which of them the server remembers.
     """
     described = {}
-    for database in sorted(subcommand.key_counts(subcommand.fetch_info(client))):
+    for database in sorted(parse_key_counts(fetch_info(client))):
         client.execute_checked("SELECT", database)
         for key in client.execute_checked("KEYS", "*"):
             expires_at_ms = client.execute_checked("PEXPIRETIME", key)

@@ -19,11 +19,11 @@ from leto.resp import OK, encode_request
 from leto.server import WriteMode
 from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
+from leto_adapters.cluster_client.connection import Unreachable
 from leto_adapters.commands import recover
-from leto_adapters.commands.backup_file import write_backup
-from leto_adapters.commands.subcommand import Unreachable
 from leto_adapters.recovery.remedies import DEFAULT_DIRECTORY
 from leto_adapters.runtime.directory import LOCK_FILE, DataDirectory
+from leto_adapters.stored_files.backup_file import write_backup
 from tests.leto.server.conftest import World
 
 KEY_PREFIXES = ("{b}", "{a}")  # in the lower and the upper half of the slots

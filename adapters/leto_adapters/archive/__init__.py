@@ -10,5 +10,5 @@
 - `entries` queues the entries that a node applies, and `backups` takes its periodic backups.
 - `archiver` connects a running node to all of these.
 
-`leto_adapters.commands.point_in_time` restores from an archive.
+`leto_adapters.restoring.point_in_time` restores from an archive.
 """

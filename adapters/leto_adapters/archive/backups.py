@@ -24,8 +24,8 @@ from leto_adapters.archive.disk import STALL_S, ArchiveDisk, run_in_thread
 from leto_adapters.archive.entries import EntryArchiver
 from leto_adapters.archive.folders import RECORD_FILE, Damage, Folder, build_backup_description
 from leto_adapters.archive.verification import FolderReport, verify_folder
-from leto_adapters.commands.backup_file import write_backup
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
+from leto_adapters.stored_files.backup_file import write_backup
 
 POLL_INTERVAL_S = 0.2
 CATALOG_CHECK_INTERVAL_S = 10.0

@@ -29,9 +29,9 @@ from leto.archive.log_files import Batch, LogEnd, LogFile, StoredBatch, scan_log
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.slots import format_slot_range
 from leto.raft.types import Index
-from leto_adapters.commands.backup_file import Description
 from leto_adapters.runtime.directory import create_durably, sync_directory
 from leto_adapters.runtime.disk import sync_descriptor
+from leto_adapters.stored_files.backup_file import Description
 
 RECORD_FILE: Final = "record"
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from leto_adapters.archive.folders import Folder, is_folder_name
-from leto_adapters.commands.backup_file import atomic_write
+from leto_adapters.stored_files.backup_file import atomic_write
 
 _LAST_FOLDER_FILE: Final = "archive-folder"
 _RESTORED_FROM_FILE: Final = "restored-from"

@@ -18,8 +18,8 @@ from leto.raft.entries import Command
 from leto.raft.types import Index
 from leto.server.log.entries import decode_stamp
 from leto_adapters.archive.folders import Damage, Folder, OnDamage
-from leto_adapters.commands.backup_file import read_backup
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
+from leto_adapters.stored_files.backup_file import read_backup
 
 
 @attrs.frozen(kw_only=True)

@@ -6,7 +6,7 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 - `status` reports the health of every member of a cluster.
 - `recover` plans and performs any recovery (see `leto_adapters.recovery`).
 - `backup` saves all data to a file, and `restore` creates a new cluster from that file, or from
-  a past moment (`point_in_time`, `histories`, `typed_times`).
+  a past moment (see `leto_adapters.restoring`).
 - `repair` creates a new cluster from the damaged data directories of stopped nodes.
 - `check` and `inspect` read an archive, or the data directory of a stopped node.
 - `import` copies data from Redis (see `leto_adapters.importing`), and `export` writes an RDB file.
@@ -14,10 +14,8 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 - `split` splits a shard, `move` replaces a member, and `remove` removes one.
 - `upgrade` raises the command level of all shards, and `send` sends any other command.
 
-They share `subcommand` (flags, error reporting and a blocking client), `shards` (discovery of
-shards and their leaders), `backup_file` (the backup format), `databases` (checks and exports of
-SQLite), `disk_backup` (backups of state machines on disk), `stored_node` and `damaged_logs`
-(offline reading) and `new_node` (the directory of a new cluster).
+They share `subcommand` (flags and error reporting), `restore_flags`, `typed_times`, and `databases`
+(checks and exports of SQLite). Only the command line imports this package.
 """
 
 from collections.abc import Mapping

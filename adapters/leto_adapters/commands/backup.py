@@ -1,7 +1,7 @@
 """`leto backup`: save all data of a running cluster to one file.
 
 The command picks one node of each shard, preferably a follower, and fetches its snapshot in chunks
-(see `leto.server.admin.backups`). `leto_adapters.commands.backup_file` defines the file format.
+(see `leto.server.admin.backups`). `leto_adapters.stored_files.backup_file` defines the file format.
 """
 
 import sys
@@ -18,16 +18,20 @@ import attrs
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import parse_address
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.backup_file import Description, write_backup
-from leto_adapters.commands.shards import (
-    ALL_SLOTS,
-    connect_to_shard,
-    parse_other_shards,
-    parse_slot_range,
+from leto_adapters.cluster_client.connection import (
+    Client,
+    Credentials,
+    Unreachable,
+    connect,
+    fetch_info,
+    make_request,
 )
+from leto_adapters.cluster_client.info import ALL_SLOTS, parse_other_shards, parse_slot_range
+from leto_adapters.cluster_client.leaders import connect_to_shard
+from leto_adapters.commands import subcommand
 from leto_adapters.commands.status import parse_members
-from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable
+from leto_adapters.errors import Failed
+from leto_adapters.stored_files.backup_file import Description, write_backup
 
 ATTEMPTS_MAX: Final = 3  # a node may stop, or an election may occur, during a backup
 RETRY_DELAY_S: Final = 2.0
@@ -108,7 +112,7 @@ def fetch_backup(
         Failed: No node could provide the data, or `consume` has got only some of the shards.
     """
     credentials = subcommand.load_credentials(options)
-    subcommand.connect(options.address, credentials).close()  # fail at once on a wrong address
+    connect(options.address, credentials).close()  # fail at once on a wrong address
     flags = [flag for flag in ("LOCAL" if is_local else "", rdb_option) if flag]
 
     def fetch_once(*, may_skip_shards: bool) -> int:
@@ -119,7 +123,7 @@ def fetch_backup(
         """
         with ExitStack() as connections:
             attempt = _BackupAttempt(connections, credentials, may_skip_shards=may_skip_shards)
-            seed = connections.enter_context(subcommand.connect(options.address, credentials))
+            seed = connections.enter_context(connect(options.address, credentials))
             sources = attempt.begin([seed] if is_local else attempt.choose_sources(seed), flags)
             descriptions = list(sources.values())
             if not is_local:
@@ -157,7 +161,7 @@ class _BackupAttempt:
 
     def choose_sources(self, seed: Client) -> list[Client]:
         """Connect to one node of each shard that `seed` knows, preferably to a follower."""
-        info = subcommand.fetch_info(seed)
+        info = fetch_info(seed)
         if info.get("slots") == "":
             raise Failed(
                 f"the node at {seed.address} owns no slots: run leto status to see why, or add"
@@ -177,7 +181,7 @@ class _BackupAttempt:
     def begin(self, sources: Sequence[Client], flags: Sequence[str]) -> dict[Client, Description]:
         """Begin a backup at each source; return the sources that did, with their descriptions."""
         for source in sources:  # so that all shards take their snapshots at about the same time
-            source.send([subcommand.make_request("RAFT", "BACKUP", "BEGIN", *flags)])
+            source.send([make_request("RAFT", "BACKUP", "BEGIN", *flags)])
         descriptions: dict[Client, Description] = {}
         for source in sources:
             try:
@@ -224,7 +228,7 @@ def _connect_to_follower(node: Client, credentials: Credentials) -> Client | Non
     Return None if `node` is not the leader, or no follower is reachable. Members with the role
     `dividing` are skipped, because they are moving to a new shard in a split.
     """
-    info = subcommand.fetch_info(node)
+    info = fetch_info(node)
     if info.get("raft_role") != "leader":
         return None
     for member in parse_members(info, node.address):
@@ -234,7 +238,7 @@ def _connect_to_follower(node: Client, credentials: Credentials) -> Client | Non
             continue
         with suppress(Failed):
             client = Client(address, credentials)
-            if subcommand.fetch_info(client).get("node_id") == member.node_id:
+            if fetch_info(client).get("node_id") == member.node_id:
                 return client
             client.close()
     return None

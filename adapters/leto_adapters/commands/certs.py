@@ -13,7 +13,8 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Final
 
-from leto_adapters.commands.subcommand import Failed, Parser, run
+from leto_adapters.commands.subcommand import Parser, run
+from leto_adapters.errors import Failed
 from leto_adapters.runtime.directory import create_durably, sync_directory
 from leto_adapters.runtime.disk import sync_descriptor
 

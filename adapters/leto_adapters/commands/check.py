@@ -18,17 +18,17 @@ from leto.wal import Corrupt, Recovered, has_file, segment_name
 from leto_adapters.archive.folders import Folder, find_folders, format_time
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup
-from leto_adapters.commands.backup_file import read_backup
 from leto_adapters.commands.databases import check_machine
-from leto_adapters.commands.histories import describe_folder, read_archive_history
-from leto_adapters.commands.stored_node import (
+from leto_adapters.errors import Failed
+from leto_adapters.restoring.sources import describe_folder, read_archive_history
+from leto_adapters.stored_files.backup_file import read_backup
+from leto_adapters.stored_files.stored_node import (
     describe_damage,
     latest_configuration,
     open_stopped_directory,
     read_log,
     read_snapshot,
 )
-from leto_adapters.commands.subcommand import Failed
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -5,13 +5,13 @@ from contextlib import closing
 from pathlib import Path
 
 from leto.server.log.machine_files import MACHINE_DIRECTORY
-from leto_adapters.commands.backup_file import atomic_write
-from leto_adapters.commands.subcommand import Failed
 from leto_adapters.database.storage.copies import export_database, verify_store
 from leto_adapters.database.storage.store import find_store
+from leto_adapters.errors import Failed
 from leto_adapters.replicated.machine_directory import MachineDirectory
 from leto_adapters.replicated.sqlite.integrity import find_corruption
 from leto_adapters.replicated.sqlite.readers import connect_read_only
+from leto_adapters.stored_files.backup_file import atomic_write
 
 
 def check_machine(path: Path) -> str | None:

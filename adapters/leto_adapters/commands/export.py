@@ -19,8 +19,8 @@ from leto.kv.types.streams.value import decode_entry_fields, encode_entry_part
 from leto.resp.quoting import quote_arg
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup, fetch_backup
-from leto_adapters.commands.backup_file import Description, atomic_write
 from leto_adapters.commands.databases import export_sqlite
+from leto_adapters.stored_files.backup_file import Description, atomic_write
 
 LISTED_KEYS_MAX: Final = 20
 

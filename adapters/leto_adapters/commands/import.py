@@ -14,8 +14,9 @@ from urllib.parse import unquote, urlsplit
 import attrs
 
 from leto.server.addresses import Address
+from leto_adapters.cluster_client.connection import Credentials, tls_context
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Credentials, Failed
+from leto_adapters.errors import Failed
 from leto_adapters.importing.files import DataFiles
 from leto_adapters.importing.follow import PAUSE_MIN_S, LiveImport
 from leto_adapters.importing.keys import copy_keys
@@ -169,5 +170,5 @@ def _origin_credentials(origin: Origin, options: Namespace) -> Credentials:
     if not origin.is_tls:
         return origin.credentials
     ca_path = options.from_cacert or options.cacert
-    tls = subcommand.tls_context(ca_path, options.from_cert, options.from_key)
+    tls = tls_context(ca_path, options.from_cert, options.from_key)
     return attrs.evolve(origin.credentials, tls=tls)

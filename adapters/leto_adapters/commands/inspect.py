@@ -22,13 +22,13 @@ from leto.server.log.entries import decode_entry_requests, decode_stamp
 from leto.wal import Corrupt, Recovered
 from leto_adapters.archive.folders import Damage, Folder, OnDamage, find_folders, format_time
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.stored_node import (
+from leto_adapters.errors import Failed
+from leto_adapters.stored_files.stored_node import (
     describe_damage,
     open_stopped_directory,
     read_log,
     read_snapshot,
 )
-from leto_adapters.commands.subcommand import Failed
 
 _CorrectedEntries: TypeAlias = Iterator[tuple[Entry, int]]
 """Entries, each with the offset in milliseconds from its timestamp to Unix time."""

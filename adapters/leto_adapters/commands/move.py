@@ -7,15 +7,15 @@ stores no state, so running it again resumes an interrupted move.
 from collections.abc import Sequence
 from typing import Final
 
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.shards import (
+from leto_adapters.cluster_client.leaders import (
     Leader,
     LeaderFinder,
     NoSuchMember,
     RetryLater,
     retry_until_done,
 )
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.commands import subcommand
+from leto_adapters.errors import Failed
 
 LAG_MAX: Final = 1_000  # log entries; about half a second of writes on a busy cluster
 

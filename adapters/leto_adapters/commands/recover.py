@@ -18,9 +18,10 @@ import attrs
 from leto.resp.quoting import escape_unprintable
 from leto.server.settings import InvalidSettings, Settings
 from leto_adapters.archive.folders import find_folders, format_time
+from leto_adapters.cluster_client.connection import Credentials
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Credentials, Failed
 from leto_adapters.commands.typed_times import parse_time
+from leto_adapters.errors import EXIT_FAILURE, Failed
 from leto_adapters.recovery import report, swap
 from leto_adapters.recovery.directories import has_log, read_owner_name
 from leto_adapters.recovery.nodes import Network
@@ -41,8 +42,8 @@ _EXIT_CODES: Final = {
     Outcome.PLANNED: EXIT_OPERATOR_NEEDED,
     Outcome.UNCONFIRMED: EXIT_OPERATOR_NEEDED,
     Outcome.OPERATOR_STEPS: EXIT_OPERATOR_NEEDED,
-    Outcome.REFUSED: subcommand.EXIT_FAILURE,
-    Outcome.STUCK: subcommand.EXIT_FAILURE,
+    Outcome.REFUSED: EXIT_FAILURE,
+    Outcome.STUCK: EXIT_FAILURE,
 }
 _DEFAULT_RAFTDIR: Final = "./"
 

@@ -2,9 +2,14 @@
 
 from collections.abc import Sequence
 
+from leto_adapters.cluster_client.leaders import (
+    LeaderFinder,
+    NoSuchMember,
+    RetryLater,
+    retry_until_done,
+)
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.shards import LeaderFinder, NoSuchMember, RetryLater, retry_until_done
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 
 
 def main(arguments: Sequence[str]) -> int:

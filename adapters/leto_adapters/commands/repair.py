@@ -41,15 +41,12 @@ from leto.wal import (
 )
 from leto_adapters.archive.origin import write_restored_from
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.damaged_logs import locate_intact_snapshots, scan_log
-from leto_adapters.commands.new_node import (
-    NO_EPOCH_WARNING,
-    add_new_node_flags,
-    create_empty_directory,
-)
-from leto_adapters.commands.stored_node import open_stopped_directory, read_snapshot
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.commands.restore_flags import add_new_node_flags
+from leto_adapters.errors import Failed
 from leto_adapters.runtime.disk import Files
+from leto_adapters.stored_files.damaged_logs import locate_intact_snapshots, scan_log
+from leto_adapters.stored_files.new_node import NO_EPOCH_WARNING, create_empty_directory
+from leto_adapters.stored_files.stored_node import open_stopped_directory, read_snapshot
 
 _CHUNK_BYTES: Final = 1 << 20
 _UNFINISHED_LOG_NAME: Final = "repaired-log.partial"

@@ -23,19 +23,16 @@ from leto.levels import COMMAND_LEVEL, EPOCHS_LEVEL, HELD_SHARDS_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.server.sharding.restored_log import RestoredLog
 from leto_adapters.archive.origin import write_restored_from
+from leto_adapters.cluster_client.info import ALL_SLOTS
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.backup_file import Backup
-from leto_adapters.commands.disk_backup import restore_disk_machine
-from leto_adapters.commands.histories import slots_in
-from leto_adapters.commands.new_node import (
-    NO_EPOCH_WARNING,
-    add_new_node_flags,
-    create_empty_directory,
-)
-from leto_adapters.commands.point_in_time import Selection, add_cutoff_flags, open_backups
-from leto_adapters.commands.shards import ALL_SLOTS
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.commands.restore_flags import add_cutoff_flags, add_new_node_flags
+from leto_adapters.errors import Failed
+from leto_adapters.restoring.disk_backup import restore_disk_machine
+from leto_adapters.restoring.point_in_time import Selection, open_backups
+from leto_adapters.restoring.sources import slots_in
 from leto_adapters.runtime.disk import Files
+from leto_adapters.stored_files.backup_file import Backup
+from leto_adapters.stored_files.new_node import NO_EPOCH_WARNING, create_empty_directory
 
 
 def main(arguments: Sequence[str]) -> int:

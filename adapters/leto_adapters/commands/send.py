@@ -10,8 +10,9 @@ from leto.resp import ErrorReply, Reply, Simple
 from leto.resp.quoting import escape_unprintable
 from leto.server.addresses import Address, parse_address
 from leto.server.log.errors import parse_leader_address
+from leto_adapters.cluster_client.connection import Client, connect
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Client, Failed
+from leto_adapters.errors import Failed
 
 _REDIRECTS_MAX: Final = 5
 _REPLY_TIMEOUT_S: Final = 20.0  # RAFT RECOVER can take fifteen seconds
@@ -36,7 +37,7 @@ def main(arguments: Sequence[str]) -> int:
 def _send_and_print(options: Namespace) -> int:
     """Send the command to the first node that answers, follow redirects, and print the reply."""
     credentials = subcommand.load_credentials(options)
-    with subcommand.connect(options.address, credentials) as first_client:
+    with connect(options.address, credentials) as first_client:
         address = first_client.address
     args = [os.fsencode(word) for word in options.command]
     reply: Reply = None

@@ -14,18 +14,12 @@ from typing import Final
 import attrs
 
 from leto.server.addresses import parse_address
+from leto_adapters.cluster_client.connection import Unreachable, fetch_info_at
+from leto_adapters.cluster_client.info import InfoFields, parse_other_shards, parse_subfields
+from leto_adapters.cluster_client.leaders import Leader, LeaderFinder, RetryLater, retry_until_done
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.shards import (
-    InfoFields,
-    Leader,
-    LeaderFinder,
-    RetryLater,
-    parse_other_shards,
-    parse_subfields,
-    retry_until_done,
-)
 from leto_adapters.commands.status import format_size
-from leto_adapters.commands.subcommand import Failed, Unreachable
+from leto_adapters.errors import Failed
 
 CROSSSLOT_WINDOW_S: Final = 86_400  # older cross-slot commands do not prevent a split
 
@@ -199,7 +193,7 @@ class _Split:
             address = parse_address(fields["client_address"])
             if address is not None:
                 with suppress(Unreachable):
-                    yield subcommand.fetch_info_at(address, leader.credentials)
+                    yield fetch_info_at(address, leader.credentials)
 
     def _find_split_point(self, leader: Leader) -> int:
         """Get the hash slot that halves the data from the leader; print the plan and return it.

@@ -17,8 +17,13 @@ import attrs
 from leto.resp.quoting import escape_unprintable
 from leto.server.addresses import Address, parse_address
 from leto.server.admin.health import memory_remedy
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.shards import (
+from leto_adapters.cluster_client.connection import (
+    Credentials,
+    Unreachable,
+    fetch_info_at,
+    merge_unreachable,
+)
+from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
     InfoFields,
     Shard,
@@ -28,7 +33,8 @@ from leto_adapters.commands.shards import (
     parse_other_shards,
     parse_slot_range,
 )
-from leto_adapters.commands.subcommand import Credentials, Failed, Unreachable
+from leto_adapters.commands import subcommand
+from leto_adapters.errors import EXIT_FAILURE, Failed
 
 MEMBER_TIMEOUT_S: Final = 2.0  # the time after which a node counts its own disk or peers as stalled
 PARALLEL_REQUESTS_MAX: Final = 16
@@ -96,7 +102,7 @@ class _InfoFetcher:
         if address in self.errors:
             raise self.errors[address]
         try:
-            return subcommand.fetch_info_at(address, self._credentials, MEMBER_TIMEOUT_S)
+            return fetch_info_at(address, self._credentials, MEMBER_TIMEOUT_S)
         except Unreachable as error:
             self.errors[address] = error
             raise
@@ -128,7 +134,7 @@ def main(arguments: Sequence[str]) -> int:
             if options.json
             else format_report(merged_report, shard_reports)
         )
-        return subcommand.EXIT_FAILURE if merged_report.problems else 0
+        return EXIT_FAILURE if merged_report.problems else 0
 
     return subcommand.run("status", print_status)
 
@@ -206,7 +212,7 @@ def _find_seed(addresses: Sequence[Address], fetcher: _InfoFetcher) -> tuple[Add
                 return address, info
             leaderless.append((address, info))
     if not leaderless:
-        raise subcommand.merge_unreachable(fetcher.errors)
+        raise merge_unreachable(fetcher.errors)
     return next((seed for seed in leaderless if "member0" in seed[1]), leaderless[0])
 
 

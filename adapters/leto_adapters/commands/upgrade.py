@@ -4,10 +4,10 @@ from argparse import Namespace
 from collections.abc import Sequence
 from functools import partial
 
+from leto_adapters.cluster_client.leaders import LeaderFinder, RetryLater, retry_until_done
 from leto_adapters.commands import subcommand
-from leto_adapters.commands.shards import LeaderFinder, RetryLater, retry_until_done
 from leto_adapters.commands.status import collect_shard_reports
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -26,7 +26,7 @@ from leto.kv.types.streams.value import (
     encode_state_part,
 )
 from leto.resp import Request
-from leto_adapters.commands.subcommand import make_request
+from leto_adapters.cluster_client.connection import make_request
 from leto_adapters.importing.report import DATABASE_TOO_HIGH_REASON, Report
 from leto_adapters.importing.target import Target
 

@@ -20,7 +20,7 @@ import attrs
 
 from leto.kv.rdb import Item, MalformedRdb, RdbInput, read_dump
 from leto.resp import Request, RequestParser
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 
 _CHUNK_BYTES: Final = 1 << 20
 _REQUESTS_PER_BATCH: Final = 1_000

@@ -15,7 +15,8 @@ from typing import Final
 
 import attrs
 
-from leto_adapters.commands.subcommand import Failed, Unreachable
+from leto_adapters.cluster_client.connection import Unreachable
+from leto_adapters.errors import Failed
 from leto_adapters.importing.dumps import DumpWriter
 from leto_adapters.importing.report import Report
 from leto_adapters.importing.sentinels import find_sentinel_remedies

@@ -14,8 +14,8 @@ from leto.kv.generic.dumps import read_redis_dump
 from leto.kv.rdb import ChunkedCollection, Key, Library, MalformedRdb
 from leto.kv.types.streams.value import Stream
 from leto.resp import ErrorReply, Reply, Request, Simple
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Client, make_request
+from leto_adapters.cluster_client.connection import Client, fetch_info, make_request
+from leto_adapters.cluster_client.info import parse_key_counts
 from leto_adapters.importing.dumps import DumpWriter
 from leto_adapters.importing.replies import as_bytes, as_integer, as_map, as_strings, as_tuple
 from leto_adapters.importing.report import Report
@@ -46,7 +46,7 @@ _FIRST_PAGE_REQUESTS: Final[Mapping[str, Callable[[bytes], Request]]] = {
 
 def copy_keys(client: Client, target: Target, report: Report, only_database: int | None) -> None:
     """Copy the keys of `only_database`, or if that is None, all keys, users and functions."""
-    key_counts = subcommand.key_counts(subcommand.fetch_info(client))
+    key_counts = parse_key_counts(fetch_info(client))
     if only_database is not None:
         key_counts = {only_database: key_counts.get(only_database, 0)}
     writer = DumpWriter(target, report)

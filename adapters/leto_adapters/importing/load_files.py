@@ -13,7 +13,7 @@ from leto.kv import DATABASE_COUNT, command_for
 from leto.kv.rdb import Key, StringBatch, Unsupported
 from leto.resp import ErrorReply, Request
 from leto.resp.quoting import quote_arg
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 from leto_adapters.importing.dumps import DumpWriter
 from leto_adapters.importing.files import DataFiles, FileItem
 from leto_adapters.importing.report import DATABASE_TOO_HIGH_REASON, Report

@@ -14,7 +14,8 @@ from typing import Final
 import attrs
 
 from leto.resp import encode_request
-from leto_adapters.commands.subcommand import Client, Failed, Unreachable, make_request
+from leto_adapters.cluster_client.connection import Client, Unreachable, make_request
+from leto_adapters.errors import Failed
 from leto_adapters.importing.servers import Server
 from leto_adapters.importing.spool import Spool
 

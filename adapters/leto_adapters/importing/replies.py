@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import NoReturn
 
 from leto.resp import Reply
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 
 
 def as_map(reply: Reply) -> Mapping[bytes, Reply]:

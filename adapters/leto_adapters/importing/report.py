@@ -10,7 +10,7 @@ from typing import Final
 
 from leto.kv import DATABASE_COUNT
 from leto.resp.quoting import escape_unprintable, quote_arg
-from leto_adapters.commands import subcommand
+from leto_adapters.errors import EXIT_FAILURE
 
 LISTED_KEYS_MAX: Final = 1_000
 DATABASE_TOO_HIGH_REASON: Final = f"Leto has {DATABASE_COUNT} databases"
@@ -79,4 +79,4 @@ class Report:
             print(_CLEAR_LINE, end="", file=sys.stderr)
         writes = f" and {self.write_count} writes" if self.write_count else ""
         print(f"{self.key_count} keys{writes} read, {self.skipped_count} missing or incomplete")
-        return subcommand.EXIT_FAILURE if self.skipped_count else 0
+        return EXIT_FAILURE if self.skipped_count else 0

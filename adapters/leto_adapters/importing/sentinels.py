@@ -16,7 +16,8 @@ import attrs
 
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import Address
-from leto_adapters.commands.subcommand import Client, Credentials, Failed
+from leto_adapters.cluster_client.connection import Client, Credentials
+from leto_adapters.errors import Failed
 from leto_adapters.importing.replies import as_bytes, as_map, as_tuple
 from leto_adapters.importing.servers import Server
 

@@ -13,8 +13,15 @@ import attrs
 
 from leto.resp import ErrorReply
 from leto.server.addresses import Address
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable, make_request
+from leto_adapters.cluster_client.connection import (
+    Client,
+    Credentials,
+    Unreachable,
+    fetch_info,
+    make_request,
+)
+from leto_adapters.cluster_client.info import parse_info
+from leto_adapters.errors import Failed
 from leto_adapters.importing.replies import as_bytes, as_integer, as_tuple
 
 UNREACHABLE_MIN_REPLICAS: Final = 1_000
@@ -52,7 +59,7 @@ def fetch_layout(seed: Server) -> Layout:
         Failed: A slot migration is in progress.
     """
     with seed.connect() as client:
-        if subcommand.fetch_info(client).get("cluster_enabled") != "1":
+        if fetch_info(client).get("cluster_enabled") != "1":
             return Layout({seed.address: ()})
         slots: dict[Address, list[tuple[int, int]]] = {}
         for slot_range in as_tuple(client.execute_checked("CLUSTER", "SLOTS")):
@@ -61,9 +68,7 @@ def fetch_layout(seed: Server) -> Layout:
             hostname = host.decode() if isinstance(host, bytes) else ""  # may be unknown
             address = Address(hostname or seed.address.host, as_integer(port))
             slots.setdefault(address, []).append((as_integer(first), as_integer(last)))
-        epoch = subcommand.parse_info(client.execute_checked("CLUSTER", "INFO"))[
-            "cluster_current_epoch"
-        ]
+        epoch = parse_info(client.execute_checked("CLUSTER", "INFO"))["cluster_current_epoch"]
     for address in slots:
         with attrs.evolve(seed, address=address).connect() as client:
             _check_no_slot_migration(address, as_bytes(client.execute_checked("CLUSTER", "NODES")))
@@ -85,7 +90,7 @@ def find_master(server: Server) -> Server:
     """
     for _ in range(_REPLICA_CHAIN_MAX):
         with server.connect() as client:
-            info = subcommand.parse_info(client.execute_checked("INFO", "replication"))
+            info = parse_info(client.execute_checked("INFO", "replication"))
         if info.get("role") != "slave":
             return server
         address = Address(info["master_host"], int(info["master_port"]))
@@ -141,7 +146,7 @@ class Master:
             if not isinstance(pause_reply, ErrorReply):
                 self._pauses_all_clients = not mode_args
                 self._paused_until = requested_at + duration_s
-                return int(subcommand.parse_info(info_reply)["master_repl_offset"])
+                return int(parse_info(info_reply)["master_repl_offset"])
             error_message = pause_reply.message
         raise Failed(f"{self.address} rejected CLIENT PAUSE: {error_message}")
 
@@ -168,7 +173,7 @@ class Master:
         if isinstance(set_reply, ErrorReply) or not isinstance(get_reply, tuple) or not get_reply:
             return 0
         self._previous_min_replicas, self.rejects_writes = as_bytes(get_reply[1]), True
-        info = subcommand.parse_info(self._client.execute_checked("INFO", "replication"))
+        info = parse_info(self._client.execute_checked("INFO", "replication"))
         return int(info["master_repl_offset"])
 
     def resume_writes(self) -> None:

@@ -8,8 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from leto.resp import ErrorReply
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Client
+from leto_adapters.cluster_client.connection import Client, fetch_info
 from leto_adapters.importing.replies import as_bytes, as_map
 from leto_adapters.importing.report import Report
 from leto_adapters.importing.target import Target
@@ -46,7 +45,7 @@ _UNCOPIED_SETTINGS: Final = {
 
 def copy_settings(client: Client, target: Target, report: Report) -> None:
     """Copy the keyspace events of the source server, and print the settings that are not copied."""
-    info = subcommand.fetch_info(client)
+    info = fetch_info(client)
     reply = client.execute("CONFIG", "GET", "*")
     if isinstance(reply, ErrorReply):
         report.print_message(

@@ -14,10 +14,16 @@ import attrs
 
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.addresses import Address, parse_address
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.shards import ALL_SLOTS
-from leto_adapters.commands.status import parse_members
-from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable, make_request
+from leto_adapters.cluster_client.connection import (
+    Client,
+    Credentials,
+    Unreachable,
+    connect,
+    fetch_info,
+    make_request,
+)
+from leto_adapters.cluster_client.info import ALL_SLOTS, parse_key_counts, parse_member_fields
+from leto_adapters.errors import Failed
 
 SkippedCallback: TypeAlias = Callable[[bytes, int | None, str], None]
 """A callback for a rejected write. It receives the key, its database and the reason."""
@@ -73,7 +79,7 @@ class ShardWriter:
         self._addresses = list(addresses)
         self._credentials = credentials
         self._on_skipped = on_skipped
-        self._client = subcommand.connect(addresses, credentials)
+        self._client = connect(addresses, credentials)
         self._last_command_number = 0  # the session's last sequence number
         self._batch = _Batch()
         self._in_flight: deque[_Batch] = deque()
@@ -86,7 +92,7 @@ class ShardWriter:
 
     def key_count(self) -> int:
         """Return the number of keys in all databases."""
-        return sum(subcommand.key_counts(subcommand.fetch_info(self._client)).values())
+        return sum(parse_key_counts(fetch_info(self._client)).values())
 
     def write(self, database: int, key: bytes, request: Request) -> None:
         """Add a command to the current batch, and send the batch if it is full.
@@ -220,8 +226,8 @@ class ShardWriter:
 
     def _find_leader(self) -> Client:
         """Return a connection to the current leader, and remember all members' addresses."""
-        client = subcommand.connect(self._addresses, self._credentials)
-        info = subcommand.fetch_info(client)
+        client = connect(self._addresses, self._credentials)
+        info = fetch_info(client)
         slots = info.get("slots", ALL_SLOTS)
         if slots != self._slots:
             client.close()
@@ -230,7 +236,8 @@ class ShardWriter:
                 " split a shard during an import"
             )
         member_addresses = [
-            parse_address(member.address) for member in parse_members(info, client.address)
+            parse_address(fields.get("client_address", ""))
+            for fields in parse_member_fields(info).values()
         ]
         self._addresses += [
             address

@@ -9,7 +9,7 @@ from typing import Final
 
 from leto.kv.rdb import Item, MalformedRdb, RdbInput, read_dump
 from leto.resp import RequestParser
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 from leto_adapters.importing.psync import ReplicationLink
 from leto_adapters.importing.report import Report
 from leto_adapters.importing.servers import Server

@@ -20,7 +20,7 @@ from leto.kv.types.streams.value import (
     encode_state_part,
 )
 from leto.resp import Reply
-from leto_adapters.commands.subcommand import Client
+from leto_adapters.cluster_client.connection import Client
 from leto_adapters.importing.replies import as_bytes, as_integer, as_map, as_strings, as_tuple
 
 PAGE_ENTRIES: Final = 1_000

@@ -18,9 +18,14 @@ from leto.kv.sharding.slots import (
 )
 from leto.resp import ErrorReply, Request
 from leto.server.addresses import Address
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.shards import ALL_SLOTS, parse_other_shards, parse_slot_range
-from leto_adapters.commands.subcommand import Credentials, Failed, make_request
+from leto_adapters.cluster_client.connection import Credentials, connect, make_request
+from leto_adapters.cluster_client.info import (
+    ALL_SLOTS,
+    parse_info,
+    parse_other_shards,
+    parse_slot_range,
+)
+from leto_adapters.errors import Failed
 from leto_adapters.importing.shard_writer import ShardWriter, SkippedCallback
 
 EXPIRY_PAUSE_MS: Final = 300_000  # expiry resumes after this time if this process dies
@@ -44,8 +49,8 @@ class Target:
         self, addresses: Sequence[Address], credentials: Credentials, on_skipped: SkippedCallback
     ) -> None:
         """Connect to the leader of each shard. `on_skipped` is called for each rejected write."""
-        with subcommand.connect(addresses, credentials) as client:
-            info = subcommand.parse_info(client.execute("INFO"))
+        with connect(addresses, credentials) as client:
+            info = parse_info(client.execute("INFO"))
         self._on_skipped = on_skipped
         self.address = client.address
         self.looks_standalone = info.get("cluster_enabled") == "0"

@@ -7,7 +7,7 @@ import re
 from typing import Final
 
 from leto.resp import ErrorReply
-from leto_adapters.commands.subcommand import Client
+from leto_adapters.cluster_client.connection import Client
 from leto_adapters.importing.replies import as_strings
 from leto_adapters.importing.report import Report
 from leto_adapters.importing.target import Target

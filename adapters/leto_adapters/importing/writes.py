@@ -13,7 +13,7 @@ from leto.kv import DATABASE_COUNT, command_for
 from leto.kv.types.streams.commands import split_off_producer
 from leto.resp import ErrorReply, Request, parse_integer
 from leto.resp.quoting import quote_arg
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 from leto_adapters.importing.report import DATABASE_TOO_HIGH_REASON, Report
 from leto_adapters.importing.target import Target
 

@@ -14,19 +14,19 @@ from leto.salvage.merge import merge_logs
 from leto.salvage.scan import CannotSalvage, LogScan
 from leto.server.log.repair.state import REPLACING_FILE
 from leto.wal import Recovered, SegmentHead, SegmentReader, segment_number
-from leto_adapters.commands.damaged_logs import (
+from leto_adapters.errors import Failed
+from leto_adapters.recovery.observations import Merge, Node, StoredNode
+from leto_adapters.recovery.swap import find_set_aside
+from leto_adapters.stored_files.damaged_logs import (
     has_intact_snapshot,
     locate_intact_snapshots,
     scan_log,
 )
-from leto_adapters.commands.stored_node import (
+from leto_adapters.stored_files.stored_node import (
     latest_configuration,
     open_stopped_directory,
     read_log,
 )
-from leto_adapters.commands.subcommand import Failed
-from leto_adapters.recovery.observations import Merge, Node, StoredNode
-from leto_adapters.recovery.swap import find_set_aside
 
 _HEAD_READ_BYTES: Final = 1 << 16
 _NO_ENTRY: Final = EntryId(0, 0)

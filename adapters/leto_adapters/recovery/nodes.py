@@ -15,16 +15,18 @@ from leto.server.host.randomness import SecureRandom
 from leto.server.host.secret import ClusterSecret
 from leto.server.log.errors import LOADING_AWAITS_REPAIR
 from leto.server.settings import Settings
-from leto_adapters.commands.shards import (
+from leto_adapters.cluster_client.connection import Client, Credentials, Unreachable
+from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
     InfoFields,
     numbered_fields,
+    parse_info,
     parse_join_addresses,
     parse_member_fields,
     parse_other_shards,
     parse_slot_range,
 )
-from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable, parse_info
+from leto_adapters.errors import Failed
 from leto_adapters.recovery.observations import Node, NodeState, RunningNode, Shard
 
 _INFO_TIMEOUT_S: Final = 3.0

@@ -16,8 +16,9 @@ from typing import Final, Protocol
 import attrs
 
 from leto.resp import ErrorReply
+from leto_adapters.cluster_client.connection import Unreachable
 from leto_adapters.commands import repair, restore
-from leto_adapters.commands.subcommand import Failed, Unreachable
+from leto_adapters.errors import Failed
 from leto_adapters.recovery import swap
 from leto_adapters.recovery.directories import DirectoryReader, read_owner_name
 from leto_adapters.recovery.nodes import Network, find_running_nodes

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from leto.raft.types import EntryId
-from leto_adapters.commands.histories import survey
 from leto_adapters.recovery.observations import Source
+from leto_adapters.restoring.sources import survey
 
 
 def read_sources(paths: Sequence[Path], before_ms: int | None) -> Iterator[Source]:

@@ -12,7 +12,7 @@ import attrs
 from cattrs import BaseValidationError, Converter
 
 from leto.raft.types import EntryId
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 from leto_adapters.recovery.observations import Shard
 
 

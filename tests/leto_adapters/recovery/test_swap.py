@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 from leto_adapters.recovery import swap
 from leto_adapters.runtime.directory import DataDirectory
 

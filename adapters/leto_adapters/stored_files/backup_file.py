@@ -26,7 +26,7 @@ from typing import BinaryIO, Final, TypeAlias
 
 import attrs
 
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 from leto_adapters.runtime.directory import sync_directory
 from leto_adapters.runtime.disk import sync_descriptor
 

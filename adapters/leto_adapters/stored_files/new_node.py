@@ -1,14 +1,12 @@
 """The data directory for the first node of a new cluster, as `restore` and `repair` create it."""
 
 import os
-from argparse import ArgumentTypeError
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from leto.server.settings import InvalidSettings, Settings
-from leto_adapters.commands.subcommand import Failed, Parser
+from leto_adapters.errors import Failed
 from leto_adapters.runtime.directory import LOCK_FILE, DataDirectory, DirectoryUnusable
 
 NO_EPOCH_WARNING: Final = (
@@ -16,32 +14,6 @@ NO_EPOCH_WARNING: Final = (
     " tokens and positions of change feeds that were in use may be handed out again. Restart all"
     " programs that use them"
 )
-
-
-def add_new_node_flags(parser: Parser) -> None:
-    """Add the flags `-raftdir` and `-id`. The latter is parsed into the node's `Settings`."""
-    parser.add_argument(
-        *("-raftdir", "--raftdir"),
-        type=Path,
-        required=True,
-        metavar="DIR",
-        help="data directory to create; it must be empty or not exist",
-    )
-    parser.add_argument(
-        *("-id", "--id"),
-        type=_parse_node_name,
-        required=True,
-        metavar="NAME",
-        help="name of the node",
-    )
-
-
-def _parse_node_name(name: str) -> Settings:
-    """Validate a node name, and return default settings with that name."""
-    try:
-        return Settings(name=name)
-    except InvalidSettings as error:
-        raise ArgumentTypeError(str(error)) from error
 
 
 @contextmanager

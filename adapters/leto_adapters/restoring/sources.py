@@ -31,14 +31,14 @@ from leto_adapters.archive.verification import (
     last_index_outside_log,
     verify_folder,
 )
-from leto_adapters.commands.backup_file import (
+from leto_adapters.errors import Failed
+from leto_adapters.stored_files.backup_file import (
     Backup,
     Description,
     read_backup,
     read_first_description,
 )
-from leto_adapters.commands.stored_node import open_stopped_directory, read_log, read_snapshot
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.stored_files.stored_node import open_stopped_directory, read_log, read_snapshot
 
 _ALL_SLOTS: Final = range(SLOT_COUNT)
 

@@ -20,7 +20,7 @@ from leto.raft.entries import Entry, SnapshotMark
 from leto.server.settings import DEFAULT_RAFT_CONFIG
 from leto.wal import Corrupt, ReadAt, Recovered, Recovery, SnapshotReader, has_file, snapshot_name
 from leto.wal.corruption import REJOIN_REMEDY
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 from leto_adapters.runtime.directory import LOCK_FILE
 
 

@@ -6,20 +6,31 @@ never split has one shard.
 
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from itertools import count
 from typing import Final
 
 import attrs
 
-from leto.kv.sharding.slots import SLOT_COUNT
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import Address, parse_address
-from leto_adapters.commands import subcommand
-from leto_adapters.commands.subcommand import Client, Credentials, Failed, Unreachable
+from leto_adapters.cluster_client.connection import (
+    Client,
+    Credentials,
+    Unreachable,
+    connect,
+    fetch_info_at,
+)
+from leto_adapters.cluster_client.info import (
+    ALL_SLOTS,
+    InfoFields,
+    Shard,
+    parse_member_fields,
+    parse_other_shards,
+    parse_slot_range,
+)
+from leto_adapters.errors import Failed
 
-ALL_SLOTS: Final = f"0-{SLOT_COUNT - 1}"
 PROGRESS_TIMEOUT_S: Final = 600.0  # generous, because a learner may have to load a large snapshot
 RETRY_S: Final = 0.1
 
@@ -34,62 +45,9 @@ _TRANSIENT_ERROR_PREFIXES: Final = (
     "READONLY",
 )
 
-InfoFields = Mapping[str, str]
-
 
 class RetryLater(Failed):
     """A signal that a step must be retried. The message says what it is waiting for."""
-
-
-@attrs.frozen(kw_only=True)
-class Shard:
-    """One Raft group of a sharded cluster: its hash slots and its nodes."""
-
-    shard_id: str  # the `cluster_id` in the INFO of its nodes
-    slots: str  # as `first-last`
-    nodes: Mapping[str, Address]  # client addresses by name; empty if the shard is missing
-
-
-def numbered_fields(info: InfoFields, prefix: str) -> Iterator[str]:
-    """Yield the values of INFO fields such as `member0`, `member1`, until one is missing."""
-    for index in count():
-        if f"{prefix}{index}" not in info:
-            return
-        yield info[f"{prefix}{index}"]
-
-
-def parse_subfields(line: str) -> InfoFields:
-    """Parse an INFO value such as `name=id1,role=voter` into a dict."""
-    return dict([part.partition("=")[::2] for part in line.split(",")])
-
-
-def parse_slot_range(text: str) -> range:
-    """Parse an inclusive range of hash slots such as `0-8191`. Empty text gives an empty range."""
-    first, _, last = text.partition("-")
-    return range(int(first), int(last) + 1) if last else range(0)
-
-
-def parse_join_addresses(info: InfoFields) -> Sequence[Address]:
-    """Return the addresses in a node's -join, which older releases do not report."""
-    return [address for text in info.get("join", "").split(",") if (address := parse_address(text))]
-
-
-def parse_other_shards(info: InfoFields) -> Sequence[Shard]:
-    """Return the shards listed in a node's INFO, except its own, in the order of their slots.
-
-    INFO has one field for each shard, named `group0`, `group1` and so on.
-    """
-    shards: list[Shard] = []
-    for fields in map(parse_subfields, numbered_fields(info, "group")):
-        name_address_pairs = [node.partition("@") for node in fields["nodes"].split(";")]
-        nodes = {
-            name: address
-            for name, _, text in name_address_pairs
-            if (address := parse_address(text))
-        }
-        if fields["state"] != "own":
-            shards.append(Shard(shard_id=fields["id"], slots=fields["slots"], nodes=nodes))
-    return shards
 
 
 def connect_to_shard(shard: Shard, credentials: Credentials) -> Client:
@@ -101,19 +59,12 @@ def connect_to_shard(shard: Shard, credentials: Credentials) -> Client:
     reasons: list[str] = []
     for address in shard.nodes.values():
         try:
-            if subcommand.fetch_info_at(address, credentials).get("cluster_id") == shard.shard_id:
+            if fetch_info_at(address, credentials).get("cluster_id") == shard.shard_id:
                 return Client(address, credentials)
             reasons.append(f"{address} does not belong to this shard")
         except Failed as error:  # a node that has returned empty may reject the password
             reasons.append(str(error))
     raise Unreachable("; ".join(reasons) or "no node is known")
-
-
-def parse_member_fields(info: InfoFields) -> Mapping[str, InfoFields]:
-    """Return the fields of each member listed in a node's INFO, by member name."""
-    return {
-        fields["name"]: fields for fields in map(parse_subfields, numbered_fields(info, "member"))
-    }
 
 
 class LeaderFinder:
@@ -125,7 +76,7 @@ class LeaderFinder:
     def __init__(self, addresses: Sequence[Address], credentials: Credentials) -> None:
         self._addresses = list(addresses)
         self._credentials = credentials
-        subcommand.connect(addresses, credentials).close()  # fail at once on a wrong address
+        connect(addresses, credentials).close()  # fail at once on a wrong address
 
     def find_all(self) -> Sequence["Leader"]:
         """Return the leader of each shard that currently has one, and remember new addresses.
@@ -185,7 +136,7 @@ class LeaderFinder:
         infos: list[InfoFields] = []
         for address in list(addresses):
             try:
-                infos.append(subcommand.fetch_info_at(address, self._credentials))
+                infos.append(fetch_info_at(address, self._credentials))
             except Unreachable:
                 continue
             member_addresses = [

@@ -23,17 +23,16 @@ from leto.raft.types import Index
 from leto.server.log.machine import CannotApply
 from leto.steps import run_to_end
 from leto_adapters.archive.folders import build_backup_description, format_time
-from leto_adapters.commands.backup_file import Backup, read_backup, write_backup
-from leto_adapters.commands.histories import (
+from leto_adapters.errors import Failed
+from leto_adapters.restoring.sources import (
     History,
     add_bases,
     drop_superseded,
     group_by_cluster,
     read_histories,
 )
-from leto_adapters.commands.new_node import create_empty_directory
-from leto_adapters.commands.subcommand import Failed, Parser
-from leto_adapters.commands.typed_times import parse_time
+from leto_adapters.stored_files.backup_file import Backup, read_backup, write_backup
+from leto_adapters.stored_files.new_node import create_empty_directory
 
 _CHUNK_BYTES: Final = 1 << 20
 
@@ -63,24 +62,6 @@ class _Replayed:
     machine: KeyValueMachine
     index: Index
     loss: str | None
-
-
-def add_cutoff_flags(parser: Parser) -> None:
-    """Add `--before` and `--before-index`, which exclude each other."""
-    cutoff_flags = parser.add_mutually_exclusive_group()
-    cutoff_flags.add_argument(
-        "--before",
-        type=parse_time,
-        metavar="TIME",
-        help="restore the state just before this time, such as 2026-01-31T14:03+01:00, or a Unix"
-        " time",
-    )
-    cutoff_flags.add_argument(
-        "--before-index",
-        type=int,
-        metavar="INDEX",
-        help="restore the state just before this log entry, which `leto inspect` shows",
-    )
 
 
 @contextmanager

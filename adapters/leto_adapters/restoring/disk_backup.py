@@ -7,10 +7,10 @@ as a file, from which the program's first start bootstraps a new cluster.
 from pathlib import Path
 
 from leto.server.log.machine_files import MACHINE_DIRECTORY
-from leto_adapters.commands.backup_file import Backup, atomic_write
-from leto_adapters.commands.new_node import create_empty_directory
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 from leto_adapters.replicated.machine_directory import RESTORED_FILE
+from leto_adapters.stored_files.backup_file import Backup, atomic_write
+from leto_adapters.stored_files.new_node import create_empty_directory
 
 
 def restore_disk_machine(backup: Backup, path: Path) -> str:

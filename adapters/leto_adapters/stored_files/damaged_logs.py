@@ -7,7 +7,7 @@ from typing import Final
 from leto.raft.entries import SnapshotMark
 from leto.salvage.scan import LogScan
 from leto.wal import SnapshotReader, has_file, segment_name, segment_number
-from leto_adapters.commands.subcommand import Failed
+from leto_adapters.errors import Failed
 
 _SECTOR_BYTES: Final = 4096
 

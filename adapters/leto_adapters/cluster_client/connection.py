@@ -1,0 +1,268 @@
+"""A blocking Redis connection to one node, with errors that an operator can act on."""
+
+import socket
+import ssl
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, Self
+
+import attrs
+
+from leto.resp import ErrorReply, Reply, ReplyParser, Request, encode_requests
+from leto.server.addresses import Address
+from leto.server.log.errors import LOADING_AWAITS_REPAIR, LOADING_DISK_FULL
+from leto_adapters.cluster_client.info import parse_info
+from leto_adapters.errors import Failed
+
+REPLY_TIMEOUT_S: Final = 10.0  # a node replies within 4 s, if only with an error
+_RECV_BYTES: Final = 1 << 20
+_CERT_EXPIRED_CODE: Final = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
+
+
+class Unreachable(Failed):
+    """The error for a node that does not respond."""
+
+
+@attrs.frozen(kw_only=True)
+class Credentials:
+    """The user, password and TLS context with which to connect to a node."""
+
+    user: str = ""
+    password: str = ""
+    tls: ssl.SSLContext | None = None
+
+
+def tls_context(ca_path: Path | None, certificate: Path | None, key: Path | None) -> ssl.SSLContext:
+    """Create a client TLS context that trusts `ca_path`, or the system's CAs if that is None.
+
+    Raises:
+        Failed: A file cannot be used.
+    """
+    current_path = ca_path
+    try:
+        tls = ssl.create_default_context(cafile=current_path)
+        if certificate is not None:
+            current_path = certificate
+            tls.load_cert_chain(current_path, key)
+    except OSError as error:
+        raise Failed(f"cannot use {current_path}: {describe_os_error(error)}") from error
+    return tls
+
+
+class Client:
+    """A blocking RESP connection to one node, which authenticates when it is created.
+
+    Raises:
+        Unreachable: The node does not respond, or is still starting.
+        Failed: Authentication failed.
+    """
+
+    def __init__(
+        self, address: Address, credentials: Credentials, timeout_s: float = REPLY_TIMEOUT_S
+    ) -> None:
+        """Connect to `address`, and send AUTH if the credentials have a password."""
+        self.address = address
+        self._parser = ReplyParser()
+        self.socket: socket.socket  # callers may use it directly while no replies are pending
+        try:
+            self.socket = _open_socket(address, credentials.tls, timeout_s)
+        except OSError as error:
+            raise Unreachable(f"{address} {_describe_connection_error(error)}") from error
+        if credentials.password:
+            auth_args = (
+                (credentials.user, credentials.password)
+                if credentials.user
+                else (credentials.password,)
+            )
+            reply = self.execute("AUTH", *auth_args)
+            if isinstance(reply, ErrorReply):
+                self.close()
+                if reply == LOADING_AWAITS_REPAIR:
+                    raise Unreachable(
+                        f"{address} has lost data, and is waiting to be repaired by a healthy"
+                        " majority: its log and /readyz have the details"
+                    )
+                if reply.message.startswith("LOADING"):
+                    hint = (
+                        ", but its disk is full: free some space"
+                        if reply == LOADING_DISK_FULL
+                        else ""
+                    )
+                    raise Unreachable(f"{address} is still starting{hint}")
+                has_spaces = credentials.password != credentials.password.strip()
+                hint = " (the password begins or ends with a space)" if has_spaces else ""
+                raise Failed(f"{address} rejected the login: {reply.message}{hint}")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection."""
+        self.socket.close()
+
+    def execute(self, *args: str | bytes | int) -> Reply:
+        """Send one command and return its reply, which may be an error reply.
+
+        Raises:
+            Unreachable: The connection was lost or timed out.
+        """
+        return self.execute_pipeline([make_request(*args)])[0]
+
+    def execute_pipeline(self, requests: Sequence[Request]) -> Sequence[Reply]:
+        """Send several commands as a pipeline and return their replies.
+
+        Raises:
+            Unreachable: The connection was lost or timed out.
+        """
+        self.send(requests)
+        return self.receive(len(requests))
+
+    def send(self, requests: Sequence[Request]) -> None:
+        """Send commands without waiting; call `receive` for their replies.
+
+        Raises:
+            Unreachable: The connection was lost.
+        """
+        with self._translate_socket_errors():
+            self.socket.sendall(encode_requests(requests))
+
+    def receive(self, count: int) -> Sequence[Reply]:
+        """Wait for the next `count` replies and return them.
+
+        Raises:
+            Unreachable: The connection was lost or timed out.
+        """
+        replies: list[Reply] = []
+        with self._translate_socket_errors():
+            while len(replies) < count:
+                replies += self._parser.take(count - len(replies))
+                if len(replies) < count:
+                    self._read_socket()
+        return replies
+
+    @contextmanager
+    def _translate_socket_errors(self) -> Iterator[None]:
+        """Close the connection and raise `Unreachable` if the block raises an `OSError`."""
+        try:
+            yield
+        except OSError as error:
+            self.close()
+            raise Unreachable(f"{self.address} {_describe_connection_error(error)}") from error
+
+    def _read_socket(self) -> None:
+        """Receive more bytes and feed them to the reply parser."""
+        if self._parser.error is not None:
+            raise Failed(f"{self.address} does not speak the Redis protocol: {self._parser.error}")
+        received = self.socket.recv(_RECV_BYTES)
+        if not received:
+            raise ConnectionResetError("the connection was closed")
+        self._parser.feed(received)
+
+    def execute_checked(self, *args: str | bytes | int) -> Reply:
+        """Send one command and return its reply, which must not be an error.
+
+        Raises:
+            Failed: the reply is an error.
+        """
+        reply = self.execute(*args)
+        if isinstance(reply, ErrorReply):
+            hint = "; see --password-file" if reply.message.startswith("NOAUTH") else ""
+            raise Failed(f"{self.address} answers: {reply.message}{hint}")
+        return reply
+
+
+def _open_socket(address: Address, tls: ssl.SSLContext | None, timeout_s: float) -> socket.socket:
+    """Open a TCP connection without Nagle's delay, and wrap it in TLS if a context is given."""
+    connection = socket.create_connection((address.host, address.port), timeout_s)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if tls is None:
+        return connection
+    try:
+        return tls.wrap_socket(connection, server_hostname=address.host)
+    except OSError:
+        connection.close()
+        raise
+
+
+def connect(addresses: Iterable[Address], credentials: Credentials) -> Client:
+    """Connect to the first of `addresses` that responds.
+
+    Raises:
+        Unreachable: No node responds.
+        Failed: Authentication failed.
+    """
+    errors: dict[Address, Unreachable] = {}
+    for address in addresses:
+        try:
+            return Client(address, credentials)
+        except Unreachable as unreachable:
+            errors[address] = unreachable
+    raise merge_unreachable(errors)
+
+
+def merge_unreachable(errors: Mapping[Address, Unreachable]) -> Unreachable:
+    """Return one error for several addresses, which lists those with the same reason together."""
+    addresses_by_reason: dict[str, list[str]] = {}
+    for address, error in errors.items():
+        reason = str(error).removeprefix(f"{address} ")
+        addresses_by_reason.setdefault(reason, []).append(str(address))
+    return Unreachable(
+        "; ".join(
+            _describe_failed_addresses(failed_addresses, reason)
+            for reason, failed_addresses in addresses_by_reason.items()
+        )
+    )
+
+
+def _describe_failed_addresses(addresses: Sequence[str], reason: str) -> str:
+    """Return a sentence about addresses that have failed for a reason that starts with a verb."""
+    first_address, *other_addresses = addresses
+    suffix = f" (the same for {', '.join(other_addresses)})" if other_addresses else ""
+    return f"{first_address} {reason}{suffix}"
+
+
+def make_request(*args: str | bytes | int) -> Request:
+    """Build a request, encoding string and integer arguments as bytes."""
+    return tuple([arg if isinstance(arg, bytes) else str(arg).encode() for arg in args])
+
+
+def fetch_info(client: Client) -> Mapping[str, str]:
+    """Send INFO and return its fields by name.
+
+    Raises:
+        Failed: The reply is an error.
+    """
+    return parse_info(client.execute_checked("INFO"))
+
+
+def fetch_info_at(
+    address: Address, credentials: Credentials, timeout_s: float = REPLY_TIMEOUT_S
+) -> Mapping[str, str]:
+    """Fetch the INFO fields of the node at `address` over a temporary connection.
+
+    Raises:
+        Failed: The node does not respond, or replies with an error.
+    """
+    with Client(address, credentials, timeout_s) as client:
+        return fetch_info(client)
+
+
+def describe_os_error(error: OSError) -> str:
+    """Return the reason for an error, without its number and path."""
+    return "it took too long" if isinstance(error, TimeoutError) else error.strerror or str(error)
+
+
+def _describe_connection_error(error: OSError) -> str:
+    """Describe a connection error as a phrase that follows the node's address in a message."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        if error.verify_code == _CERT_EXPIRED_CODE:
+            return (
+                "has an expired certificate: create a new one with leto certs; the node will use it"
+                " automatically"
+            )
+        return f"has a certificate that is not accepted: {error.verify_message}"
+    return f"does not answer: {describe_os_error(error)}"
