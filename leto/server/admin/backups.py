@@ -18,6 +18,7 @@ Invariants:
 """
 
 from collections.abc import Iterator
+from functools import partial
 from hashlib import sha1
 from typing import Final
 
@@ -33,7 +34,7 @@ from leto.server.host.timers import Timers
 from leto.server.log import errors
 from leto.server.log.machine_files import CopyFailed, as_machine_files
 from leto.server.log.member import LocalMember
-from leto.server.log.pending import PendingAdminReply
+from leto.server.log.pending import PendingAdminReply, PendingReply
 
 IDLE_TIMEOUT_US: Final = 60_000_000
 BACKUP_TIMED_OUT: Final = ErrorReply(
@@ -77,25 +78,7 @@ class BackupCommands:
         Except with LOCAL, a backup starts after a read barrier, so that it is up to date.
         """
         args = [arg.upper() for arg in request]
-
-        def start_backup() -> None:
-            if pending.encoded_reply is not None:
-                return  # the request has timed out, or the client has disconnected
-            if member.storage.is_restoring or self._status.applier.is_mid_entry:
-                # The state machine is not at an entry boundary, so retry shortly.
-                self._timers.call_in(_RETRY_US, start_backup)
-                return
-            chunks = self._freeze_into_chunks(_RDB_VARIANT_BY_LAST_ARG.get(args[-1]))
-            if chunks is None:
-                pending.reply(errors.NO_KEYSPACE)
-                return
-            connection.backup = BackupStream(chunks, self._status.turn.now)
-            self._schedule_idle_check(connection)
-            if args[0] == b"SYNC":
-                self._stream_dump(member, connection, pending)
-            else:
-                self._reply_with_metadata(member, pending)
-
+        start_backup = partial(self._start, member, connection, args, pending)
         if args == [b"SYNC"]:
             connection.replies.make_exclusive(pending)
         match args:
@@ -120,6 +103,31 @@ class BackupCommands:
                 pending.reply(OK)
             case _:
                 pending.reply(wrong_arity("raft|backup"))
+
+    def _start(
+        self,
+        member: LocalMember,
+        connection: ClientConnection,
+        args: list[bytes],
+        pending: PendingAdminReply,
+    ) -> None:
+        """Freeze the state machine, and send the first reply of a backup."""
+        if pending.encoded_reply is not None:
+            return  # the request has timed out, or the client has disconnected
+        if member.storage.is_restoring or self._status.applier.is_mid_entry:
+            # The state machine is not at an entry boundary, so retry shortly.
+            self._timers.call_in(_RETRY_US, partial(self._start, member, connection, args, pending))
+            return
+        chunks = self._freeze_into_chunks(_RDB_VARIANT_BY_LAST_ARG.get(args[-1]))
+        if chunks is None:
+            pending.reply(errors.NO_KEYSPACE)
+            return
+        connection.backup = BackupStream(chunks, self._status.turn.now)
+        self._schedule_idle_check(connection)
+        if args[0] == b"SYNC":
+            self._stream_dump(member, connection, pending)
+        else:
+            self._reply_with_metadata(member, pending)
 
     def _freeze_into_chunks(self, rdb_variant: RdbDialect | None) -> Iterator[bytes] | None:
         """Freeze the state machine, and return an iterator over the chunks of its copy.
@@ -165,29 +173,36 @@ class BackupCommands:
         The size is not known in advance, so the dump is enclosed in two copies of a unique EOF
         marker, as in Redis's diskless replication.
         """
-        turn, limits, backup = self._status.turn, self._status.settings.limits, connection.backup
+        turn, backup = self._status.turn, connection.backup
         assert backup is not None, "the backup must be started before it is streamed"
         marker_seed = f"{member.identity.node_id} {member.raft_driver.applied_index} {turn.now} {turn.unix_ms}"
         eof_marker = sha1(marker_seed.encode(), usedforsecurity=False).hexdigest().encode()
         pending.reply_raw(b"$EOF:%b\r\n" % eof_marker)
-        placeholder = connection.hold_back_requests()
+        self._push_chunk(connection, backup, eof_marker, connection.hold_back_requests())
 
-        def send_chunk() -> None:
-            if connection.backup is not backup:
-                connection.close_after_replies()  # the client has disconnected, or stopped reading
+    def _push_chunk(
+        self,
+        connection: ClientConnection,
+        backup: BackupStream,
+        eof_marker: bytes,
+        placeholder: PendingReply,
+    ) -> None:
+        """Send the next chunk of a dump, and repeat. At the end, resolve `placeholder`."""
+        limits = self._status.settings.limits
+        if connection.backup is not backup:
+            connection.close_after_replies()  # the client has disconnected, or stopped reading
+            placeholder.resolve(())
+            return
+        if connection.replies.unsent_bytes <= limits.output_soft_bytes:
+            backup.requested_at = self._status.turn.now
+            chunk = next(backup.chunks, None)
+            connection.push(eof_marker if chunk is None else chunk)
+            if chunk is None:
+                connection.backup = None
                 placeholder.resolve(())
                 return
-            if connection.replies.unsent_bytes <= limits.output_soft_bytes:
-                backup.requested_at = turn.now
-                chunk = next(backup.chunks, None)
-                connection.push(eof_marker if chunk is None else chunk)
-                if chunk is None:
-                    connection.backup = None
-                    placeholder.resolve(())
-                    return
-            self._timers.call_in(limits.snapshot_chunk_interval_us, send_chunk)
-
-        send_chunk()
+        push_next = partial(self._push_chunk, connection, backup, eof_marker, placeholder)
+        self._timers.call_in(limits.snapshot_chunk_interval_us, push_next)
 
     def _send_next_chunk(self, connection: ClientConnection, pending: PendingAdminReply) -> None:
         """Serve RAFT BACKUP NEXT: after a delay, reply with a chunk, or null at the end."""

@@ -66,16 +66,17 @@ class RecoverCommand:
         def is_operator_connected() -> bool:
             return connection.id in self._status.clients.connected
 
-        def survey_when_ready() -> None:
+        def try_survey() -> bool:
             if not is_operator_connected():
-                return
+                return True
             if raft.leader is not None:
                 execute(None)  # the core rejects it
             elif raft.is_without_quorum or timers.now >= wait_deadline:
                 survey = _Survey(self._host, member, self._status.repair_state, arguments, execute)
                 survey.start(self._leader_commands)
             else:
-                timers.call_in(_QUORUM_POLL_US, survey_when_ready)
+                return False
+            return True
 
         def execute(error: ErrorReply | None) -> None:
             if not is_operator_connected():
@@ -87,7 +88,11 @@ class RecoverCommand:
             else:
                 pending.reply(error)
 
-        survey_when_ready()
+        self._repeat_until_true(try_survey)
+
+    def _repeat_until_true(self, attempt: Callable[[], bool]) -> None:
+        if not attempt():
+            self._host.timers.call_in(_QUORUM_POLL_US, partial(self._repeat_until_true, attempt))
 
 
 class _Survey:

@@ -82,7 +82,7 @@ class Timer:
         """Create a timer that is not set. It calls `callback` when its deadline is reached."""
         self.deadline: Micros | None = None
         self._timers = timers
-        self._callback = callback
+        self._callback: Callable[[], None] | None = callback
         self._heap_entry_time: Micros | None = None  # its time in the heap; never after `deadline`
 
     def set(self, time: Micros | None) -> None:
@@ -105,6 +105,13 @@ class Timer:
         """Set the deadline to `delay_us` from now; 0 requests another turn immediately."""
         self.set(self._timers.now + delay_us)
 
+    def close(self) -> None:
+        """Cancel the timer permanently, and release its callback.
+
+        A timer and the owner to which its callback refers are a reference cycle until then.
+        """
+        self.deadline, self._callback = None, None
+
     def keep_entry_in_sweep(self, time: Micros) -> bool:
         """Return whether this timer's heap entry for `time` is still needed.
 
@@ -126,6 +133,6 @@ class Timer:
         self._heap_entry_time = None
         if self.deadline is not None and self.deadline > time:
             self.set(self.deadline)
-        elif self.deadline is not None:  # due, and not cancelled
+        elif self.deadline is not None and self._callback is not None:  # due, and not cancelled
             self.deadline = None
             self._callback()

@@ -94,10 +94,10 @@ class BlockedClient(PendingBlocked):
         "expires_at_ms",
         "fallback_reply",
         "is_attempt_pending",
+        "is_retry_scheduled",
         "last_ids",
         "queue_id",
         "reserved_key",
-        "retry_timer",
         "timeout_ms",
         "timeout_timer",
     )
@@ -118,11 +118,9 @@ class BlockedClient(PendingBlocked):
         self.db_index = connection.db_index
         self.timeout_ms = 0  # the client's timeout, until its timer starts; otherwise 0
         self.timeout_timer = Timer(
-            blocked_clients.timers, lambda: self.blocked_clients.on_block_timeout(self)
+            blocked_clients.timers, partial(blocked_clients.on_block_timeout, self)
         )
-        self.retry_timer = Timer(
-            blocked_clients.timers, lambda: self.blocked_clients.retry_attempt(self)
-        )
+        self.is_retry_scheduled = False
         self.is_attempt_pending = False  # an attempt is in flight
         self.attempt: PendingWrite | None = None  # the latest one that has gone to the log
         self.expires_at_ms: dict[bytes, int] = {}  # the keys' expiry when the attempt started
@@ -388,7 +386,9 @@ class BlockedClients:
         if blocked.client.blocked is blocked:
             self._stream_readers.count_readers(-blocked.command.is_read_only)
         blocked.client.blocked = None
-        blocked.timeout_timer.set(None)
+        # Both refer back to `blocked`, and such a cycle would keep its reply in memory.
+        blocked.timeout_timer.close()
+        blocked.attempt = None
         for key in blocked.command.keys:
             queues = self._queues.get((blocked.db_index, key), {})
             queue = queues.get(blocked.queue_id, {})
@@ -405,7 +405,7 @@ class BlockedClients:
         """
         if self._fairness_debts.get((db_index, key)):
             self._fairness_debts[db_index, key] -= 1
-            self.timers.call_in(_FAIRNESS_DELAY_US, lambda: self._offer_key(db_index, key))
+            self.timers.call_in(_FAIRNESS_DELAY_US, partial(self._offer_key, db_index, key))
         else:
             self._offer_key(db_index, key)
 
@@ -490,7 +490,9 @@ class BlockedClients:
             if blocked.fallback_reply not in (None, NULL_ARRAY) and blocked.encoded_reply is None:
                 self.reply_and_unblock(blocked, blocked.fallback_reply)
             # Use one timer for all rejections, because `retry_attempt` may start two attempts.
-            blocked.retry_timer.set_if_earlier(self.timers.now + _FAIRNESS_DELAY_US)
+            if not blocked.is_retry_scheduled:
+                blocked.is_retry_scheduled = True
+                self.timers.call_in(_FAIRNESS_DELAY_US, partial(self.retry_attempt, blocked))
             return reply
         if reply is None or reply is NULL_ARRAY:
             for key in blocked.command.keys:
@@ -539,9 +541,8 @@ class BlockedClients:
         `fallback_reply` is the reply for an attempt that finds nothing; it is null once the
         client's timeout has expired.
         """
-        if (
-            blocked.fallback_reply is NULL_ARRAY
-        ):  # the client has timed out, but an element may be available
+        blocked.is_retry_scheduled = False
+        if blocked.fallback_reply is NULL_ARRAY:  # timed out, but an element may be available
             self._after_read_barrier(partial(self._time_out_unless_ready, blocked))
         is_waiting = blocked.encoded_reply is None and not blocked.is_attempt_pending
         if is_waiting and blocked.command.group is not None and not blocked.last_ids:

@@ -63,14 +63,16 @@ class PutBack:
         `request` may also recreate the key with its expiry. If the key exists by then, `push` is
         proposed instead.
         """
-        log_request = in_database(db_index, request)
+        on_reply = partial(self._on_reply, db_index, request, push, was_proxied=False)
+        self._batches.submit([in_database(db_index, request)], on_reply, can_time_out=False)
 
-        def on_reply(reply: Reply, *, was_proxied: bool = False) -> None:
-            if reply == BUSY_KEY:  # the key exists again, with its own expiry
-                self._propose(db_index, push, push)
-            elif is_moved(reply) and not was_proxied:  # the shard has split since the attempt
-                self._proxy.submit_internal_write(log_request, partial(on_reply, was_proxied=True))
-            elif isinstance(reply, ErrorReply) and (is_retriable(reply) or is_moved(reply)):
-                self._timers.call_in(_RETRY_US, partial(self._propose, db_index, request, push))
-
-        self._batches.submit([log_request], on_reply, can_time_out=False)
+    def _on_reply(
+        self, db_index: int, request: Request, push: Request, reply: Reply, *, was_proxied: bool
+    ) -> None:
+        if reply == BUSY_KEY:  # the key exists again, with its own expiry
+            self._propose(db_index, push, push)
+        elif is_moved(reply) and not was_proxied:  # the shard has split since the attempt
+            on_reply = partial(self._on_reply, db_index, request, push, was_proxied=True)
+            self._proxy.submit_internal_write(in_database(db_index, request), on_reply)
+        elif isinstance(reply, ErrorReply) and (is_retriable(reply) or is_moved(reply)):
+            self._timers.call_in(_RETRY_US, partial(self._propose, db_index, request, push))

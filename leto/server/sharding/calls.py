@@ -145,6 +145,7 @@ class ShardCall:
         sent if its keys are no longer watched on the connection.
         """
         if not self._is_wanted():
+            self._timer.close()
             return
         remaining = self._requests[len(self._replies) :]
         first_request = remaining[0]
@@ -300,6 +301,7 @@ class ShardCall:
         if len(self._replies) < len(self._requests):
             self._timer.set_in(0)
         else:
+            self._timer.close()
             self._on_replies(self._replies)
 
 

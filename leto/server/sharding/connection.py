@@ -94,7 +94,7 @@ class ShardConnection(Endpoint):
         # These wait for the handshake, or for a reading of the other node's clock.
         self._unsent: list[_PendingRequest] = []
         self._write_deadline: RemoteDeadline | None = None
-        self._timer = Timer(host.timers, lambda: self.fail("no answer in time"))
+        self._timer = Timer(host.timers, partial(self.fail, "no answer in time"))
         self._timer.set_in(_HANDSHAKE_TIMEOUT_US)
         self._dial_id = host.connection_table.dial(
             address, self._on_connected, lambda dial_failure: self.fail(dial_failure.reason)
@@ -130,7 +130,7 @@ class ShardConnection(Endpoint):
         if self.is_closed:
             return
         self.is_closed = True
-        self._timer.set(None)
+        self._timer.close()
         self._host.connection_table.cancel_dial(self._dial_id)
         if self._connection is not None:
             self._host.connection_table.close(self._connection, abort=True)
@@ -138,6 +138,9 @@ class ShardConnection(Endpoint):
             pending.on_response(ConnectionFailure(reason, was_sent=True, replies=pending.replies))
         for pending in self._unsent:
             pending.on_response(ConnectionFailure(reason, was_sent=False))
+        # The callbacks refer to this connection, so they would keep their requests in a cycle.
+        self._sent.clear()
+        self._unsent.clear()
 
     # --- handshake ---
 

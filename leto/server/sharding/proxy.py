@@ -130,12 +130,13 @@ class _PendingProxiedBlock(PendingProxied):
     ) -> None:
         """Create the pending reply. `start` returns the function that interrupts the wait."""
         self._interrupt: Callable[[Reply], None] | None = None
-
-        def start_and_keep_interrupt(_pending: PendingProxied) -> None:
-            self._interrupt = start(self)
-
-        super().__init__(log, client, [request], start_and_keep_interrupt, is_read=False)
+        super().__init__(log, client, [request], partial(_start_waiting, start), is_read=False)
         self._is_unblocked = False
+
+    def keep_interrupt(self, interrupt: Callable[[Reply], None]) -> None:
+        """Store the function that interrupts the wait, unless the wait has already ended."""
+        if self.encoded_reply is None:
+            self._interrupt = interrupt
 
     @property
     def may_block(self) -> bool:
@@ -159,12 +160,20 @@ class _PendingProxiedBlock(PendingProxied):
         if self.client.closing and replies == [encode_reply(errors.STOPPING, self.protocol)]:
             self.client.close_after_replies()
             replies = []
+        self._interrupt = None  # it refers to this reply, and the cycle would keep it in memory
         super().finish(replies)
 
     def drop(self) -> None:
         """End the wait of a client that has disconnected."""
         super().drop()
         self.unblock(NULL_ARRAY)
+
+
+def _start_waiting(
+    start: Callable[[_PendingProxiedBlock], Callable[[Reply], None]], pending: PendingProxied
+) -> None:
+    assert isinstance(pending, _PendingProxiedBlock)
+    pending.keep_interrupt(start(pending))
 
 
 class ProxyBatch:
@@ -470,11 +479,6 @@ class ShardProxy:
         pending: PendingProxied,
     ) -> Callable[[Reply], None]:
         """Send a blocking command, and return the function that ends its wait with a reply."""
-
-        def interrupt(reply: Reply) -> None:
-            self._start_deadline(pending)
-            call.interrupt(encode_reply(reply, pending.protocol))
-
         call = BlockingCall(
             self.pool_for(pending.client),
             request,
@@ -488,7 +492,11 @@ class ShardProxy:
             ),
         )
         call.send()
-        return interrupt
+        return partial(self._interrupt, call, pending)
+
+    def _interrupt(self, call: BlockingCall, pending: PendingProxied, reply: Reply) -> None:
+        self._start_deadline(pending)
+        call.interrupt(encode_reply(reply, pending.protocol))
 
     def unblock_all(self, error: ErrorReply) -> None:
         """Unblock, with this error, every client that is blocked on another shard."""

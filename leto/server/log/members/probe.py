@@ -5,6 +5,7 @@ A probe uses one connection, and sends one request at a time. This module also p
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import attrs
@@ -49,7 +50,7 @@ class Probe:
         self._connection: ConnectionId | None = None
         self._parser = ReplyParser()
         self._auth_exchange: AuthExchange | None = None  # set while authentication is in progress
-        self._timer = Timer(host.timers, lambda: self.fail("no answer in time"))
+        self._timer = Timer(host.timers, partial(self.fail, "no answer in time"))
         self._dial_id = self._host.connection_table.dial(
             address, self._on_connected, lambda failure: self.fail(failure.reason)
         )
@@ -63,7 +64,7 @@ class Probe:
     def close(self) -> None:
         """Close the connection, or cancel the dial, without calling any callback."""
         self.is_closed = True
-        self._timer.set(None)
+        self._timer.close()
         self._host.connection_table.cancel_dial(self._dial_id)
         if self._connection is not None:
             self._host.connection_table.close(self._connection)

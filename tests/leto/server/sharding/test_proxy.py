@@ -11,6 +11,7 @@ from leto.server.sharding.gossip import gossip_request
 from leto.server.sharding.inbound import InboundProxyConnections
 from leto.server.sharding.proxy import OVERTAKEN
 from leto.server.world import DiskSpaceMeasured, Port
+from tests.support.garbage import cyclic_garbage
 
 QUEUED = Simple("QUEUED")
 
@@ -44,6 +45,18 @@ def test_a_pipeline_is_answered_in_order_by_both_groups(client, world):
     )
 
     assert [OK, OK, 2, Simple("PONG"), b"2", b"2", CROSS_SLOT] == replies
+
+
+@pytest.mark.plain
+def test_proxied_requests_leave_no_cyclic_garbage(divided, world):
+    with cyclic_garbage() as garbage:
+        client = world.client(divided.old[1])
+        replies = ask(world, client, "RPUSH d 1", "DBSIZE", "KEYS *", "BLPOP d 0", "BLPOP d 0")
+        client.disconnect()
+        world.run(10_000)
+
+    assert (b"d", b"1") == replies[-1]
+    assert set() == garbage
 
 
 def test_the_other_group_knows_the_database_and_the_protocol(divided, client, world):
