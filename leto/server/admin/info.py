@@ -156,20 +156,20 @@ def waitaof(server: ServerStatus, request: Request) -> Reply:
 
 
 def memory_stats(server: ServerStatus) -> Reply:
-    """Build the reply to MEMORY STATS. Sizes are in bytes, and the Raft log counts as overhead."""
+    """Build the reply to MEMORY STATS. As in INFO, the total leaves out the Raft log."""
     dataset_bytes, key_count = server.machine.memory_bytes, server.key_count
     used_bytes = dataset_bytes + (
         server.cluster_view.raft.log_memory_bytes if server.cluster_view is not None else 0
     )
     stats: dict[bytes, Reply] = {
-        b"total.allocated": used_bytes,
+        b"total.allocated": dataset_bytes,
         **_ZERO_MEMORY_STATS,
         b"clients.normal": server.clients.memory.variable_bytes,
-        b"overhead.total": used_bytes - dataset_bytes,
+        b"overhead.total": 0,
         b"keys.count": key_count,
         b"keys.bytes-per-key": dataset_bytes // max(key_count, 1),
         b"dataset.bytes": dataset_bytes,
-        b"dataset.percentage": Double(100 * dataset_bytes / max(used_bytes, 1)),
+        b"dataset.percentage": Double(100.0 if dataset_bytes else 0.0),
     }
     if server.process_usage is not None:
         usage = server.process_usage()
@@ -284,7 +284,7 @@ def _memory_fields(server: ServerStatus) -> InfoFields:
         yield "total_system_memory", system_bytes
         yield "total_system_memory_human", _format_size(system_bytes)
         yield "mem_fragmentation_ratio", f"{resident_bytes / max(used_bytes, 1):.2f}"
-    yield "mem_not_counted_for_evict", log_bytes
+    yield "mem_not_counted_for_evict", 0  # the part of `used_memory` that is not limited
     yield "mem_clients_slaves", 0  # followers are not client connections
     yield "mem_clients_normal", server.clients.memory.variable_bytes
     yield "maxmemory", server.runtime_config.memory_max_bytes

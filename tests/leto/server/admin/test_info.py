@@ -140,3 +140,17 @@ def test_keys_and_commands_are_counted(world):
     assert ("1", "0") == tuple(
         fields(client)[name] for name in ("total_commands_processed", "expired_keys")
     )
+
+
+def test_the_memory_fields_agree_with_each_other(world):
+    client = world.client(world.founded())
+    for _ in range(5):
+        client.execute(f"SET k {'x' * 10_000}")
+
+    seen, reply = fields(client), client.execute("MEMORY STATS")
+
+    stats = dict(zip(reply[::2], reply[1::2], strict=True))
+    used, data = int(seen["used_memory"]), int(seen["used_memory_dataset"])
+    assert data == used - int(seen["mem_not_counted_for_evict"])
+    assert used == stats[b"total.allocated"]
+    assert used - data == int(seen["used_memory_overhead"]) == stats[b"overhead.total"]
