@@ -150,7 +150,7 @@ def test_the_readme_shows_an_embedded_node(terminals):
 
 @pytest.mark.thorough
 def test_the_readme_makes_django_survive_a_dead_host(terminals):
-    [setting] = re.findall(r"```python\n(DATABASES.*?)```", README, re.DOTALL)
+    [setting] = re.findall(r"```python\n(import os\s+DATABASES.*?)```", README, re.DOTALL)
     terminals.run(f"{sys.executable} -m django startproject shop .")
     ports = free_ports(6)
     addresses = [f"127.0.0.1:{port}" for port in ports[:3]]
@@ -160,7 +160,8 @@ def test_the_readme_makes_django_survive_a_dead_host(terminals):
         own = re.sub(r"10\.0\.0\.(\d):7001", lambda m, a=own_first: a[int(m[1]) - 1], setting)
         own = own.replace("/var/lib/shop/database", str(terminals.folder / f"database{host}"))
         (terminals.folder / f"host{host}.py").write_text(f"from shop.settings import *\n{own}")
-        managers.append(f"env DJANGO_SETTINGS_MODULE=host{host} {sys.executable} manage.py")
+        variables = f"DB_SECRET=the-same-on-all-hosts DJANGO_SETTINGS_MODULE=host{host}"
+        managers.append(f"env {variables} {sys.executable} manage.py")
         servers.append(f"{managers[host]} runserver --noreload 127.0.0.1:{web_port}")
         terminals.start(servers[host])
 
