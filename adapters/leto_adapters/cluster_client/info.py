@@ -21,7 +21,7 @@ def parse_info(reply: Reply) -> Mapping[str, str]:
     return {name: value for name, colon, value in lines if colon}
 
 
-def key_counts(info: Mapping[str, str]) -> Mapping[int, int]:
+def parse_key_counts(info: Mapping[str, str]) -> Mapping[int, int]:
     """Return the key count of each database, from INFO fields such as `db0:keys=5,expires=0`."""
     return {
         int(name.removeprefix("db")): int(value.partition(",")[0].removeprefix("keys="))
