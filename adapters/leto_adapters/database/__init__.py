@@ -8,6 +8,7 @@ Modules, in reading order:
 - `opening`: `connect`, `start_node` and `stop_node`
 - `errors`: the exceptions
 - `connection`: the subclasses of `sqlite3`'s connection and cursor
+- `blob`: a proxy for its blobs
 - `vfs`: the callbacks through which SQLite uses the file
 - `file`: turns SQLite's locks, reads and commits into requests to the node
 - `overlay`: the pages that a transaction has written

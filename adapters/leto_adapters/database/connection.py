@@ -1,6 +1,6 @@
 """The subclasses of `sqlite3`'s connection and cursor, through which every call passes.
 
-They close four gaps between Python's `sqlite3` and a file whose commits can fail:
+They close five gaps between Python's `sqlite3` and a file whose commits can fail:
 
 - `sqlite3` drops the error of a commit that happens when it resets a statement. So each call checks
   for an error of the file, and a write with RETURNING runs to its end at once.
@@ -9,6 +9,8 @@ They close four gaps between Python's `sqlite3` and a file whose commits can fai
 - An unfinished cursor keeps its snapshot, so later statements would pass no read barrier. So its
   remaining rows are buffered before another statement starts outside of a transaction.
 - SQLite reports any error of the file as "disk I/O error". The real exception replaces that.
+- The garbage collector closes cursors and blobs in any thread, even in one for which the connection
+  is waiting. So closing never waits: a busy connection does it at the end of its call.
 """
 
 # ruff: noqa: SLF001 - the two classes share their state, and hide it from programs' subclasses
@@ -16,21 +18,26 @@ They close four gaps between Python's `sqlite3` and a file whose commits can fai
 import re
 import sqlite3
 import threading
+import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import cache, lru_cache, wraps
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self, TypeVar, cast
 
+from leto_adapters.database.blob import Blob
 from leto_adapters.database.errors import Conflict
 from leto_adapters.database.file import DatabaseFile, Intent
-from leto_adapters.database.vfs import calls
+from leto_adapters.database.vfs import calls, is_in_callback
 
 ResultT = TypeVar("ResultT")
 
 _NO_ROW: Final = object()
 _UNCHECKED: Final = Intent.UNCHECKED
 _ATTEMPTS_MAX: Final = 3  # of a statement that is a transaction of its own
+_FINALIZER_WAIT_S: Final = 1.0
+_FINALIZER_POLL_S: Final = 0.001
 _WRITE: Final = re.compile(
     r"(?:\s|--[^\n]*\n|/\*(?>.*?\*/))*+"
     r"(?:insert|update|delete|replace|create|drop|alter|vacuum|reindex|analyze"
@@ -71,7 +78,8 @@ class Connection(sqlite3.Connection):
             raise TypeError("use leto_adapters.database.connect to open a connection")
         self._leto_file: DatabaseFile = calls.opening
         self._leto_lock = threading.RLock()
-        self._leto_unfinished: set[weakref.ref[Cursor]] = set()  # faster than a `WeakSet`
+        self._leto_unfinished: dict[int, weakref.ref[Cursor]] = {}  # by `id`
+        self._leto_deferred_closes: list[Callable[[], None]] = []
         self._leto_shares_barrier = False
         super().__init__(*arguments, **keywords)
 
@@ -96,8 +104,12 @@ class Connection(sqlite3.Connection):
         if outer_error is not None:
             calls.error = None
         try:
+            if self._leto_deferred_closes:
+                self._run_deferred_closes()
             return method(*arguments)
         finally:
+            if self._leto_deferred_closes:
+                self._run_deferred_closes()
             if (error := calls.error) is not outer_error:
                 calls.error = outer_error
             if outer_intent is _UNCHECKED:
@@ -106,13 +118,56 @@ class Connection(sqlite3.Connection):
             if error is not None:
                 raise error from None
 
+    def _close_without_waiting(self, close: Callable[[], None]) -> None:
+        """Close a cursor or a blob now, or else when the connection can enter SQLite again."""
+        if not self._leto_lock.acquire(blocking=False):
+            self._leto_deferred_closes.append(close)
+            return
+        try:
+            if self._leto_file.intent is not _UNCHECKED and is_in_callback():
+                self._leto_deferred_closes.append(close)
+            elif self._leto_file.is_locked:
+                self._call(Intent.READ, close)
+            else:  # no statement uses the file
+                close()
+        finally:
+            self._leto_lock.release()
+
+    def _finalize(self, close: Callable[[], None]) -> None:
+        """Close a cursor or a blob before `sqlite3` frees it, which would wait for SQLite."""
+        try:
+            self._close_without_waiting(close)
+        except self.ProgrammingError:
+            with suppress(self.ProgrammingError):
+                _ = self.in_transaction  # raises if the connection is closed
+                self._leto_deferred_closes.append(close)  # only its own thread may use it
+
+    def _run_deferred_closes(self) -> None:
+        while self._leto_deferred_closes:
+            close = self._leto_deferred_closes.pop()
+            try:
+                close()
+            except sqlite3.ProgrammingError:  # this thread may not use the connection
+                self._leto_deferred_closes.append(close)
+                return
+
     def _finish_cursors(self) -> None:
         """Buffer the remaining rows of all cursors, so that none of them keeps a snapshot."""
-        if self._leto_file.is_locked and self._leto_file.intent is Intent.UNCHECKED:
-            for reference in list(self._leto_unfinished):
-                if (cursor := reference()) is not None:
-                    cursor._buffer_rows()
-            self._leto_unfinished.clear()
+        file, unfinished = self._leto_file, self._leto_unfinished
+        if not file.is_locked or file.intent is not _UNCHECKED:
+            return
+        for key, reference in unfinished.copy().items():
+            if (cursor := reference()) is not None:
+                cursor._buffer_rows()
+                unfinished.pop(key, None)
+        # A collection in another thread has found the others, and is about to finalize them.
+        deadline = time.monotonic() + _FINALIZER_WAIT_S
+        self._run_deferred_closes()
+        while unfinished and file.is_locked and not self.in_transaction:
+            time.sleep(_FINALIZER_POLL_S)
+            self._run_deferred_closes()
+            if time.monotonic() > deadline:
+                unfinished.clear()
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:  # noqa: ANN401 - the factory's type
         """Return a cursor. `factory` must be a subclass of `sqlite3.Cursor`."""
@@ -154,10 +209,11 @@ class Connection(sqlite3.Connection):
                     raise sqlite3.NotSupportedError("a blob can be written only in a transaction")
                 self._finish_cursors()
             blobopen = super().blobopen
-            return self._call(
+            blob = self._call(
                 Intent.READ if readonly else Intent.WRITE,
                 lambda: blobopen(*arguments, readonly=readonly, **keywords),
             )
+            return cast("sqlite3.Blob", Blob(self, blob))
 
     def deserialize(self, data: Any, /, *, name: str = "main") -> None:  # noqa: ANN401
         """Load an attached database. The main one would silently stop being replicated."""
@@ -190,6 +246,7 @@ class Cursor(sqlite3.Cursor):
     connection: Connection
     _leto_rows: deque[Any] | None = None  # the remaining rows, once they are buffered
     _leto_error: Exception | None = None  # what has ended the buffered rows
+    _leto_may_have_statement = False
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:  # noqa: ANN401
         """Execute a statement. One that is its own transaction is repeated after a conflict."""
@@ -230,19 +287,18 @@ class Cursor(sqlite3.Cursor):
             intent = Intent.SHARED_BARRIER_READ
         else:
             intent = Intent.READ
+        self._leto_may_have_statement = True
         connection._call(intent, method, sql, parameters)
         if file.is_writing and not connection.in_transaction:
             self._leto_rows = deque(connection._call(intent, super().fetchall))  # this commits
         elif file.is_locked and self.description is not None:
-            unfinished = connection._leto_unfinished
-            unfinished.add(weakref.ref(self, unfinished.discard))
+            connection._leto_unfinished[id(self)] = weakref.ref(self)
         return self
 
     def _forget_statement(self) -> None:
         """Reset a statement whose rows were not all fetched, without reading them."""
         self._leto_rows = self._leto_error = None
-        if weakref.ref(self) in self.connection._leto_unfinished:
-            self.connection._leto_unfinished.discard(weakref.ref(self))
+        if self.connection._leto_unfinished.pop(id(self), None) is not None:
             self.connection._call(Intent.READ, super().execute, "")
 
     def _buffer_rows(self) -> None:
@@ -290,10 +346,14 @@ class Cursor(sqlite3.Cursor):
             return self._take_buffered(-1)
 
     def close(self) -> None:
-        with self.connection._leto_lock:
-            if self.connection._leto_file.is_locked:
-                self.connection._call(Intent.READ, super().close)
-            else:  # no statement uses the file
-                super().close()
-            self._leto_rows = self._leto_error = None
-            self.connection._leto_unfinished.discard(weakref.ref(self))
+        self.connection._close_without_waiting(self._close_now)
+        self._leto_rows = self._leto_error = None
+
+    def _close_now(self) -> None:
+        super().close()
+        self._leto_may_have_statement = False
+        self.connection._leto_unfinished.pop(id(self), None)
+
+    def __del__(self) -> None:
+        if self._leto_may_have_statement:
+            self.connection._finalize(self._close_now)

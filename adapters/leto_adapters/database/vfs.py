@@ -12,6 +12,7 @@ No exception can pass through SQLite, so a callback leaves it in `calls.error`.
 
 import ctypes
 import errno
+import inspect
 import sqlite3
 import threading
 from collections.abc import Callable
@@ -97,6 +98,15 @@ def uri_for(directory: Path) -> str:
     if default not in _uri_suffixes:
         _uri_suffixes[default] = f"?vfs={_register_copy(default)}"
     return (directory / _FILE_NAME).as_uri() + _uri_suffixes[default]
+
+
+def is_in_callback() -> bool:
+    """Return whether the caller has interrupted a callback, as a finalizer may."""
+    frame = inspect.currentframe()
+    while frame is not None and (frame := frame.f_back) is not None:
+        if frame.f_globals is globals():
+            return True
+    return False
 
 
 def _remember(error: BaseException) -> None:
