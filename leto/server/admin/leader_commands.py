@@ -150,6 +150,8 @@ class LeaderCommands:
             respond(rejection)
         elif request[0] in self.extra_handlers:
             self.extra_handlers[request[0]](request, preconditions, respond)
+        elif request[0].upper() not in {b"RAFT", b"LEAVE"}:
+            respond(errors.LOADING)  # the program has not registered its handler yet
         elif rejection := self._log.preconditions.check(preconditions):
             respond(rejection)
         else:
