@@ -115,6 +115,11 @@ class PendingProxied(PendingBlocked):
             self.resolve_encoded(replies)
             self.client.blocked = None
 
+    def drop(self) -> None:
+        """Drop the reply of a client that has disconnected, and its reference to this request."""
+        super().drop()
+        self.client.blocked = None
+
 
 class _PendingProxiedBlock(PendingProxied):
     """The pending reply to a proxied blocking command."""
