@@ -7,6 +7,7 @@ The server, in reading order:
 
 - `launcher` and `command_line`: the entry point of the `leto` program
 - `startup`: the settings, and the contact with the service manager
+- `assembly`: puts a node together from the following parts, also for the libraries
 - `runtime`: the driver with its main loop, the clock and the disk
 - `network`: TCP connections and TLS
 - `archive`: backups and committed entries, for point-in-time recovery

@@ -16,7 +16,6 @@ import asyncio
 import difflib
 import gc
 import os
-import random
 import resource
 import signal
 import socket
@@ -31,11 +30,12 @@ from typing import Final
 
 import attrs
 
-from leto.server import Server, Settings
+from leto.server import Settings
 from leto.server.addresses import Address
 from leto.server.host.host import EXIT_RESTART
 from leto.server.world import LogLevel, LogLine, Port, Stop
 from leto_adapters.archive.settings import ArchiveSettings, archive_settings_from
+from leto_adapters.assembly import AssembledNode, Services
 from leto_adapters.commands import ALIASES, COMMANDS
 from leto_adapters.logs import LogThread, format_exit_message, write, write_exit_message
 from leto_adapters.network.certificates import Tls, TlsUnusable
@@ -68,7 +68,7 @@ from leto_adapters.startup.options import (
     read_options,
     unknown_variables,
 )
-from leto_adapters.startup.reload import ReadSecrets, Reloader
+from leto_adapters.startup.reload import ReadSecrets
 from leto_adapters.startup.systemd import SystemdNotifier
 from leto_adapters.version import running_version
 
@@ -164,18 +164,10 @@ def run_node(
             write(LogLine(LogLevel.WARNING, "a secret begins or ends with a space", fields))
         runner = exit_stack.enter_context(asyncio.Runner(loop_factory=_loop_factory()))
         new_watchdog = partial(Watchdog, watchdog_s, log[0]) if watchdog_s else None
-        return runner.run(
-            _serve(
-                settings,
-                directory,
-                listeners,
-                http_sockets,
-                tls,
-                read_secrets,
-                new_watchdog,
-                archive,
-            )
+        services = Services(
+            tls=tls, read_secrets=read_secrets, http_sockets=http_sockets, archive=archive
         )
+        return runner.run(_serve(settings, directory, listeners, services, new_watchdog))
 
 
 def _run_node_with_restarts(run_once: Callable[[], Stop]) -> Stop:
@@ -189,39 +181,26 @@ async def _serve(
     settings: Settings,
     directory: DataDirectory,
     listeners: Listeners,
-    http_sockets: Sequence[socket.socket],
-    tls: Tls | None,
-    read_secrets: ReadSecrets | None,
+    services: Services,
     new_watchdog: Callable[[Callable[[], int | None]], Watchdog] | None,
-    archive: ArchiveSettings | None,
 ) -> Stop:
-    """Run the server until it stops, with signal handlers, file reloading and the HTTP port.
+    """Run a node that has the process to itself, with signal handlers and reports to systemd.
 
-    SIGHUP reloads the TLS and secret files, and `runtime.post_event` passes the result to the
-    server. `new_watchdog` creates the monitor that ends a stalled process, given a function that
-    returns the index of the log entry being applied.
+    SIGHUP reloads the TLS and secret files. `new_watchdog` creates the monitor that ends a stalled
+    process, given a function that returns the index of the log entry being applied.
 
     Returns:
         The exit code and message with which the server stopped.
     """
-    rng = random.Random(os.urandom(32))  # for ids and jitter, not for cryptographic keys
-    archiver = None
-    if archive is not None:
-        from leto_adapters.archive.archiver import Archiver  # noqa: PLC0415 - a slow import
-
-        archiver = Archiver(archive, directory.path, lambda: server.status)
-    observer = None if archiver is None else archiver.on_applied
     measure = HeapTrimmer(process_use, monotonic_us).measure
-    server: Server = Server(settings, rng, observer, process_use=measure, clock=monotonic_us)
-    server.status.data_directory = str(directory.path.resolve())
-    runtime = Runtime(server, directory, listeners, tls)
-    signal_handler = SignalHandler(runtime)
+    node = AssembledNode(
+        settings, directory, listeners, services, process_use=measure, clock=monotonic_us
+    )
+    server, signal_handler = node.server, SignalHandler(node.runtime)
     loop = asyncio.get_running_loop()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(signal_number, signal_handler.on_signal, signal_number)
-    reloader = Reloader(tls, read_secrets or (lambda: settings.secrets), runtime.post_event)
-    loop.add_signal_handler(signal.SIGHUP, reloader.reload_all)
-    reloader.watch(loop)
+    loop.add_signal_handler(signal.SIGHUP, node.reloader.reload_all)
     with ExitStack() as exit_stack:
         if new_watchdog is not None:
             watchdog = new_watchdog(lambda: server.status.applier.running_index)
@@ -229,13 +208,7 @@ async def _serve(
         exit_stack.enter_context(collect_garbage_between_turns(loop))
         if notify_socket := os.environ.get("NOTIFY_SOCKET"):
             exit_stack.enter_context(closing(SystemdNotifier(notify_socket, server.status)))
-        if http_sockets:
-            from leto_adapters.http import HttpPort  # noqa: PLC0415 - a slow import, rarely needed
-
-            exit_stack.enter_context(
-                closing(HttpPort(http_sockets, server.status, runtime.sync_latency))
-            )
-        return await (runtime.run() if archiver is None else archiver.archive_while(runtime.run()))
+        return await node.run()
 
 
 class SignalHandler:

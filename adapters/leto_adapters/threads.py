@@ -141,6 +141,7 @@ class BlockingContext(AbstractContextManager[ResultT], Generic[ResultT]):
         self._loop = loop
         self._enter_result = concurrent.futures.Future[ResultT]()
         self._block_outcome = concurrent.futures.Future[None]()
+        self._task: asyncio.Task[None] | None = None
 
     def __enter__(self) -> ResultT:
         """Enter the async context on the loop, and block until that succeeds or fails."""
@@ -164,11 +165,22 @@ class BlockingContext(AbstractContextManager[ResultT], Generic[ResultT]):
         if failure is not None and failure is not error:
             raise failure
 
+    def cancel(self) -> None:
+        """Cancel an `__enter__` that was interrupted, and wait until the context has cleaned up."""
+
+        async def cancel_task() -> None:
+            if self._task is not None:
+                self._task.cancel()
+                await asyncio.wait([self._task])
+
+        self._loop.run(cancel_task())
+
     async def _run_context(self) -> None:
         """Enter the async context, wait for the thread to leave its block, then exit the context.
 
         Both must happen in the same task, because `asyncio.timeout` requires it.
         """
+        self._task = asyncio.current_task()
         async with self._context as entered:
             self._enter_result.set_result(entered)
             # This task may be cancelled, for example when the node stops. The shield keeps

@@ -210,6 +210,7 @@ class ServerLoop(LogListener):
             case FilesRead():
                 self._host.cluster_secret.set_secrets(event.secrets)
                 self._frontend.status.certificate_expires_at_ms = event.certificate_ends_ms
+                self._frontend.status.reload_error = event.error
             case Started(files=files):
                 self._frontend.status.started_at = self._turn.now
                 self._log.log_clock.start()

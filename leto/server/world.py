@@ -169,10 +169,12 @@ class FilesRead:
     Attributes:
         secrets: The cluster's secrets. This node authenticates with the first one.
         certificate_ends_ms: The Unix time from which peers will reject this node's certificate.
+        error: Why a file could not be reloaded. The other fields then have its previous contents.
     """
 
     secrets: tuple[str, ...] = attrs.field(repr=False)
     certificate_ends_ms: int | None = None
+    error: str | None = None
 
 
 @attrs.frozen

@@ -12,7 +12,7 @@ import pytest
 from leto.raft.errors import ClockWentBack
 from leto.server import ReadMode, WriteMode
 from leto.server.world import Started, Stop, StopRequested
-from leto_adapters import command_line
+from leto_adapters import assembly, command_line
 from leto_adapters.command_line import SignalHandler, main, usage
 from leto_adapters.runtime.directory import DataDirectory
 from leto_adapters.startup.option_values import parse_size, settings_from
@@ -286,7 +286,7 @@ def run_stand_in(tmp_path, free_ports, monkeypatch):
     flags = [f"-listen=127.0.0.1:{free_ports[0]}", f"-raftbind=127.0.0.1:{free_ports[1]}"]
 
     def run(server, *more):
-        monkeypatch.setattr(command_line, "Server", server)
+        monkeypatch.setattr(assembly, "Server", server)
         return run_main(monkeypatch, "-id=id1", f"-raftdir={tmp_path}", *flags, *more)
 
     return run

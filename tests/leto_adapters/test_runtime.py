@@ -195,8 +195,9 @@ async def test_client_that_does_not_read_does_not_hold_up_the_end(tmp_path):
 
 
 async def test_client_that_comes_in_as_the_ports_are_closed_is_closed_too(monkeypatch, tmp_path):
-    async def leave_open(_, servers):
-        open_yet.extend(servers)  # so a client finds them that was accepted just before
+    async def leave_open(runtime):
+        open_yet.extend(runtime._servers)  # so a client finds them that was accepted just before
+        runtime._servers, runtime._listeners = [], {}
 
     open_yet = []
     monkeypatch.setattr(Runtime, "_stop_listening", leave_open)

@@ -329,7 +329,8 @@ def test_new_certificates_are_found_by_themselves(tmp_path, monkeypatch, logged)
 
     assert {"days_left": 7} == logged[0]
     assert "node.key contains no private key" in logged[1]["reason"]
-    before, after = told
+    before, after, failed = told
+    assert "node.key contains no private key" in failed.error
     assert before.certificate_ends_ms > after.certificate_ends_ms
 
 
@@ -367,7 +368,8 @@ def test_new_secrets_are_found_by_themselves_and_a_missing_file_changes_nothing(
     file.unlink()
     renewal.reload_if_changed()
 
-    assert [("old",), ("new", "old")] == [read.secrets for read in told]
+    assert [("old",), ("new", "old"), ("new", "old")] == [read.secrets for read in told]
+    assert [False, False, True] == [bool(read.error) for read in told]
     assert ["count", "reason"] == [name for fields in logged for name in fields]
 
 

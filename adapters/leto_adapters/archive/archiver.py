@@ -5,7 +5,6 @@ Its tasks run on the node's event loop, and leave all file operations to short-l
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -31,6 +30,7 @@ class Archiver:
         """Prepare to archive the node whose current status the function `status` returns."""
         disk = ArchiveDisk(settings, data_directory, status)
         self._settings = settings
+        self._disk = disk
         self._entries = EntryArchiver(disk)
         self._backups = BackupArchiver(disk, self._entries)
         self.on_applied = self._entries.on_applied
@@ -44,15 +44,27 @@ class Archiver:
             asyncio.create_task(self._backups.run_verifications()),
         ]
         for task in (entries_task, *other_tasks):
-            task.add_done_callback(_raise_task_error)
+            task.add_done_callback(self._report_task_error)
         try:
             return await serving
         finally:
             self._entries.stop()
             for task in other_tasks:
                 task.cancel()
-            await asyncio.wait([entries_task], timeout=STOP_TIMEOUT_S)
-            entries_task.cancel()
+            try:
+                await asyncio.wait([entries_task], timeout=STOP_TIMEOUT_S)
+            finally:
+                entries_task.cancel()
+            await asyncio.wait([entries_task, *other_tasks])
+
+    def _report_task_error(self, task: asyncio.Task[None]) -> None:
+        """Raise a task's unexpected exception in the event loop, and make it a health condition.
+
+        The loop's handler stops the `leto` program, but an embedded node keeps running.
+        """
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._disk.set_error(task.get_name(), f"{error!r} has stopped it until the next start")
+            raise error
 
     def _log_settings(self) -> None:
         settings = self._settings
@@ -63,9 +75,3 @@ class Archiver:
         if settings.has_ambiguous_unit:
             fields = (retention, ("remedy", "write mo for months, or min for minutes"))
             logs.write(LogLine(LogLevel.WARNING, "M in -archive-keep is read as months", fields))
-
-
-def _raise_task_error(task: asyncio.Task[None]) -> None:
-    """Raise a task's unexpected exception in the event loop, whose handler stops the node."""
-    with suppress(asyncio.CancelledError):
-        task.result()

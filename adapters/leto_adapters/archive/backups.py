@@ -11,18 +11,19 @@ import asyncio
 import errno
 import time
 from collections.abc import Iterator, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from functools import partial
 from typing import Final
 
 from leto.raft.status import Status
 from leto.raft.types import Index
+from leto.server.admin.backups import describe_backup
 from leto.server.world import LogLevel, LogLine
 from leto_adapters import logs
 from leto_adapters.archive import retention
 from leto_adapters.archive.disk import STALL_S, ArchiveDisk, run_in_thread
 from leto_adapters.archive.entries import EntryArchiver
-from leto_adapters.archive.folders import RECORD_FILE, Damage, Folder, build_backup_description
+from leto_adapters.archive.folders import RECORD_FILE, Damage, Folder, format_time
 from leto_adapters.archive.verification import FolderReport, verify_folder
 from leto_adapters.errors import Failed
 from leto_adapters.stored_files.backup_file import write_backup
@@ -133,7 +134,7 @@ class BackupArchiver:
     async def _check_catalog(self, folder: Folder, gap_end_index: Index) -> None:
         """Delete the expired files, and take a backup if one is due."""
         status, retention_ms = self._disk.status(), self._disk.settings.retention_ms
-        unix_ms = status.log_clock.unix_time_ms()
+        unix_ms = self._disk.unix_ms()
         await run_in_thread(lambda: self._disk.create_folder(folder))
         await self._delete_expired(folder, unix_ms)
         catalog = await run_in_thread(folder.read_catalog)
@@ -203,11 +204,9 @@ class BackupArchiver:
         if folder is not self._disk.current_folder():
             return
         assert status.member is not None, "a node with a folder has booted"
-        assert status.store is not None, "only a key-value server has an archive"
-        index, unix_ms = status.member.raft_driver.applied_index, status.log_clock.unix_time_ms()
-        description = build_backup_description(
-            status.store, folder.cluster_id, status.settings.name, index, unix_ms
-        )
+        index, unix_ms = status.member.raft_driver.applied_index, self._disk.unix_ms()
+        description = describe_backup(status, status.member, unix_ms)
+        description["time"] = format_time(unix_ms)
         path, loop = folder.backup_path(index, unix_ms), asyncio.get_running_loop()
         self._backup_chunks = status.machine.snapshot(status.settings.limits.snapshot_chunk_bytes)
         self._backup_progress_at_s = loop.time()
@@ -245,7 +244,11 @@ class BackupArchiver:
                 result.set_exception(Failed("the backup was abandoned"))
                 return
             self._backup_progress_at_s = loop.time()
-            chunk = next(self._backup_chunks, None)
+            try:
+                chunk = next(self._backup_chunks, None)
+            except Exception as error:  # noqa: BLE001 - a program's own machine may raise anything
+                result.set_exception(Failed(f"the state machine cannot write a copy: {error}"))
+                return
             if chunk is None:
                 self._backup_chunks = None
             result.set_result(chunk)
@@ -254,6 +257,9 @@ class BackupArchiver:
             self._disk.check_shared_disk(reserve_bytes)
             result: Future[bytes | None] = Future()
             loop.call_soon_threadsafe(loop.call_later, pause_s, produce_chunk, result)
+            while not wait([result], timeout=1).done:
+                if loop.is_closed():
+                    raise Failed("the node has stopped")
             chunk = result.result()
             if chunk is None:
                 return

@@ -41,6 +41,7 @@ class ArchiveDisk:
         self.retry_interval_s = RETRY_INTERVAL_S
         self._folders: dict[tuple[int, int], Folder] = {}  # by cluster id and node id
         self._errors: dict[str, str] = {}  # why each task fails
+        self._correction_ms = 0  # as last measured
 
     def current_folder(self) -> Folder | None:
         """Return the folder for the node's current ids, or None if it is in no cluster yet."""
@@ -52,6 +53,23 @@ class ArchiveDisk:
         if ids not in self._folders:
             self._folders[ids] = Folder.for_node(self.settings.directory, log.identity.name, *ids)
         return self._folders[ids]
+
+    def correction_ms(self) -> int:
+        """Return the offset from the timestamps of entries to Unix time.
+
+        The log of an embedded node does not follow a jump of the wall clocks, and stores no such
+        offset. So the node measures it.
+        """
+        status = self.status()
+        if status.machine.keeps_unix_time:
+            return status.machine.correction_ms
+        self._correction_ms = status.log_clock.measure_correction_ms(self._correction_ms)
+        return self._correction_ms
+
+    def unix_ms(self) -> int:
+        """Return the cluster's Unix time."""
+        status = self.status()
+        return status.log_clock.unix_time_ms() - status.machine.correction_ms + self.correction_ms()
 
     def reserve_bytes(self) -> int:
         """Return the free space that the archive must leave for the node's log and snapshot."""
@@ -86,8 +104,10 @@ class ArchiveDisk:
         """Create a folder unless it exists. Raise `OSError` if the node's last one has vanished."""
         if folder.path.is_dir():
             return
-        last = read_last_folder(self.data_directory)
-        if last is not None and last.path.parent == folder.path.parent and not last.path.is_dir():
+        last, archive = read_last_folder(self.data_directory), folder.path.parent.resolve()
+        if archive == self.data_directory.resolve():
+            raise OSError(errno.EINVAL, "it is a link to the data directory")
+        if last is not None and last.path.parent.resolve() == archive and not last.path.is_dir():
             raise OSError(
                 errno.ENOENT,
                 f"the folder {last.path} has vanished; mount its file system, or create the empty"

@@ -80,7 +80,7 @@ class EntryArchiver:
                 Entry(entry.id, Noop()) if entry.id.index in skipped_indexes else entry
                 for entry in entries
             )
-        batch = Batch(entries, status.machine.correction_ms)
+        batch = Batch(entries, disk.correction_ms())
         self._pending.append((folder, batch))
         self._pending_bytes += batch.size_bytes
 
@@ -153,7 +153,7 @@ class EntryArchiver:
         if now_s < self._next_barrier_at_s:
             return
         self._next_barrier_at_s = now_s + BARRIER_INTERVAL_S
-        unix_ms = status.log_clock.unix_time_ms()
+        unix_ms = self._disk.unix_ms()
 
         def on_outcome(outcome: Outcome) -> None:
             if isinstance(outcome, Readable) and folder is self._disk.current_folder():

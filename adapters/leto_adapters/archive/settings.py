@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from os.path import normpath
 from pathlib import Path
 from typing import Final
 
@@ -61,8 +62,9 @@ def archive_settings_from(flags: Mapping[str, str]) -> ArchiveSettings | None:
         raise WrongOption(
             f"-archive {path_text!r} is not a directory: give its path, such as /backups/archive"
         )
-    directory = Path(path_text).resolve()
-    if directory == Path(flags["raftdir"]).resolve():
+    # Resolving symbolic links would wait for the archive's file system, which may hang.
+    directory, data_directory = Path(path_text).absolute(), Path(flags["raftdir"])
+    if Path(normpath(directory)) in (data_directory.absolute(), data_directory.resolve()):
         raise WrongOption(f"-archive and -raftdir are both {directory}: choose two directories")
     return ArchiveSettings(
         directory=directory,

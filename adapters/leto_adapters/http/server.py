@@ -37,6 +37,7 @@ from leto_adapters.http.status_document import (
 RESPONSE_TIMEOUT_S: Final = 2  # after this, the node is reported as unresponsive
 REQUEST_TIMEOUT_S: Final = 5  # for an HTTP client to send its request
 REQUESTS_MAX: Final = 32  # concurrent requests
+_STOP_POLL_S: Final = 0.1  # `close` blocks the event loop for up to this long
 
 _PACKAGE_FILES: Final = files("leto_adapters.http")
 _STATIC_FILES: Final = {
@@ -71,7 +72,9 @@ class HttpPort:
         self._sample_timer = self._loop.call_soon(self._sample)
         self._servers = [_HttpServer(listener, self._respond_from_thread) for listener in sockets]
         for listener in self._servers:
-            threading.Thread(target=listener.serve_forever, name="http", daemon=True).start()
+            threading.Thread(
+                target=listener.serve_forever, args=[_STOP_POLL_S], name="http", daemon=True
+            ).start()
 
     def close(self) -> None:
         """Stop serving and close the sockets."""

@@ -106,6 +106,7 @@ class Tls:
         self._expires_at = _verify_by_self_handshake(files, dial_context, peer_context)  # Unix time
         self.dial_context = dial_context  # for outgoing connections to peers
         self._accept_contexts = {Port.PEER: peer_context, Port.CLIENT: client_context}
+        self.reload_error: str | None = None  # why the last `try_reload` has failed
 
     @property
     def has_changed(self) -> bool:
@@ -118,6 +119,7 @@ class Tls:
         try:
             self.reload()
         except TlsUnusable as error:
+            self.reload_error = str(error)
             logs.log(
                 LogLevel.ERROR,
                 "cannot load the new certificates; keeping the old ones",

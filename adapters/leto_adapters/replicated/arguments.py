@@ -5,7 +5,8 @@ server flag. Problems with the data directory or the cluster are found later.
 """
 
 from collections.abc import Sequence
-from os import PathLike
+from os import PathLike, fspath
+from pathlib import Path
 from typing import Final
 
 import attrs
@@ -22,9 +23,12 @@ from leto.server.settings import (
     Settings,
     is_valid_name,
 )
+from leto_adapters.archive.settings import ArchiveSettings, archive_settings_from
 from leto_adapters.network.certificates import Tls
 from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.node import replace_flags_with_arguments
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject, is_replicated
+from leto_adapters.startup.option_values import WrongOption
 from leto_adapters.version import running_version
 
 _STATE_MACHINE_METHODS: Final = ("apply", "snapshot", "restore")
@@ -114,6 +118,27 @@ def with_priority_and_role(settings: Settings, priority: object, role: object) -
     return attrs.evolve(
         settings, priority=priority, role=None if role is None else MemberRole(role)
     )
+
+
+def parse_http(http: object, settings: Settings) -> Address | None:
+    """Return the address in the argument `http`, or raise `InvalidSettings`."""
+    address = None if http is None else _parse_address_argument("http", http)
+    if address == settings.peer_bind_address:
+        raise _invalid_argument("http", http, "another port than that of address=")
+    return address
+
+
+def parse_archive(archive: object, keep: object, directory: Path) -> ArchiveSettings | None:
+    """Return the settings for `archive` and `archive_keep`, or raise `InvalidSettings`."""
+    if archive is not None and not isinstance(archive, str | PathLike):
+        raise _invalid_argument("archive", archive, "the path of a directory")
+    if not isinstance(keep, str):
+        raise _invalid_argument("archive_keep", keep, "a duration with a unit, such as '7d'")
+    flags = {"archive": fspath(archive or ""), "archive-keep": keep, "raftdir": str(directory)}
+    try:
+        return archive_settings_from(flags)
+    except WrongOption as error:
+        raise InvalidSettings(replace_flags_with_arguments(str(error))) from None
 
 
 def _parse_own_addresses(address: object, advertise: object) -> tuple[Address, Address]:

@@ -15,7 +15,7 @@ from leto.raft import Config
 from leto.raft.events import ReadPolicy
 from leto.server.program import NodeStopped
 from leto_adapters.replicated.objects import ReplicatedObject
-from leto_adapters.replicated.startup import JOIN_TIMEOUT_S, replicate
+from leto_adapters.replicated.startup import ARCHIVE_KEEP, JOIN_TIMEOUT_S, replicate
 from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
 
 if TYPE_CHECKING:
@@ -44,6 +44,9 @@ def replicate_blocking(
     repair: bool = True,
     initial: str | Path | None = None,
     secret: str | None = None,
+    http: str | None = None,
+    archive: str | Path | None = None,
+    archive_keep: str = ARCHIVE_KEEP,
 ) -> "Blocking[SharedT]":
     """Start a node that replicates `machine`, and block until it has joined its cluster.
 
@@ -76,6 +79,9 @@ def replicate_blocking(
             repair=repair,
             initial=initial,
             secret=secret,
+            http=http,
+            archive=archive,
+            archive_keep=archive_keep,
         ),
     )
 
@@ -97,6 +103,7 @@ class Blocking(BlockingProxy[SharedT]):
         try:
             self._running.__enter__()
         except BaseException:
+            self._running.cancel()  # after an interrupt, the node is still starting
             self._loop.close()
             raise
         atexit.register(self.close)

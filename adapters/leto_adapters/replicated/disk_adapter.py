@@ -193,17 +193,15 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._machine.open(self._directory.path)
         self._is_open = True
 
-    def close(self) -> asyncio.Future[None]:
-        """Close the machine once its thread is idle, and return a future for that."""
+    def when_idle(self) -> asyncio.Future[None]:
+        """Return a future for the end of the work that the machine's thread has been given."""
+        return asyncio.wrap_future(self._thread.submit(_do_nothing))
 
-        async def close_when_idle() -> None:
-            """Wait for the background thread's queued work, then stop it and close the machine."""
-            await asyncio.wrap_future(self._thread.submit(_do_nothing))
-            self._thread.shutdown()
-            if self._is_open:
-                self._machine.close()
-
-        return asyncio.ensure_future(close_when_idle())
+    def close(self) -> None:
+        """Stop the machine's thread, which blocks until it is idle, and close the machine."""
+        self._thread.shutdown()
+        if self._is_open:
+            self._machine.close()
 
     # --- repair --------------------------------------------------------------------------
 

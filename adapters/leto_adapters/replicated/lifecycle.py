@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import attrs
 
+from leto.server.addresses import Address
 from leto.server.log.repair.state import REPLACING_FILE
 from leto.server.program import NodeStopped, NotDone, ObjectMachine
 from leto.server.program.base_machine import ProgramMachine
@@ -24,7 +25,7 @@ from leto.server.settings import Settings
 from leto.server.world import ClockTicked, LogLevel, Stop
 from leto.wal.frames import segment_number
 from leto_adapters import logs
-from leto_adapters.network.certificates import Tls
+from leto_adapters.assembly import Services
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.disk_adapter import DiskAdapter
 from leto_adapters.replicated.disk_machine import DiskMachine
@@ -53,7 +54,8 @@ class NodeOptions:
     initial: Path | None
     join_timeout_s: float | None  # limits the wait for admission
     timeout_s: float | None  # limits each later call
-    tls: Tls | None
+    services: Services
+    http_address: Address | None
 
 
 @asynccontextmanager
@@ -79,10 +81,13 @@ async def run_node(
         else:
             server_machine = machine_wrapper or ObjectMachine(machine)
         settings = _with_bootstrap_priority(options.settings, server_machine)
-        runner = ServerRunner(settings, server_machine, directory, options.tls)
+        runner = ServerRunner(
+            settings, server_machine, directory, options.services, options.http_address
+        )
         if isinstance(server_machine, DiskAdapter):
             server_machine.run_in_next_turn = partial(_run_in_turn, runner)
-        run_task = await runner.start()
+        run_task = runner.start()  # no `await` may come between this and the `try`
+        resources.callback(runner.close)
         try:
             node_class = DiskNode if isinstance(machine, DiskMachine) else ReplicatedNode
             node = node_class(machine, runner.server, runner.runtime, run_task, options.timeout_s)
@@ -155,9 +160,8 @@ async def _open_disk_machine(
         await adapter.open(None if has_log else initial)
         yield adapter
     finally:
-        closing_task = adapter.close()
-        await _wait_until_done(closing_task)
-        closing_task.result()
+        with closing(adapter):
+            await _wait_until_done(adapter.when_idle())
 
 
 def _with_bootstrap_priority(settings: Settings, server_machine: ProgramMachine) -> Settings:

@@ -36,6 +36,8 @@ _ARGUMENT_BY_FLAG: Final = {
     "-raftbind": "address=",
     "-listen": "address=",
     "-advertise": "advertise=",
+    "-archive-keep ": "archive_keep=",
+    "-archive": "archive=",
 }
 _FLAG_PATTERN: Final = re.compile(rf"(?<!\w)(?:{'|'.join(_ARGUMENT_BY_FLAG)})")
 

@@ -5,10 +5,12 @@ If it had already started, its state machine must return to its first state for 
 """
 
 import asyncio
-import os
-import random
 from collections.abc import Callable
+from contextlib import ExitStack
 
+import attrs
+
+from leto.server.addresses import Address
 from leto.server.host.host import EXIT_RESTART
 from leto.server.program import ObjectMachine
 from leto.server.program.consistency_check import OutcomesDiffer
@@ -16,7 +18,7 @@ from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.server import Server
 from leto.server.settings import Settings
 from leto.server.world import Port, Stop
-from leto_adapters.network.certificates import Tls
+from leto_adapters.assembly import AssembledNode, Services
 from leto_adapters.network.listening import listen
 from leto_adapters.replicated.disk_adapter import DataDamaged, DiskAdapter
 from leto_adapters.runtime.directory import DataDirectory
@@ -27,13 +29,10 @@ class ServerRunner:
     """The owner of an embedded node's current server and runtime.
 
     Attributes:
-        server: The current server.
-        runtime: The runtime that drives it.
         on_restart: Called when `server` and `runtime` have been replaced by new ones.
     """
 
-    server: Server
-    runtime: Runtime
+    _node: AssembledNode
     on_restart: Callable[[], None]
 
     def __init__(
@@ -41,66 +40,84 @@ class ServerRunner:
         settings: Settings,
         machine: ReplicatedMachine | DiskAdapter | ObjectMachine,
         directory: DataDirectory,
-        tls: Tls | None,
+        services: Services,
+        http_address: Address | None,
     ) -> None:
         self._settings = settings
         self._machine = machine
         self._directory = directory
-        self._tls = tls
+        self._services = services
+        self._http_address = http_address
         self._is_stopping = False
         self.on_restart = lambda: None
 
-    async def start(self) -> asyncio.Task[Stop]:
+    @property
+    def server(self) -> Server:
+        """The current server."""
+        return self._node.server
+
+    @property
+    def runtime(self) -> Runtime:
+        """The runtime that drives the current server."""
+        return self._node.runtime
+
+    def start(self) -> asyncio.Task[Stop]:
         """Start the server, and return a task that ends when the node has finally stopped.
 
         If the node can repair itself from its peers, first save the machine's initial state, from
-        which a repair starts again.
+        which a repair starts again. Call `close` when the task has ended.
 
         Raises:
             CannotListen: The address cannot be bound.
         """
         if self._settings.repairs and self._settings.join is not None:
             self._machine.save_initial_state()
-        return asyncio.create_task(self._supervise(await self._start_server()))
+        self._assemble()
+        return asyncio.create_task(self._supervise())
 
     def request_stop(self, reason: str) -> None:
         """Stop the server gracefully, and start no other."""
         self._is_stopping = True
         self.runtime.request_stop(reason)
 
-    async def _start_server(self) -> asyncio.Task[Stop]:
-        """Run a new server as a task, and restore the loop's exception handler that it replaces.
+    def close(self) -> None:
+        """Release the node's resources, in case its task was cancelled before its first step."""
+        self._node.close()
 
-        Unrelated errors in the program's event loop must not stop the node.
-        """
-        sockets = listen(self._settings.peer_bind_address)
-        self.server = Server(self._settings, random.Random(os.urandom(32)), machine=self._machine)
-        self.runtime = Runtime(self.server, self._directory, {Port.PEER: sockets}, self._tls)
-        loop = asyncio.get_running_loop()
-        handler = loop.get_exception_handler()
-        server_task = asyncio.create_task(self.runtime.run())
-        await asyncio.sleep(0)
-        loop.set_exception_handler(handler)
-        return server_task
+    def _assemble(self) -> None:
+        """Bind the ports, and create a new server."""
+        with ExitStack() as on_failure:
+            peer_sockets, http_sockets = (
+                [on_failure.enter_context(sock) for sock in listen(address)] if address else []
+                for address in (self._settings.peer_bind_address, self._http_address)
+            )
+            self._node = AssembledNode(
+                self._settings,
+                self._directory,
+                {Port.PEER: peer_sockets},
+                attrs.evolve(self._services, http_sockets=http_sockets),
+                machine=self._machine,
+            )
+            on_failure.pop_all()
 
-    async def _supervise(self, server_task: asyncio.Task[Stop]) -> Stop:
-        """Wait until a server stops for another reason than a repair, and return its `Stop`."""
-        while (stop := await self._wait_for_stop(server_task)).exit_code == EXIT_RESTART:
+    async def _supervise(self) -> Stop:
+        """Run servers until one stops for another reason than a repair, and return its `Stop`."""
+        while (stop := await self._run_server()).exit_code == EXIT_RESTART:
             if self._is_stopping:
                 return Stop(0, "")  # the next start continues the repair
             self._machine.restore_initial_state()
-            server_task = await self._start_server()
+            self._assemble()
             self.on_restart()
         return stop
 
-    async def _wait_for_stop(self, server_task: asyncio.Task[Stop]) -> Stop:
-        """Return why a server has stopped. If a machine on disk has wrong data, record that.
+    async def _run_server(self) -> Stop:
+        """Run the server until it stops. If a machine on disk has wrong data, record that.
 
         Wrong results end the node, because the program may be at fault. Its next start then fetches
         a new copy. Data that is found to be damaged is repaired at once.
         """
         try:
-            return await server_task
+            return await self._node.run()
         except OutcomesDiffer:
             if isinstance(self._machine, DiskAdapter):
                 self._machine.mark_damaged("its commands had other results than on other nodes")

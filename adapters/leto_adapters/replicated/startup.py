@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from leto_adapters.replicated.node import ReplicatedNode
 
 JOIN_TIMEOUT_S: Final = 60.0
+ARCHIVE_KEEP: Final = "7d"
 
 SharedT = TypeVar("SharedT", bound=ReplicatedObject)
 DiskT = TypeVar("DiskT", bound=DiskMachine)
@@ -67,6 +68,9 @@ def replicate(
     repair: bool = True,
     initial: str | Path | None = None,
     secret: str | None = None,
+    http: str | None = None,
+    archive: str | Path | None = None,
+    archive_keep: str = ARCHIVE_KEEP,
 ) -> AbstractAsyncContextManager[SharedT]: ...
 @overload
 def replicate(
@@ -88,6 +92,9 @@ def replicate(
     repair: bool = True,
     initial: str | Path | None = None,
     secret: str | None = None,
+    http: str | None = None,
+    archive: str | Path | None = None,
+    archive_keep: str = ARCHIVE_KEEP,
 ) -> AbstractAsyncContextManager[DiskNode[DiskT]]: ...
 @overload
 def replicate(
@@ -109,6 +116,9 @@ def replicate(
     repair: bool = True,
     initial: str | Path | None = None,
     secret: str | None = None,
+    http: str | None = None,
+    archive: str | Path | None = None,
+    archive_keep: str = ARCHIVE_KEEP,
 ) -> AbstractAsyncContextManager[ReplicatedNode[MachineT]]: ...
 def replicate(
     machine: Any,
@@ -129,6 +139,9 @@ def replicate(
     repair: bool = True,
     initial: str | Path | None = None,
     secret: str | None = None,
+    http: str | None = None,
+    archive: str | Path | None = None,
+    archive_keep: str = ARCHIVE_KEEP,
 ) -> AbstractAsyncContextManager[Any]:
     """Run a node that replicates `machine` for the duration of an `async with` block.
 
@@ -148,7 +161,8 @@ def replicate(
             set keep their usual values. The node handles no messages while it applies a command, so
             a command that takes longer than the election timeout costs it the leadership.
         patience_s: How long to wait for admission to the cluster, or None for no limit.
-        tls: The certificates for connections between nodes. Call `Tls.reload` to renew them.
+        tls: The certificates for connections between nodes. The node loads changed files within a
+            minute, and `Tls.reload` loads them at once.
         advertise: The address to which peers connect, if it differs from `address`, as it does
             behind a port mapping.
         pass_over: Indexes of log entries to skip because no node can apply them. All nodes must get
@@ -169,6 +183,10 @@ def replicate(
             password that commands such as `leto status` need.
         repair: Whether a node with damaged data fetches a new copy from the nodes in `join`.
             Otherwise it stops with `NodeStopped`.
+        http: The `host:port` of the node's status page, `/metrics`, `/healthz` and `/readyz`.
+        archive: A directory in which the node keeps backups and its log, so that `leto restore`
+            can return to any moment. Nodes can share one.
+        archive_keep: How far back the archive reaches, such as `"12h"` or `"30d"`.
 
     Returns:
         An async context manager. For a `Machine` or `Sqlite`, it yields the object itself, whose
@@ -186,6 +204,7 @@ def replicate(
     """
     # Imported here, so that code that only defines or tests a `Machine` does not load the server.
     from leto.server.settings import InvalidSettings  # noqa: PLC0415
+    from leto_adapters.assembly import Services  # noqa: PLC0415
     from leto_adapters.replicated import arguments  # noqa: PLC0415
     from leto_adapters.replicated.lifecycle import NodeOptions, run_node  # noqa: PLC0415
 
@@ -213,7 +232,10 @@ def replicate(
         initial=None if initial is None else Path(initial),
         join_timeout_s=patience_s,
         timeout_s=timeout_s,
-        tls=tls,
+        services=Services(
+            tls=tls, archive=arguments.parse_archive(archive, archive_keep, Path(directory))
+        ),
+        http_address=arguments.parse_http(http, settings),
     )
     if not shared_by_workers:
         return run_node(machine, machine_wrapper, options)

@@ -68,6 +68,8 @@ class Runtime:
         directory: The open and locked data directory. The caller closes it afterwards.
         listeners: The listening sockets of each port. The runtime closes them.
         tls: The certificates, if connections are encrypted.
+        owns_loop: Whether any unhandled error in the event loop stops the program. Pass False if
+            the loop also runs an application.
     """
 
     def __init__(
@@ -76,18 +78,14 @@ class Runtime:
         directory: DataDirectory,
         listeners: Listeners,
         tls: Tls | None = None,
+        *,
+        owns_loop: bool = True,
     ) -> None:
-        """Prepare to run `program` on the current event loop; `run` starts it.
-
-        Args:
-            program: The sans-IO server, which turns events into actions.
-            directory: The open and locked data directory.
-            listeners: The listening sockets of the client port and the peer port.
-            tls: The certificates, if connections are encrypted.
-        """
         self._directory = directory
         self._listeners = listeners
         self._tls = tls
+        self._owns_loop = owns_loop
+        self._servers: list[asyncio.Server] = []
         self._handshakes = HandshakeQueue()
         self._loop = asyncio.get_running_loop()
         self._stop_future: asyncio.Future[Stop] = self._loop.create_future()
@@ -114,20 +112,42 @@ class Runtime:
         Raises:
             Exception: The program or the driver raised an unexpected error.
         """
-        self._loop.set_exception_handler(self._on_unhandled)
-        servers: list[asyncio.Server] = []
+        if self._owns_loop:
+            self._loop.set_exception_handler(self._on_unhandled)
         try:
             self.post_event(Started(self._directory.files()))
             for port, sockets in self._listeners.items():
                 for sock in sockets:
                     is_unix_socket = sock.family == socket.AF_UNIX
                     factory = self._protocol_factory(port, is_unix_socket=is_unix_socket)
-                    server = await self._loop.create_server(factory, sock=sock, backlog=BACKLOG)
-                    servers.append(server)
+                    # Serve only once the server is listed, since that step can be cancelled.
+                    server = await self._loop.create_server(
+                        factory, sock=sock, backlog=BACKLOG, start_serving=False
+                    )
+                    self._servers.append(server)
+                    await server.start_serving()
             return await self._stop_future
         finally:
-            await self._stop_listening(servers)
-            await self._close_everything()
+            with contextlib.closing(self):
+                await self._stop_listening()
+                await self._send_last_replies()
+            # asyncio needs a few more iterations to close sockets, including just-accepted ones.
+            for _ in range(_ITERATIONS_TO_CLOSE):
+                await asyncio.sleep(0)
+
+    def close(self) -> None:
+        """Close all sockets and the disk at once, unless `run` has already done so."""
+        if self._has_closed:
+            return
+        self._has_closed = True
+        self._stop_program()
+        for server in self._servers:
+            server.close()
+        for sock in [*itertools.chain(*self._listeners.values())][len(self._servers) :]:
+            sock.close()  # no server has taken it over yet
+        for connection in self._connections.values():
+            connection.close(abort=True)
+        self._turn_runner.close_disk()
 
     def request_stop(self, reason: str) -> None:
         """Request a graceful stop of the program."""
@@ -269,23 +289,26 @@ class Runtime:
             fields = (("message", str(context.get("message"))), ("error", str(error)))
             logs.write(LogLine(LogLevel.WARNING, "connection error", fields))
 
-    async def _stop_listening(self, servers: Sequence[asyncio.Server]) -> None:
+    async def _stop_listening(self) -> None:
         """Stop accepting, let connections that were just accepted finish their setup, then close.
 
         asyncio cannot set up a connection for a closed server, and would leak its socket.
         """
-        for server in servers:
+        for server in self._servers:
             for sock in server.sockets:
                 self._loop.remove_reader(sock.fileno())
         await asyncio.sleep(0)
-        for server in servers:
+        for server in self._servers:
             server.close()
 
-    async def _close_everything(self) -> None:
-        """Close all connections and the disk; after a clean stop, first drain pending output."""
+    def _stop_program(self) -> None:
         self._turn_runner.stop()
         for task in list(self._dials.values()):
             task.cancel()
+
+    async def _send_last_replies(self) -> None:
+        """Run no more turns, and after a clean stop, wait briefly for the pending output."""
+        self._stop_program()
         has_stopped_cleanly = (
             self._stop_future.done()
             and not self._stop_future.cancelled()
@@ -295,13 +318,6 @@ class Runtime:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(DRAIN_TIMEOUT_S):
                     await self._drain_connections()
-        self._has_closed = True
-        for connection in self._connections.values():
-            connection.close(abort=True)
-        self._turn_runner.close_disk()
-        # asyncio needs a few more iterations to close sockets, including just-accepted ones.
-        for _ in range(_ITERATIONS_TO_CLOSE):
-            await asyncio.sleep(0)
 
     async def _drain_connections(self) -> None:
         """Close all connections gracefully, and wait until they have ended."""

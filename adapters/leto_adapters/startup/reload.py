@@ -1,19 +1,18 @@
 """Reloading of the TLS certificates and the cluster's secrets while a node runs.
 
 The files are reloaded when they change, and on SIGHUP. If the new files are invalid, the old values
-stay in use.
+stay in use, and the node reports a health condition, because it could not start again.
 """
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
 
 from leto.server.world import FilesRead, LogLevel
 from leto_adapters import logs
 from leto_adapters.network.certificates import Tls
 from leto_adapters.startup.option_values import WrongOption
 
-POLL_INTERVAL_S: Final = 60
+POLL_INTERVAL_S = 60
 
 ReadSecrets = Callable[[], tuple[str, ...]]
 
@@ -26,38 +25,38 @@ class Reloader:
         read_secrets: Reads the secrets, starting with the one that the node authenticates with. It
             may raise `WrongOption`.
         on_files_read: Called with the secrets and the certificate's expiry time, once initially and
-            after each reload.
+            after each change.
     """
 
     def __init__(
         self, tls: Tls | None, read_secrets: ReadSecrets, on_files_read: Callable[[FilesRead], None]
     ) -> None:
-        """Read the secrets, and report them and the certificate's expiry time to the node.
-
-        Args:
-            tls: The certificates, if TLS is on.
-            read_secrets: Reads the secrets with which the cluster's nodes authenticate each other.
-            on_files_read: Passes the node a `FilesRead` event, which holds the current secrets and
-                the certificate's expiry time. It is called now and after each reload.
-        """
         self._tls = tls
         self._read_secrets = read_secrets
         self._secrets = read_secrets()
         self._on_files_read = on_files_read
+        self._secrets_error: str | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._reported: FilesRead | None = None
         self._notify_node()
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> None:
         """Check for changed files now, and then once a minute."""
         self.reload_if_changed()
-        loop.call_later(POLL_INTERVAL_S, self.watch, loop)
+        self._timer = loop.call_later(POLL_INTERVAL_S, self.watch, loop)
+
+    def close(self) -> None:
+        """Stop watching."""
+        if self._timer is not None:
+            self._timer.cancel()
 
     def reload_if_changed(self) -> None:
-        """Reload the files that have changed, and notify the node if there were any."""
-        has_new_certificates = (
-            self._tls is not None and self._tls.has_changed and self._tls.try_reload()
-        )
-        if self._reload_secrets() or has_new_certificates:
-            self._notify_node()
+        """Reload the files that have changed, or have failed to load, and notify the node."""
+        # A remedy such as chmod does not change the time of a file.
+        if self._tls is not None and (self._tls.has_changed or self._tls.reload_error):
+            self._tls.try_reload()
+        self._reload_secrets()
+        self._notify_node()
 
     def reload_all(self) -> None:
         """Reload all files unconditionally and notify the node. This handles SIGHUP."""
@@ -75,10 +74,12 @@ class Reloader:
         try:
             secrets = self._read_secrets()
         except WrongOption as error:
+            self._secrets_error = str(error)
             logs.log(
                 LogLevel.ERROR, "cannot reload the secrets; keeping the old ones", reason=str(error)
             )
             return False
+        self._secrets_error = None
         if secrets == self._secrets:
             return False
         self._secrets = secrets
@@ -86,6 +87,13 @@ class Reloader:
         return True
 
     def _notify_node(self) -> None:
-        """Send the node an event with the current secrets and the certificate's expiry time."""
-        expires_at_ms = None if self._tls is None else self._tls.expires_at_ms
-        self._on_files_read(FilesRead(secrets=self._secrets, certificate_ends_ms=expires_at_ms))
+        """Tell the node of any change, which may also come from a program's `Tls.reload`."""
+        tls = self._tls
+        files = FilesRead(
+            secrets=self._secrets,
+            certificate_ends_ms=None if tls is None else tls.expires_at_ms,
+            error=self._secrets_error or (None if tls is None else tls.reload_error),
+        )
+        if files != self._reported:
+            self._reported = files
+            self._on_files_read(files)

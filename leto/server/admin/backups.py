@@ -59,6 +59,28 @@ _NO_BACKUP_STARTED: Final = ErrorReply(
 _CHUNK_PENDING: Final = ErrorReply("ERR the last part of the backup has not been sent yet")
 
 
+def describe_backup(
+    status: ServerStatus, member: LocalMember, unix_ms: int
+) -> dict[str, str | int]:
+    """Return the origin, log index, time and key count for a backup of the present state."""
+    fields: dict[str, str | int] = {}
+    if status.store is not None and (shard_map := status.store.shard_map) is not None:
+        fields["slots"] = format_slot_range(shard_map.own_slots)
+        if store_id := status.store.stored_shard_map.store_id:
+            fields["store_id"] = f"{store_id:016x}"
+    if as_machine_files(status.machine) is not None:
+        fields["storage"] = "file"
+    return {
+        **fields,
+        "cluster_id": f"{member.identity.cluster_id:016x}",
+        "node": status.settings.name,
+        "index": member.raft_driver.applied_index,
+        "unix_ms": unix_ms,
+        "keys": status.key_count,
+        "command_level": status.machine.command_level,
+    }
+
+
 class BackupCommands:
     """The handler of RAFT BACKUP and SYNC."""
 
@@ -142,28 +164,13 @@ class BackupCommands:
         return None if status.store is None else status.store.dump_rdb(chunk_bytes, rdb_variant)
 
     def _reply_with_metadata(self, member: LocalMember, pending: PendingAdminReply) -> None:
-        """Reply to RAFT BACKUP BEGIN with the backup's origin, log index, time and key count."""
-        status = self._status
-        shard_map = None if status.store is None else status.store.shard_map
-        shard_fields: dict[bytes, Reply] = {}
-        if status.store is not None and shard_map is not None:
-            shard_fields[b"slots"] = format_slot_range(shard_map.own_slots).encode()
-            if store_id := status.store.stored_shard_map.store_id:
-                shard_fields[b"store_id"] = b"%016x" % store_id
-        pending.reply(
-            MapReply.of(
-                {
-                    **shard_fields,
-                    **({} if as_machine_files(status.machine) is None else {b"storage": b"file"}),
-                    b"cluster_id": b"%016x" % member.identity.cluster_id,
-                    b"node": status.settings.name.encode(),
-                    b"index": member.raft_driver.applied_index,
-                    b"unix_ms": status.turn.unix_ms,
-                    b"keys": status.key_count,
-                    b"command_level": status.machine.command_level,
-                }
-            )
-        )
+        """Reply to RAFT BACKUP BEGIN with the backup's description."""
+        description = describe_backup(self._status, member, self._status.turn.unix_ms)
+        fields: dict[bytes, Reply] = {
+            name.encode(): value.encode() if isinstance(value, str) else value
+            for name, value in description.items()
+        }
+        pending.reply(MapReply.of(fields))
 
     def _stream_dump(
         self, member: LocalMember, connection: ClientConnection, pending: PendingAdminReply

@@ -173,6 +173,17 @@ def _check_certificate(server: ServerStatus) -> Iterator[Condition]:
     )
 
 
+def _check_reload(server: ServerStatus) -> Iterator[Condition]:
+    """Check that the certificates and secrets on disk would let the node start again."""
+    if server.reload_error is not None:
+        yield Condition(
+            "reload_failed",
+            Severity.PROBLEM,
+            f"{server.settings.name} cannot reload its certificates or secrets, and would not start"
+            f" again: {server.reload_error}. Correct the files before you stop this node",
+        )
+
+
 def _check_archive(server: ServerStatus) -> Iterator[Condition]:
     """Check that the archive for point-in-time recovery, if any, is writable and intact."""
     if server.archive_error is not None:
@@ -248,6 +259,7 @@ _NODE_CHECKS: Final[tuple[Callable[[ServerStatus], Iterator[Condition]], ...]] =
     _check_admission,
     _check_overload,
     _check_certificate,
+    _check_reload,
     _check_archive,
     _check_clock,
     check_memory,

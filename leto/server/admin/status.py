@@ -61,6 +61,7 @@ class ServerStatus:
     process_usage: Callable[[], ProcessUsage] | None = None
     member: LocalMember | None = None
     certificate_expires_at_ms: int | None = None  # Unix time; None without TLS
+    reload_error: str | None = None  # why the certificates or secrets on disk cannot be used
     # The Unix time of the newest backup that this process has served, or has found in its archive.
     last_backup_at_ms: int = 0
     archive_error: str | None = None  # why the archive cannot be written; the archiver sets it

@@ -260,6 +260,20 @@ class LogClock:
         )
         return self._proposed_correction_ms
 
+    def measure_correction_ms(self, correction_ms: int) -> int:
+        """Return the correction that the members' wall clocks call for, on any node.
+
+        That is `correction_ms` as long as its error is small, or cannot be measured.
+        """
+        if self._own_leader_clock is None and not self._leader_estimate.term:
+            return correction_ms
+        unix_ms = self.log_time_ms() + correction_ms
+        agreed_ms = self.peer_clocks.clamp_to_majority(unix_ms)
+        if agreed_ms is None or abs(agreed_ms - unix_ms) <= _SLEWABLE_ERROR_MAX_MS:
+            return correction_ms
+        new_correction_ms = correction_ms + agreed_ms - unix_ms
+        return new_correction_ms if abs(new_correction_ms) > _SLEWABLE_ERROR_MAX_MS else 0
+
     def _warn_of_skewed_clocks(self, agreed_ms: int) -> None:
         """Log a warning, once an hour, for each member whose clock stays far from `agreed_ms`."""
         now = self._turn.now

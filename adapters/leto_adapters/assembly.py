@@ -1,0 +1,120 @@
+"""The one place where a node is put together, for the `leto` program and for embedded nodes.
+
+A node consists of a `Server`, the `Runtime` that drives it, and its *services*: the reloading of
+certificates and secrets, the HTTP port and the archive. Whatever affects the whole process, such as
+signals and the garbage collector, is left to the caller.
+
+Invariants:
+    1. Once `run` has ended, also by a cancellation, the node has no socket, timer or task left.
+"""
+
+import asyncio
+import os
+import random
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
+from typing import TYPE_CHECKING
+
+import attrs
+
+from leto.raft.types import Micros
+from leto.server.log.machine import LoggedMachine
+from leto.server.server import Server
+from leto.server.settings import Settings
+from leto.server.world import ProcessUsage, Stop
+from leto_adapters.archive.settings import ArchiveSettings
+from leto_adapters.network.certificates import Tls
+from leto_adapters.runtime.directory import DataDirectory
+from leto_adapters.runtime.driver import Listeners, Runtime
+from leto_adapters.startup.reload import ReadSecrets, Reloader
+
+if TYPE_CHECKING:
+    from leto_adapters.archive.archiver import Archiver
+
+
+@attrs.frozen(kw_only=True)
+class Services:
+    """The settings of a node's services.
+
+    Attributes:
+        tls: The certificates, if connections are encrypted.
+        read_secrets: Reads the cluster's secrets again, if they can change.
+        http_sockets: The listening sockets of the status page and the metrics.
+        archive: Where and how long to keep backups and the log, if at all.
+    """
+
+    tls: Tls | None = None
+    read_secrets: ReadSecrets | None = None
+    http_sockets: Sequence[socket.socket] = ()
+    archive: ArchiveSettings | None = None
+
+
+class AssembledNode:
+    """A server with its runtime and its services. Create it in the event loop, and run it once.
+
+    Args:
+        settings: The server's settings.
+        directory: The open and locked data directory. The caller closes it afterwards.
+        listeners: The listening sockets for clients and peers. The node closes them.
+        services: The settings of the services. The node closes their sockets.
+        machine: The state machine of an embedding program, or None for the key-value store.
+        process_use: Measures the process, if the node has it to itself.
+        clock: Measures the time that commands take.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        directory: DataDirectory,
+        listeners: Listeners,
+        services: Services,
+        *,
+        machine: LoggedMachine | None = None,
+        process_use: Callable[[], ProcessUsage] | None = None,
+        clock: Callable[[], Micros] | None = None,
+    ) -> None:
+        self._http_sockets = services.http_sockets
+        self._archiver = self._create_archiver(services.archive, directory)
+        observer = None if self._archiver is None else self._archiver.on_applied
+        rng = random.Random(os.urandom(32))  # for ids and jitter, not for cryptographic keys
+        self.server: Server = Server(
+            settings, rng, observer, machine=machine, process_use=process_use, clock=clock
+        )
+        self.server.status.data_directory = str(directory.path.resolve())
+        self.runtime = Runtime(
+            self.server, directory, listeners, services.tls, owns_loop=machine is None
+        )
+        self.reloader = Reloader(
+            services.tls,
+            services.read_secrets or (lambda: settings.secrets),
+            self.runtime.post_event,
+        )
+
+    async def run(self) -> Stop:
+        """Serve until the server stops, and return its `Stop` action."""
+        with closing(self), ExitStack() as services:
+            services.enter_context(closing(self.reloader)).watch(asyncio.get_running_loop())
+            if self._http_sockets:
+                from leto_adapters.http import HttpPort  # noqa: PLC0415 - a slow import
+
+                port = HttpPort(self._http_sockets, self.server.status, self.runtime.sync_latency)
+                services.enter_context(closing(port))
+            if self._archiver is None:
+                return await self.runtime.run()
+            return await self._archiver.archive_while(self.runtime.run())
+
+    def close(self) -> None:
+        """Release what the node holds. This is needed only if `run` may never have begun."""
+        self.runtime.close()
+        for http_socket in self._http_sockets:
+            http_socket.close()
+
+    def _create_archiver(
+        self, archive: ArchiveSettings | None, directory: DataDirectory
+    ) -> "Archiver | None":
+        if archive is None:
+            return None
+        from leto_adapters.archive.archiver import Archiver  # noqa: PLC0415 - a slow import
+
+        return Archiver(archive, directory.path.absolute(), lambda: self.server.status)
