@@ -1,5 +1,12 @@
-/* A SQLite extension that only publishes the table of functions that SQLite passes to it.
-   See sqlite_api.py. It needs no headers and no libraries. */
+/* Leto's SQLite extension. It needs only the C library: Python gives it the functions of SQLite
+   and of xxHash, because two copies of SQLite in one process drop each other's file locks. */
+
+#include <pthread.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* --- SQLite's table of functions; see sqlite_api.py ---------------------------------------- */
 
 const void *leto_sqlite_api;
 
@@ -8,4 +15,169 @@ int sqlite3_extension_init(void *database, char **error, const void *api) {
     (void)error;
     leto_sqlite_api = api;
     return 0;
+}
+
+/* --- The reader of committed pages; see database/storage/native_reader.py ------------------ */
+
+/* The format is that of database/storage/tree.py. */
+enum { PAGE_BYTES = 4096, CHILD_BITS = 8, CHILDREN = 256, ROOT_LEVEL = 4, REFERENCE_BYTES = 8 };
+enum { SQLITE_PAGE_BYTES_MIN = 512 };
+/* The cache has this many slots for the lowest inner nodes, and one for each level above. */
+enum { LOW_SLOTS = 1024, SLOTS = LOW_SLOTS + ROOT_LEVEL - 1 };
+
+struct {
+    int (*blob_open)(void *, const char *, const char *, const char *, int64_t, int, void **);
+    int (*blob_reopen)(void *, int64_t);
+    int (*blob_bytes)(void *);
+    int (*blob_read)(void *, void *, int, int);
+    int (*blob_close)(void *);
+    uint64_t (*xxh3)(const void *, size_t, uint64_t);
+} leto_functions;
+
+typedef struct {
+    uint64_t reference;
+    unsigned char content[CHILDREN * REFERENCE_BYTES];
+} Node;
+
+typedef struct {
+    pthread_mutex_t mutex; /* a thread that forks ends the reads of all other threads */
+    void *store;           /* NULL outside of leto_reader_begin and leto_reader_end */
+    void *blob;
+    uint64_t root;
+    int64_t size_bytes;
+    Node *nodes[SLOTS];
+} Reader;
+
+/* The `sqlite3_file` of database/vfs.py. */
+typedef struct File {
+    void *methods;
+    Reader *reader;
+    int (*read_in_python)(struct File *, char *, int, int64_t);
+} File;
+
+static __thread void *opened_connection;
+static __thread unsigned opened_count;
+
+/* SQLite calls this for each new connection, as an automatic extension. */
+int leto_on_connection_opened(void *connection, char **error, const void *api) {
+    (void)error;
+    (void)api;
+    opened_connection = connection;
+    opened_count++;
+    return 0;
+}
+
+unsigned leto_opened_count(void) { return opened_count; }
+
+/* Return the connection that this thread has opened since that count, if there is exactly one. */
+void *leto_opened_since(unsigned count) {
+    return opened_count == count + 1 ? opened_connection : NULL;
+}
+
+Reader *leto_reader_new(void) {
+    Reader *reader = calloc(1, sizeof *reader);
+    if (reader) pthread_mutex_init(&reader->mutex, NULL);
+    return reader;
+}
+
+void leto_reader_free(Reader *reader) {
+    for (int slot = 0; slot < SLOTS; slot++) free(reader->nodes[slot]);
+    pthread_mutex_destroy(&reader->mutex);
+    free(reader);
+}
+
+void leto_reader_begin(Reader *reader, void *store, uint64_t root, int64_t size_bytes) {
+    pthread_mutex_lock(&reader->mutex);
+    reader->store = store;
+    reader->root = root;
+    reader->size_bytes = size_bytes;
+    pthread_mutex_unlock(&reader->mutex);
+}
+
+static void close_blob(Reader *reader) {
+    if (reader->blob) leto_functions.blob_close(reader->blob);
+    reader->blob = NULL;
+}
+
+void leto_reader_end(Reader *reader) {
+    pthread_mutex_lock(&reader->mutex);
+    close_blob(reader);
+    reader->store = NULL;
+    pthread_mutex_unlock(&reader->mutex);
+}
+
+/* Copy a block into `content`, fill that up with zeros, and return whether the block is intact. */
+static int load_block(Reader *reader, int level, uint64_t index, uint64_t reference, void *content,
+                      int capacity) {
+    uint64_t key = (((uint64_t)(ROOT_LEVEL - level) << CHILD_BITS * ROOT_LEVEL) + index) << 1;
+    int64_t row = (int64_t)(key | (reference & 1));
+    int error = reader->blob ? leto_functions.blob_reopen(reader->blob, row)
+                             : leto_functions.blob_open(reader->store, "main", "blocks", "content",
+                                                        row, 0, &reader->blob);
+    int size = error ? 0 : leto_functions.blob_bytes(reader->blob);
+    if (error || size < 0 || size > capacity ||
+        leto_functions.blob_read(reader->blob, content, size, 0)) {
+        close_blob(reader); /* SQLite cannot reopen it after an error */
+        return 0;
+    }
+    memset((char *)content + size, 0, capacity - size);
+    return (leto_functions.xxh3(content, size, key) | 3) == (reference | 1);
+}
+
+static const Node *load_node(Reader *reader, int level, uint64_t index, uint64_t reference) {
+    int slot = level == 1 ? (int)(index % LOW_SLOTS) : LOW_SLOTS + level - 2;
+    if (!reader->nodes[slot]) reader->nodes[slot] = calloc(1, sizeof(Node));
+    Node *node = reader->nodes[slot];
+    if (node && node->reference != reference) {
+        node->reference = 0; /* a load that fails may have overwritten the content */
+        if (!load_block(reader, level, index, reference, node->content, sizeof node->content))
+            return NULL;
+        node->reference = reference;
+    }
+    return node;
+}
+
+static uint64_t child_reference(const Node *node, uint64_t child_index) {
+    const unsigned char *bytes = node->content + child_index % CHILDREN * REFERENCE_BYTES;
+    uint64_t reference = 0;
+    for (int position = REFERENCE_BYTES - 1; position >= 0; position--)
+        reference = reference << 8 | bytes[position];
+    return reference;
+}
+
+static int read_page(Reader *reader, uint64_t number, char *page) {
+    uint64_t reference = reader->root;
+    for (int level = ROOT_LEVEL; level && reference; level--) {
+        const Node *node = load_node(reader, level, number >> CHILD_BITS * level, reference);
+        if (!node) return 0;
+        reference = child_reference(node, number >> CHILD_BITS * (level - 1));
+    }
+    if (reference) return load_block(reader, 0, number, reference, page, PAGE_BYTES);
+    memset(page, 0, PAGE_BYTES);
+    return 1;
+}
+
+/* The application's pages may be smaller or larger than those of the store. */
+static int read_range(Reader *reader, char *buffer, int size, int64_t offset) {
+    char page[PAGE_BYTES];
+    while (size) {
+        int start = (int)(offset % PAGE_BYTES);
+        int count = size < PAGE_BYTES - start ? size : PAGE_BYTES - start;
+        if (!read_page(reader, offset / PAGE_BYTES, count == PAGE_BYTES ? buffer : page)) return 0;
+        if (count < PAGE_BYTES) memcpy(buffer, page + start, count);
+        buffer += count;
+        offset += count;
+        size -= count;
+    }
+    return 1;
+}
+
+/* SQLite's xRead. Python handles fields of the header, the end of the file, and damage. */
+int leto_read(File *file, char *buffer, int size, int64_t offset) {
+    Reader *reader = file->reader;
+    pthread_mutex_lock(&reader->mutex);
+    int is_done = reader->store && size >= SQLITE_PAGE_BYTES_MIN &&
+                  offset + size <= reader->size_bytes && read_range(reader, buffer, size, offset);
+    pthread_mutex_unlock(&reader->mutex);
+    return is_done ? 0 : file->read_in_python(file, buffer, size, offset);
 }

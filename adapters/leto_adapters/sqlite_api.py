@@ -18,10 +18,21 @@ EXTENSION: Final = Path(__file__).with_name("sqlite-api.so")
 
 # The positions in the structure `sqlite3_api_routines`, which only ever grows at its end.
 _POSITIONS: Final = {"vfs_find": 141, "vfs_register": 142, "vfs_unregister": 143, "randomness": 148}
+# Only the reader of pages in C needs these, and a build of SQLite may lack them.
+_OPTIONAL_POSITIONS: Final = {
+    "blob_bytes": 121,
+    "blob_close": 122,
+    "blob_open": 123,
+    "blob_read": 124,
+    "blob_reopen": 176,
+    "auto_extension": 192,
+}
 
 
 def function_address(name: str) -> int:
     """Return the address of a function, such as `"vfs_find"` for `sqlite3_vfs_find`.
+
+    The result is 0 for an optional function that this SQLite lacks.
 
     Raises:
         sqlite3.NotSupportedError: There is no way to find the functions in this Python.
@@ -29,11 +40,22 @@ def function_address(name: str) -> int:
     return _addresses()[name]
 
 
+def default_vfs_name() -> str:
+    """Return the name of the VFS with which `sqlite3` opens files now."""
+    name: bytes = _FIND_VFS(function_address("vfs_find"))(None).contents.name
+    return name.decode()
+
+
+def address_of(library: ctypes.CDLL, name: str) -> int:
+    """Return the address of a library's function, or 0 if it does not export that."""
+    return ctypes.cast(getattr(library, name, 0), ctypes.c_void_p).value or 0
+
+
 @cache
 def _addresses() -> dict[str, int]:
     with suppress(AttributeError, OSError):
         addresses = exported_addresses()
-        if _belong_to_sqlite3(addresses):
+        if all(map(addresses.get, _POSITIONS)) and _belong_to_sqlite3(addresses):
             return addresses
     if not hasattr(sqlite3.Connection, "enable_load_extension"):
         remedy = "and cannot load extensions: use another build of Python"
@@ -48,8 +70,7 @@ def exported_addresses() -> dict[str, int]:
     """Look the functions up among the symbols that the module `_sqlite3` can see."""
     library = ctypes.CDLL(getattr(import_module("_sqlite3"), "__file__", None))
     return {
-        name: ctypes.cast(getattr(library, f"sqlite3_{name}"), ctypes.c_void_p).value or 0
-        for name in _POSITIONS
+        name: address_of(library, f"sqlite3_{name}") for name in _POSITIONS | _OPTIONAL_POSITIONS
     }
 
 
@@ -60,7 +81,8 @@ def addresses_from_extension(extension: Path) -> dict[str, int]:
         connection.enable_load_extension(True)  # noqa: FBT003 - positional only
         connection.load_extension(str(extension))
     table = ctypes.POINTER(ctypes.c_void_p).in_dll(library, "leto_sqlite_api")
-    return {name: table[position] for name, position in _POSITIONS.items()}
+    positions = _POSITIONS | _OPTIONAL_POSITIONS
+    return {name: table[position] or 0 for name, position in positions.items()}
 
 
 class _VfsStart(ctypes.Structure):
@@ -74,13 +96,16 @@ class _VfsStart(ctypes.Structure):
     )
 
 
+_FIND_VFS: Final = ctypes.CFUNCTYPE(ctypes.POINTER(_VfsStart), ctypes.c_char_p)
+
+
 def _belong_to_sqlite3(addresses: dict[str, int]) -> bool:
     """Return whether `sqlite3` sees a VFS that these functions register.
 
     A process can contain a second SQLite, whose symbols are the only visible ones.
     """
     pointer = ctypes.POINTER(_VfsStart)
-    find = ctypes.CFUNCTYPE(pointer, ctypes.c_char_p)(addresses["vfs_find"])
+    find = _FIND_VFS(addresses["vfs_find"])
     register = ctypes.CFUNCTYPE(ctypes.c_int, pointer, ctypes.c_int)(addresses["vfs_register"])
     unregister = ctypes.CFUNCTYPE(ctypes.c_int, pointer)(addresses["vfs_unregister"])
     probe = _VfsStart.from_buffer_copy(find(None).contents)

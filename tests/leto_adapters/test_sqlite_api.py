@@ -8,6 +8,8 @@ import pytest
 from leto_adapters import sqlite_api
 from tools.native.hook import compile_sqlite_extension
 
+EXPORTED = sqlite_api.exported_addresses()
+
 pytestmark = pytest.mark.skipif(
     not hasattr(sqlite3.Connection, "enable_load_extension"), reason="Python loads no extensions"
 )
@@ -32,7 +34,8 @@ def test_the_extension_finds_the_functions_that_a_python_hides():
     addresses = sqlite_api._addresses.__wrapped__()
 
     assert sqlite_api._belong_to_sqlite3(addresses)
-    assert 4 == len(set(addresses.values()))
+    assert 10 == len(set(addresses.values()))
+    assert EXPORTED == addresses or not all(EXPORTED.values())
 
 
 @pytest.mark.usefixtures("hidden_symbols")

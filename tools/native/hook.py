@@ -35,9 +35,9 @@ def _compiler() -> str:
 
 
 def compile_sqlite_extension(source: Path, library: Path) -> bool:
-    """Compile the extension, and return whether that has worked. Most Pythons do not need it."""
+    """Compile the extension, and return whether that has worked. Leto is slower without it."""
     for compiler in filter(shutil.which, ("cc", _compiler())):
-        command = [compiler, "-shared", "-fPIC", str(source), "-o", str(library)]
+        command = [compiler, "-O2", "-pthread", "-shared", "-fPIC", str(source), "-o", str(library)]
         if subprocess.run(command, capture_output=True, check=False).returncode == 0:
             return True
     return False

@@ -28,6 +28,7 @@ from leto_adapters.database.node.link import Link
 from leto_adapters.database.node.protocol import NodeState, RequestType
 from leto_adapters.database.overlay import Overlay
 from leto_adapters.database.storage.commits import ID_BYTES, PAGES_PER_PART, CommitPart
+from leto_adapters.database.storage.native_reader import create_native_reader
 from leto_adapters.database.storage.store import Head, Snapshot
 from leto_adapters.database.storage.tree import EMPTY_PAGE, PAGE_BYTES, page_count
 
@@ -65,7 +66,7 @@ class DatabaseFile:
     def __init__(self, directory: Path, link: Link, *, is_stale: bool) -> None:
         self.intent = Intent.UNCHECKED
         self.has_passed_barrier = False
-        self.snapshot = Snapshot()
+        self.snapshot = Snapshot(create_native_reader())
         self.size_bytes = 0
         self._directory = directory
         self._link = link
@@ -133,6 +134,7 @@ class DatabaseFile:
             self._pass_barrier()
             self._base = self._begin_snapshot()
         self.size_bytes = self._base.size_bytes
+        self.snapshot.begin_native_reads()
 
     def _begin_snapshot(self) -> Head:
         try:
@@ -226,6 +228,7 @@ class DatabaseFile:
         """Write bytes to the overlay."""
         if self._failure is not None:
             raise self._failure
+        self.snapshot.end_native_reads()  # they would not see the overlay
         end = offset + len(data)
         while data:
             number, start = divmod(offset, PAGE_BYTES)
@@ -239,6 +242,7 @@ class DatabaseFile:
 
     def truncate(self, size_bytes: int) -> None:
         """Set the size of the file."""
+        self.snapshot.end_native_reads()
         self.size_bytes = size_bytes
         self._overlay.truncate(page_count(size_bytes))
 

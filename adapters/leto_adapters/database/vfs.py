@@ -16,6 +16,7 @@ import inspect
 import sqlite3
 import threading
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, TypeAlias
@@ -64,7 +65,11 @@ _ffi.cdef("""
         int (*sector_size)(file*);
         int (*characteristics)(file*);
     } methods;
-    struct file { methods *methods; };
+    struct file {
+        methods *methods;
+        uintptr_t native_reader;
+        int (*read_in_python)(file*, char*, int, int64_t);
+    };
     typedef struct vfs {
         int version, file_size, path_size;
         void *next; char *name; void *data;
@@ -88,7 +93,7 @@ open_files: Final[dict[Pointer, DatabaseFile]] = {}
 
 _uri_suffixes: Final[dict[Pointer, str]] = {}  # by the default VFS that was copied
 # SQLite may close a connection while the interpreter shuts down, so these are never freed.
-_immortal: Final[list[object]] = [_ffi]
+_immortal: Final[list[object]] = [_ffi, open_files]
 ctypes.pythonapi.Py_IncRef(ctypes.py_object(_immortal))
 
 
@@ -235,6 +240,15 @@ def _build_methods() -> Pointer:
 _methods: Final = _build_methods()
 
 
+@cache
+def _methods_with_read(read_function: int) -> Pointer:
+    """Return a copy of the methods in which this C function reads."""
+    methods = _ffi.new("methods*", _methods[0])
+    methods.read = _ffi.cast(_ffi.typeof(methods.read), read_function)
+    _immortal.append(methods)
+    return methods
+
+
 # --- the VFS -----------------------------------------------------------------------------
 
 
@@ -253,6 +267,9 @@ def _register_copy(default: Pointer) -> str:
             return int(default.open(default, name, handle, flags, out))
         open_files[handle], calls.opening = calls.opening, None
         handle.methods = _methods
+        if (reader := open_files[handle].snapshot.native_reader) is not None:
+            handle.native_reader, handle.read_in_python = reader.address, _methods.read
+            handle.methods = _methods_with_read(reader.read_function)
         if out:
             out[0] = flags
         return _OK

@@ -9,6 +9,7 @@ Modules, in reading order:
 - `machine`: the state machine on disk, which applies that command
 - `store`: the tables of the store, and snapshots of it
 - `tree`: the pages under a tree of checksums
+- `native_reader`: reads that tree in C
 - `checkpoints`: keeps the store's WAL small
 - `copies`: copies a store, and converts between a store and an ordinary database
 """

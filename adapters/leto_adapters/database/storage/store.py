@@ -22,6 +22,7 @@ from xxhash import xxh3_64_digest
 
 from leto_adapters.database.errors import PageDamaged
 from leto_adapters.database.storage.commits import ID_BYTES
+from leto_adapters.database.storage.native_reader import NativeReader
 from leto_adapters.database.storage.tree import PageTree
 from leto_adapters.replicated.sqlite.integrity import is_corruption
 from leto_adapters.replicated.sqlite.readers import connect_read_only
@@ -117,12 +118,14 @@ class Snapshot:
     Attributes:
         lock: Held during each method. A fork holds it too, to close the store in all threads.
         head: The version that the snapshot sees, or None if it has not begun.
+        native_reader: The reader that `begin_native_reads` starts, if there is one.
     """
 
     store: sqlite3.Connection
     tree: PageTree
 
-    def __init__(self) -> None:
+    def __init__(self, native_reader: NativeReader | None = None) -> None:
+        self.native_reader = native_reader
         self.lock = threading.RLock()
         self.head: Head | None = None
         self._file: Path | None = None
@@ -131,9 +134,11 @@ class Snapshot:
     def begin(self, file: Path) -> Head:
         """Begin to read the last commit of a store, and return its head."""
         with self.lock:
+            self.end_native_reads()
             if file is not self._file and file != self._file:
                 self.close()
-                self.store = connect_read_only(file)
+                reader = self.native_reader
+                self.store = connect_read_only(file) if reader is None else reader.open_store(file)
                 self.tree, self._file = PageTree(self.store), file
             if self._cursor is None:
                 self._cursor = self.store.cursor()
@@ -149,9 +154,21 @@ class Snapshot:
         with self.lock:
             return None if self.head is None else self.tree.read(self.head.root, number)
 
+    def begin_native_reads(self) -> None:
+        """Let SQLite read this version without Python, until `end_native_reads` or `end`."""
+        with self.lock:
+            if self.native_reader is not None and self.head is not None:
+                self.native_reader.begin(self.head.root, self.head.size_bytes)
+
+    def end_native_reads(self) -> None:
+        """Make SQLite call Python for each page again."""
+        if self.native_reader is not None:
+            self.native_reader.end()
+
     def end(self) -> None:
         """Release the version, so that the store's WAL can be reused."""
         with self.lock:
+            self.end_native_reads()
             cursor, self._cursor, self.head = self._cursor, None, None
             if cursor is not None:
                 cursor.close()
