@@ -206,7 +206,9 @@ def test_links_between_pages_lead_somewhere(page):
 def test_no_text_says_to_install_leto_from_the_package_index():
     texts = (*MODULES, ROOT / "README.md", *(ROOT / "docs").rglob("*.md"))
 
-    found = [path for path in texts if re.search(r"install ['\"]?leto-raft", path.read_text())]
+    found = [
+        path for path in texts if re.search(r"install ['\"]?leto-raft(?!\S* @)", path.read_text())
+    ]
 
     assert [] == found
 
