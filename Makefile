@@ -5,6 +5,7 @@ PYTHON ?= $(firstword $(shell command -v python3.11 python3) python3)
 VENV := .venv
 BIN := $(VENV)/bin
 COMPILED := build/compiled
+RELEASE_TOOLS := build/release-tools
 
 # The constraint files list every dependency, and Python compiles each module on its first import.
 INSTALL := $(BIN)/python -m pip install --quiet --no-deps --no-compile
@@ -14,7 +15,7 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup --no-load
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
-.PHONY: help demo docs playground servers test thorough bench dissertation soak torture check lint layout mypy imports compiled wheel native format constraints clean
+.PHONY: help demo docs playground servers test thorough bench dissertation soak torture check lint layout mypy imports compiled dist wheel native format constraints clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / { printf "make %-22s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -46,13 +47,35 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 
 # Each part of `thorough` is a target of its own, and takes less than 45 minutes on two processors.
 EXAMPLES := $(addprefix thorough-examples-,core kv redis other)
-THOROUGH := $(addprefix thorough-,tests hosts processes applications dask compiled mutants)
+THOROUGH := $(addprefix thorough-,tests hosts processes applications dask compiled mutants lower-bounds)
+PYTHONS := $(addprefix thorough-python-,3.11 3.12 3.13 3.14)
 LONG_TESTS := $(PYTEST) --timeout 2400 -m "thorough and not hypothesis"
-.PHONY: $(THOROUGH)
+.PHONY: list-thorough $(THOROUGH)
 
-thorough: $(VENV)/bench.stamp ## Run `test`, then each of the following parts (takes hours)
-	$(MAKE) -j1 test $(THOROUGH) $(EXAMPLES) \
+thorough: $(VENV)/bench.stamp ## Run each of the following parts (takes hours)
+	parts=$$($(MAKE) --silent --no-print-directory list-thorough) && $(MAKE) -j1 $$parts
+
+list-thorough: $(VENV)/test.stamp
+	@echo $(PYTHONS) $(THOROUGH) $(EXAMPLES) \
 		$$($(BIN)/python -c 'from leto_sim.levels import ALL_LEVELS as L; print(*("thorough-seeds-" + n for n in L))')
+
+thorough-python-%: ## `test` with the program python%, where % is 3.11, 3.12, 3.13 or 3.14
+	PYENV_VERSION=$* $(MAKE) test PYTHON=python$* VENV=build/python$*
+
+# These tests use each dependency of Leto and of the extras for users.
+ON_LOWER_BOUNDS ?= tests/released tests/leto/replicated tests/leto/kv/lua tests/leto/kv/types/test_strings.py \
+	$(addprefix tests/leto_sim/,api commands test_pytest_plugin.py test_scenario_files.py test_strategies.py) \
+	$(addprefix tests/leto_adapters/,database test_client.py test_tls.py) tests/processes/test_http.py
+USER_EXTRAS := $(addprefix --extra ,certs client database django sim sqlalchemy uvloop)
+OLDEST := build/lower-bounds
+
+thorough-lower-bounds: UV := $(RELEASE_TOOLS)/bin/uv --quiet
+thorough-lower-bounds: $(RELEASE_TOOLS)/stamp ## Tests with the oldest dependencies that users may have, on Python 3.11
+	$(UV) venv --clear --no-python-downloads --python 3.11 $(OLDEST)
+	$(UV) pip compile --python $(OLDEST) --resolution lowest-direct --no-deps $(USER_EXTRAS) \
+		--output-file $(OLDEST)/bounds.txt pyproject.toml
+	$(UV) pip install --python $(OLDEST) --requirement $(OLDEST)/bounds.txt --editable ".[test]"
+	HYPOTHESIS_PROFILE=quick $(OLDEST)/bin/python -m pytest $(ON_LOWER_BOUNDS)
 
 thorough-tests: $(VENV)/bench.stamp $(VENV)/check.stamp ## The long tests, except for those of the next four parts
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
@@ -159,6 +182,9 @@ compiled: $(VENV)/check.stamp ## Compile Leto, and run a subset of the tests on 
 	cd $(COMPILED) && PYTHONPATH=$(CURDIR)/$(COMPILED) $(CURDIR)/$(BIN)/python -m pytest \
 		-m "not plain and not thorough" -k "not (threads or trio or asyncio)" $(ON_COMPILED)
 
+dist: $(RELEASE_TOOLS)/stamp ## Build and test a release's files in dist/ (needs Linux); ARGS="--only pure" builds one
+	PATH="$(CURDIR)/$(RELEASE_TOOLS)/bin:$$PATH" python -m tools.release.dist $(ARGS)
+
 wheel: $(VENV)/check.stamp ## Make a wheel in dist/ whose hot path is compiled for this machine
 	HATCH_BUILD_HOOK_ENABLE_CUSTOM=true $(BIN)/python -m pip wheel --no-deps --no-build-isolation --wheel-dir dist .
 
@@ -174,6 +200,11 @@ constraints: ## Update the pinned versions of all dependencies (needs the networ
 clean: ## Remove .venv, caches and build output, but keep the demo's data
 	rm -rf $(VENV) .coverage .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache build dist
 	find leto sim adapters tests benchmarks examples -name __pycache__ -type d -prune -exec rm -rf {} +
+
+$(RELEASE_TOOLS)/stamp: tools/release/requirements.txt
+	$(PYTHON) -m venv $(@D)
+	$(@D)/bin/python -m pip install --quiet --no-compile --requirement $<
+	@touch $@
 
 # Each constraint file includes the previous one, so every stage is a single install on top of `run`.
 $(VENV)/run.stamp: tools/constraints/run.txt pyproject.toml

@@ -55,6 +55,11 @@ def pytest_addoption(parser):
         action="store_true",
         help="rewrite tests/traces/*.script and the page of commands",
     )
+    parser.addoption(
+        "--installed",
+        action="store_true",
+        help="run the README's examples with this environment's Leto, instead of a new wheel",
+    )
 
 
 @pytest.fixture

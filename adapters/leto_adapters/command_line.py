@@ -70,7 +70,7 @@ from leto_adapters.startup.options import (
 )
 from leto_adapters.startup.reload import ReadSecrets
 from leto_adapters.startup.systemd import SystemdNotifier
-from leto_adapters.version import running_version
+from leto_adapters.version import ask_for_bug_report, running_version
 
 # This includes names from `options` and `option_values`, which earlier releases defined here.
 __all__ = [
@@ -389,7 +389,7 @@ def main() -> int:
     except Exception as error:  # noqa: BLE001 - top-level handler; the process exits
         message = (
             f"crashed because of a bug in Leto ({type(error).__name__}): all acknowledged writes"
-            " are on disk; please report the lines above, then restart the node"
+            f" are on disk; {ask_for_bug_report()}, then restart the node"
         )
         return _report_exit(EXIT_BUG, message, log_format_and_level[0], traceback.format_exc())
     return _report_exit(stop.exit_code, stop.message, log_format_and_level[0])

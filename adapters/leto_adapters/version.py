@@ -1,4 +1,4 @@
-"""Leto's version string: the release number, plus the git commit for development builds.
+"""Where this Leto comes from: its repository, its release and, between releases, its commit.
 
 The build runs this file before any dependency is installed, so it must not import from Leto.
 """
@@ -9,8 +9,18 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+# The web address of Leto's repository, in the form https://HOST/OWNER/NAME; empty if it has none.
+# The package's metadata, its README on a package index and the messages of crashes link to it.
+REPOSITORY_URL: Final[str] = ""
+
 _SOURCES: Final = Path(__file__).resolve().parents[2]  # the repository root, in a checkout
 _INSTALLED: Final = Path(__file__).parents[1]  # usually site-packages, in an installation
+
+
+def ask_for_bug_report() -> str:
+    """Return the words that ask an operator to report a stack trace, and say where."""
+    place = f" at {REPOSITORY_URL}/issues" if REPOSITORY_URL else ""
+    return f"please report the lines above{place}"
 
 
 @cache

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.xdist_group("the default ports")
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
 TUTORIAL = (ROOT / "docs/tutorial/a-cluster-in-ten-minutes.md").read_text()
-PORTS = (5379, 6379, 7379, 15379, 16379, 17379)
+PORTS = (5379, 6379, 7001, 7379, 15379, 16379, 17379)
 PROMPT = re.compile(r"^127\.0\.0\.1:\d+> ?(.*)")
 
 
@@ -77,8 +77,10 @@ class Terminals:
 
 
 @pytest.fixture(scope="module")
-def installed(tmp_path_factory):
+def installed(tmp_path_factory, pytestconfig):
     """A folder with the content of a wheel, which by default is plain Python."""
+    if pytestconfig.getoption("installed"):
+        return Path(sys.prefix)
     folder = tmp_path_factory.mktemp("installed")
     pip = [sys.executable, "-m", "pip", "--quiet"]
     build = [*pip, "wheel", "--no-deps", "--no-build-isolation", "-w", folder, ROOT]
@@ -90,9 +92,11 @@ def installed(tmp_path_factory):
 
 
 @pytest.fixture
-def terminals(tmp_path, installed):
-    if not os.environ.get("CI") and not all(map(is_free, PORTS)):
-        pytest.skip("something listens at the ports that the pages name")
+def terminals(tmp_path, installed, pytestconfig):
+    is_required = os.environ.get("CI") or pytestconfig.getoption("installed")
+    if not wait_until(lambda: all(map(is_free, PORTS)), timeout_s=60 if is_required else 1):
+        give_up = pytest.fail if is_required else pytest.skip
+        give_up("something listens at the ports that the pages name")
     terminals = Terminals(tmp_path, installed)
     yield terminals
     for process in terminals.running.values():
@@ -109,6 +113,7 @@ def role(terminals, port):
     return terminals.run(f"redis-cli -p {port} role; true").split("\n")[0]
 
 
+@pytest.mark.usefixtures("redis_cli")
 def test_the_readme_shows_a_failover(terminals):
     screen = terminals.start(f"{sys.executable} -m leto_adapters.demo")  # as `make demo` does
     assert comes(lambda: "cluster is ready" in screen.read_text())
@@ -129,6 +134,15 @@ def save_example(terminals, name):
     """Save the README's example with this file name in the terminals' folder."""
     [code] = re.findall(rf"```python\n(# {name}\n.*?)```", README, re.DOTALL)
     (terminals.folder / name).write_text(code)
+
+
+def test_the_readme_shows_how_a_simulation_finds_a_race(terminals):
+    save_example(terminals, "test_stock.py")
+    shown = dict(blocks(README))["pytest test_stock.py"]
+
+    printed = terminals.run(f"! {sys.executable} -m pytest test_stock.py")
+
+    assert [] == [part for part in shown.split("...\n") if part not in printed], printed
 
 
 def test_the_readme_shows_how_a_simulation_finds_a_bug(terminals):
@@ -177,6 +191,7 @@ def test_the_readme_makes_django_survive_a_dead_host(terminals):
     assert listed.endswith("ann bob\n")
 
 
+@pytest.mark.usefixtures("redis_cli")
 def test_the_first_tutorial_goes_as_it_is_printed(terminals):
     sessions = []
     for command, shown in blocks(TUTORIAL):

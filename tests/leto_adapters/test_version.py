@@ -27,7 +27,14 @@ def git(folder, *arguments):
 def sources(tmp_path):
     """What a build needs of the sources, without git."""
     folder = tmp_path / "sources"
-    for name in ("leto/version.py", "adapters/leto_adapters/version.py", "pyproject.toml"):
+    for name in (
+        "leto/version.py",
+        "adapters/leto_adapters/version.py",
+        "tools/release/metadata.py",
+        "pyproject.toml",
+        "README.md",
+        "LICENSE",
+    ):
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, folder / name)
     return folder
@@ -80,8 +87,6 @@ def test_sources_in_a_folder_of_another_checkout_do_not_name_its_commit(sources)
 
 
 def test_what_is_built_of_an_sdist_has_the_version_of_the_sdist(sources, tmp_path):
-    for name in ("README.md", "LICENSE"):
-        shutil.copy(ROOT / name, sources)
     commit(sources)
     expected = version_of(sources)
     [archive] = SdistBuilder(str(sources)).build(directory=str(tmp_path))

@@ -21,6 +21,7 @@ from threading import Event, Thread, main_thread
 from typing import Final
 
 from leto_adapters.logs import format_exit_message, write_exit_message
+from leto_adapters.version import ask_for_bug_report
 
 CHECKS_PER_TIMEOUT: Final = 20
 
@@ -100,8 +101,7 @@ class Watchdog:
         """Write the main thread's stack trace and an exit message, then exit immediately."""
         message = (
             f"exiting because the event loop was blocked for {self._timeout_s:g} s: all"
-            " acknowledged writes are on disk; please report the lines above, then restart the"
-            " node"
+            f" acknowledged writes are on disk; {ask_for_bug_report()}, then restart the node"
         )
         index = self._running_entry()
         if index is not None:

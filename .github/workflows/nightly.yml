@@ -1,0 +1,49 @@
+# Runs each part of `make thorough` as a job of its own.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-latest
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v4
+      - run: make .venv/test.stamp
+      - id: list
+        run: echo "parts=$(make --silent list-thorough | jq -cR 'split(" ")')" >>"$GITHUB_OUTPUT"
+
+  part:
+    needs: list
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.list.outputs.parts) }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version: |
+            3.14
+            3.13
+            3.12
+            3.11
+      - name: Install Redis, and free its port for the tests
+        run: |
+          sudo apt-get update
+          sudo apt-get install -y redis-server redis-tools
+          sudo systemctl stop redis-server
+      - run: make "$PART"
+        env:
+          PART: ${{ matrix.part }}
