@@ -21,8 +21,8 @@ import attrs
 import tomli_w
 
 from leto.raft.errors import LetoError
-from leto_sim.aliases import stored_field_name
-from leto_sim.faults import stored_fault_name
+from leto_sim.aliases import property_title, stored_field_name
+from leto_sim.faults import AnyFault, stored_fault_name
 from leto_sim.levels import ALL_LEVELS, level_named, level_of
 from leto_sim.runs.invariants import Invariant
 from leto_sim.runs.level import Level
@@ -259,16 +259,30 @@ def write_scenario(saved: SavedScenario) -> str:
         key: value for key, value in scenario.items() if not isinstance(value, dict)
     }
     tables = {key: value for key, value in scenario.items() if key not in non_table_fields}
-    faults = "".join(f"    {{ {_format_inline_table(fault)} }},\n" for fault in plan)
+    faults = "".join(
+        f"    {{ {_format_inline_table(step)} }},{_fault_comment(step)}\n" for step in plan
+    )
     plan_lines = f"plan = [\n{faults}]\n" if plan else ""
     # The plan must come before any array of tables.
     key_lines, array_opening, arrays = tomli_w.dumps({"scenario": non_table_fields}).partition(
         "\n[["
     )
-    parts = [tomli_w.dumps(top_level), key_lines + plan_lines + array_opening + arrays]
+    header = tomli_w.dumps(top_level)
+    if saved.violates and (title := property_title(saved.violates)) != saved.violates:
+        line = _format_inline_table({"violates": saved.violates})
+        header = header.replace(line, f"{line}  # {title}", 1)
+    parts = [header, key_lines + plan_lines + array_opening + arrays]
     if tables:
         parts.append(tomli_w.dumps({"scenario": tables}))
     return "\n".join(parts)
+
+
+def _fault_comment(step: _Table) -> str:
+    """Return a comment with the name that reports give a step's fault, if the file has another."""
+    for fault_class in get_args(AnyFault):
+        if step.get("fault") == stored_fault_name(fault_class) != fault_class.__name__:
+            return f"  # {fault_class.__name__}"
+    return ""
 
 
 def _format_inline_table(table: _Table) -> str:

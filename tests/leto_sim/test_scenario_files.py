@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from leto_sim import CommandWorkload, Invariant, Query, ScheduledFault
-from leto_sim.faults import CrashNewLeaders, Direction, Isolate, PlannedFault
+from leto_sim.faults import CrashNewLeaders, Direction, Isolate, Kill, PlannedFault
 from leto_sim.levels import LEVELS, level_named
 from leto_sim.lincheck import Register
 from leto_sim.runs.system_under_test import SystemUnderTest
@@ -33,6 +33,19 @@ def test_what_is_written_is_read(seed, level, nodes):
     assert saved == read_scenario(write_scenario(saved))
 
 
+def test_comments_give_the_names_that_reports_use():
+    scenario = Scenario(seed=7, plan=(PlannedFault(1, Kill(victim=1, down_us=2)),))
+    saved = SavedScenario(
+        level="node", scenario=scenario, violates="committed entries are never lost"
+    )
+
+    text = write_scenario(saved)
+
+    assert 'never lost"  # Leader Completeness\n' in text
+    assert '"Crash", victim = 1, down_us = 2 },  # Kill\n' in text
+    assert saved == read_scenario(text)
+
+
 def test_only_what_is_unusual_is_written_a_fault_a_line():
     plan = (
         PlannedFault(500_000, Isolate(1, Direction.TO_IT, 90_000)),
@@ -57,8 +70,8 @@ def test_only_what_is_unusual_is_written_a_fault_a_line():
         "nodes = 5",
         "plan = [",
         '    { at_us = 500000, fault = "Isolate", victim = 1, direction = "to it", for_us = 90000 },',
-        '    { at_us = 1000000, fault = "Ambush", leaders = 4, delay_us = 121880, down_us = 1895469 },',
-        '    { at_us = 2000000, fault = "Ambush", leaders = 4, delay_us = 1, down_us = 1895469, unheard = true },',
+        '    { at_us = 1000000, fault = "Ambush", leaders = 4, delay_us = 121880, down_us = 1895469 },  # CrashNewLeaders',
+        '    { at_us = 2000000, fault = "Ambush", leaders = 4, delay_us = 1, down_us = 1895469, unheard = true },  # CrashNewLeaders',
         "]",
         "",
         "[scenario.habits]",
