@@ -207,7 +207,7 @@ $(RELEASE_TOOLS)/stamp: tools/release/requirements.txt
 	@touch $@
 
 # Each constraint file includes the previous one, so every stage is a single install on top of `run`.
-$(VENV)/run.stamp: tools/constraints/run.txt pyproject.toml
+$(VENV)/run.stamp: tools/constraints/run.txt pyproject.toml adapters/leto_adapters/sqlite_api.c
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(INSTALL) --require-hashes --requirement $<
 	$(INSTALL) --no-build-isolation --editable .
