@@ -2,7 +2,8 @@
 
 A case starts on an empty server, creates those of the `FIXTURES` that its command names, and sends
 the command at a fixed time. `python -m tests.support.cases` recorded `cases.txt`. It chose the
-commands so that each condition in Leto's code is true, false and at its boundary.
+commands so that each condition in Leto's code is true, false and at its boundary. It also lists
+where Leto differs. Any 64 consecutive seeds of `kv-walk` replay all cases.
 
 A line of the file has six columns, separated by tabs: the request, the version of RESP, and the
 four texts of an `CaseOutcome`.

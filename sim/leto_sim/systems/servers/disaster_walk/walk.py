@@ -1,8 +1,8 @@
 """The disaster walk: splits, lost disks and shards, backups, and an operator who makes mistakes.
 
 The operator sends RAFT MEET, SERVE, RECOVER and SPLIT CANCEL to any node, with any address. After
-each such step, gossip gets time to settle. In the end, the operator repairs the cluster as the
-manual says, and every key must be served.
+each such step, gossip gets four seconds to settle, and links are cut for at most a second. In the
+end, the operator repairs the cluster as the manual says, and every key must be served.
 """
 
 from collections.abc import Callable, Sequence
