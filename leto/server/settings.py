@@ -187,6 +187,43 @@ class Limits:
     apply_bytes_per_call: int = 64 * KIB
 
 
+class DataOrigin(Enum):
+    """Where the data of a new node comes from. A cluster starts with the first kind that it has."""
+
+    RESTORED = "restored"
+    IMPORTED = "imported"
+    EMPTY = "empty"
+    MISSING = "missing"  # the file to import does not exist
+
+
+@attrs.frozen
+class InitialData:
+    """The data that a new node with a state machine on disk would start a cluster with.
+
+    Attributes:
+        origin: Where it comes from.
+        digest: A text without commas that is equal for equal data; empty if there is none.
+        source: The file, for messages.
+    """
+
+    origin: DataOrigin
+    digest: str = ""
+    source: str = ""
+
+    def encode(self) -> str:
+        """Return the fields as one line of text."""
+        return f"{self.origin.value},{self.digest},{' '.join(self.source.splitlines())}"
+
+    @staticmethod
+    def decode(text: str) -> "InitialData | None":
+        """Return what `encode` has encoded, or None for any other text."""
+        try:
+            origin, digest, source = text.split(",", 2)
+            return InitialData(DataOrigin(origin), digest, source)
+        except ValueError:
+            return None
+
+
 @attrs.frozen(kw_only=True)
 class Settings:
     """The startup configuration of one node.
@@ -224,8 +261,9 @@ class Settings:
             then start a new `Server` after a `Stop` with exit code 75. `leto` and `replicate` turn
             this on.
         program_version: The version of the embedding program, if it defines its own commands.
-        bootstrap_priority: From 1 to 3, or 0 for none. If all new nodes that list each other in
+        bootstrap_priority: From 1 to 4, or 0 for none. If all new nodes that list each other in
             `join` have one, a node with the highest bootstraps the cluster, with its state.
+        initial_data: What a new node has imported, which it compares with the other new nodes.
 
     Raises:
         InvalidSettings: A setting is invalid.
@@ -257,6 +295,7 @@ class Settings:
     pass_over: tuple[int, ...] = ()
     program_version: int = 0
     bootstrap_priority: int = 0
+    initial_data: InitialData | None = None
     repairs: bool = False
 
     def __attrs_post_init__(self) -> None:

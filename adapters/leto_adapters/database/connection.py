@@ -163,7 +163,7 @@ class Connection(sqlite3.Connection):
         # A collection in another thread has found the others, and is about to finalize them.
         deadline = time.monotonic() + _FINALIZER_WAIT_S
         self._run_deferred_closes()
-        while unfinished and file.is_locked and not self.in_transaction:
+        while unfinished and self._leto_file.is_locked and not self.in_transaction:
             time.sleep(_FINALIZER_POLL_S)
             self._run_deferred_closes()
             if time.monotonic() > deadline:

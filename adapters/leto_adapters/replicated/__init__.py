@@ -18,6 +18,7 @@ Modules, in reading order:
 - `change_feed`: an iterator over the applied commands, and `log_time`: the log's current time
 - `disk_machine`: the interface of state machines on disk, and `disk_node`: their node's handle
 - `disk_adapter`: runs such a machine in a node, and `machine_directory`: sets up its files
+- `hooks`: what Leto's own machines on disk can customize
 - `sqlite`: a replicated SQLite database
 - `multiprocess`: one node shared by several worker processes
 - `background_thread` and `socket_paths`: a thread for slow work, and short paths for sockets

@@ -36,10 +36,12 @@ from leto.server.log.machine_files import CopyFailed, MachineFiles
 from leto.server.program.consistency_check import ResultChecksum
 from leto.server.program.notes import FIRST_LEVEL, Notes, NotesHeader, checksum_row, stored_checksum
 from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
+from leto.server.settings import DataOrigin, InitialData
 from leto.sessions import registered, reply_of
 from leto.wire import ClusterId
 from leto_adapters.replicated.background_thread import BackgroundThread
 from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.hooks import MachineHooks
 from leto_adapters.replicated.machine_directory import RESTORED_FILE, MachineDirectory
 from leto_adapters.runtime.directory import DirectoryUnusable
 from leto_adapters.runtime.disk import close_deleted_file, sync_descriptor
@@ -82,6 +84,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         super().__init__(command_level=FIRST_LEVEL)
         self.commands = commands
         self._machine = machine
+        self.hooks = machine if isinstance(machine, MachineHooks) else MachineHooks()
         self._data_path = data_path.absolute()
         self._comparable_part = comparable_part
         self._directory = MachineDirectory(self._data_path)
@@ -121,10 +124,20 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """True if the data began as a copy of an existing file, here or on another node."""
         return self._notes.header.is_imported
 
+    @property
+    def initial_data(self) -> InitialData | None:
+        """What a new node would start a cluster with; None if it is not new, or that is unknown."""
+        if self.applied.index or self.damage:
+            return None
+        unrecorded = None if self.is_imported else InitialData(DataOrigin.EMPTY)
+        return self._directory.initial_data or unrecorded
+
     # --- opening and closing -------------------------------------------------------------
 
-    async def open(self, initial: Path | None) -> None:
+    async def open(self, initial: Path | None, *, has_log: bool = False) -> None:
         """Open the machine. A new one imports what `leto restore` has left, or else `initial`.
+
+        A node that `has_log` is not new, unless it is still waiting for a file that was missing.
 
         Raises:
             DirectoryUnusable: The machine's files were not written by this release of Leto.
@@ -133,6 +146,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         directory, restored_file = self._directory, self._data_path / RESTORED_FILE
         rows: Mapping[bytes, bytes] = {}
         if directory.needs_setup:
+            initial = None if has_log else initial
             await self._set_up(restored_file if restored_file.exists() else initial)
         else:
             try:
@@ -149,6 +163,10 @@ class DiskAdapter(SessionMachine, MachineFiles):
                     " with existing data, pass its file as initial=",
                     may_pass=False,
                 ) from error
+            if (data := self.initial_data) is not None and data.origin is DataOrigin.MISSING:
+                self._is_open, rows = False, {}
+                self._machine.close()
+                await self._set_up(initial)
         restored_file.unlink(missing_ok=True)
         self._continue_from_notes()
         if self.applied.index > 1:
@@ -173,9 +191,13 @@ class DiskAdapter(SessionMachine, MachineFiles):
         If `source` is a copy from another cluster, its log time and level are kept, and it begins a
         new epoch.
         """
-        if source is not None and not source.is_file():  # noqa: ASYNC240 - once, at the start
+        is_missing = source is not None and not source.is_file()  # noqa: ASYNC240 - only once
+        if is_missing and not self.hooks.joins_without_initial:
             raise FileNotFoundError(f"initial={str(source)!r}: there is no such file")
         self._open_empty()
+        if is_missing:
+            self._directory.record_initial_data(InitialData(DataOrigin.MISSING, "", str(source)))
+            source = None
         if source is not None and (
             rows := await asyncio.wrap_future(self._thread.submit(self._machine.install, source))
         ):
@@ -185,7 +207,17 @@ class DiskAdapter(SessionMachine, MachineFiles):
         header = NotesHeader(is_imported=source is not None, command_level=level, epoch=self.epoch)
         self._machine.commit(self._notes.take_changes(header))
         await asyncio.wrap_future(self._thread.submit(self._machine.sync))
+        if source is not None:
+            await asyncio.wrap_future(self._thread.submit(self._record_import, source))
         self._directory.finish_setup()
+
+    def _record_import(self, source: Path) -> None:
+        digest = self.hooks.digest_import(source)
+        if source == self._data_path / RESTORED_FILE:
+            initial_data = InitialData(DataOrigin.RESTORED, digest, "the restored backup")
+        else:
+            initial_data = InitialData(DataOrigin.IMPORTED, digest, str(source))
+        self._directory.record_initial_data(initial_data)
 
     def _open_empty(self) -> None:
         """Begin the setup of the machine's directory, and open the machine in it."""

@@ -21,7 +21,7 @@ from leto.server.program.base_machine import ProgramMachine
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import SessionMachine
 from leto.server.server import Server
-from leto.server.settings import Settings
+from leto.server.settings import DataOrigin, Settings
 from leto.server.world import ClockTicked, LogLevel, Stop
 from leto.wal.frames import segment_number
 from leto_adapters import logs
@@ -86,6 +86,7 @@ async def run_node(
         )
         if isinstance(server_machine, DiskAdapter):
             server_machine.run_in_next_turn = partial(_run_in_turn, runner)
+            server_machine.hooks.server_status = lambda: runner.server.status
         run_task = runner.start()  # no `await` may come between this and the `try`
         resources.callback(runner.close)
         try:
@@ -157,7 +158,7 @@ async def _open_disk_machine(
         for file in directory.files()
     )
     try:
-        await adapter.open(None if has_log else initial)
+        await adapter.open(initial, has_log=has_log)
         yield adapter
     finally:
         with closing(adapter):
@@ -167,10 +168,14 @@ async def _open_disk_machine(
 def _with_bootstrap_priority(settings: Settings, server_machine: ProgramMachine) -> Settings:
     """Return settings under which the node with the cluster's initial state bootstraps it.
 
-    The highest priority wins: a node with imported data, then the first node in `join`.
+    The highest priority wins: a restored backup, imported data, then the first node in `join`.
     """
-    if isinstance(server_machine, DiskAdapter) and server_machine.is_imported:
-        return attrs.evolve(settings, bootstrap_priority=3)
+    if isinstance(server_machine, DiskAdapter):
+        initial_data = server_machine.initial_data
+        settings = attrs.evolve(settings, initial_data=initial_data)
+        if server_machine.is_imported:
+            is_restored = initial_data is not None and initial_data.origin is DataOrigin.RESTORED
+            return attrs.evolve(settings, bootstrap_priority=4 if is_restored else 3)
     own_address = str(settings.advertised or settings.listen_address)
     is_listed_first = own_address in settings.join_addresses[:1]
     return attrs.evolve(settings, bootstrap_priority=2 if is_listed_first else 1)

@@ -11,12 +11,14 @@ from typing import Final
 
 from leto.server.log.machine_files import MACHINE_DIRECTORY
 from leto.server.log.repair.state import DAMAGED_PREFIX
-from leto_adapters.runtime.directory import sync_directory
+from leto.server.settings import InitialData
+from leto_adapters.runtime.directory import sync_directory, sync_file
 
 RESTORED_FILE: Final = "restored.backup"
 """The file in which `leto restore` leaves a backup, for the first start of the node to import."""
 
 _INCOMPLETE_MARKER: Final = "setup-incomplete"
+_INITIAL_DATA_FILE: Final = "initial-data"
 _DAMAGE_MARKER: Final = "data-is-wrong"
 
 
@@ -26,6 +28,7 @@ class MachineDirectory:
     def __init__(self, data_path: Path) -> None:
         self.path = data_path / MACHINE_DIRECTORY
         self._damaged_path = data_path / (DAMAGED_PREFIX + MACHINE_DIRECTORY)
+        self._initial_data_file = data_path / _INITIAL_DATA_FILE
         self._marker = self.path / _INCOMPLETE_MARKER
 
     @property
@@ -37,12 +40,27 @@ class MachineDirectory:
         """Create the directory or empty it, and mark it durably as incomplete."""
         self.path.mkdir(mode=0o700, exist_ok=True)
         self._marker.touch()
+        self._initial_data_file.unlink(missing_ok=True)
         for leftover in sorted(self.path.iterdir()):
             if leftover.is_dir():
                 shutil.rmtree(leftover)
             elif leftover != self._marker:
                 leftover.unlink()
         sync_directory(self.path)
+        sync_directory(self.path.parent)
+
+    @property
+    def initial_data(self) -> InitialData | None:
+        """What `record_initial_data` has stored during the last setup, if anything."""
+        try:
+            return InitialData.decode(self._initial_data_file.read_text("utf-8", "replace"))
+        except FileNotFoundError:
+            return None
+
+    def record_initial_data(self, initial_data: InitialData) -> None:
+        """Store durably where the data of the current setup comes from."""
+        self._initial_data_file.write_text(initial_data.encode(), "utf-8", "replace")
+        sync_file(self._initial_data_file)
         sync_directory(self.path.parent)
 
     @property

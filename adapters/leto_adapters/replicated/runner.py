@@ -106,6 +106,7 @@ class ServerRunner:
             if self._is_stopping:
                 return Stop(0, "")  # the next start continues the repair
             self._machine.restore_initial_state()
+            self._settings = attrs.evolve(self._settings, initial_data=None)  # it is gone
             self._assemble()
             self.on_restart()
         return stop

@@ -433,6 +433,8 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     if wait_reason := cluster_view.own_membership.wait_reason:
         yield "waits_for", wait_reason
         yield "founds_without", ",".join(cluster_view.own_membership.excluded_targets)
+    if (initial_data := server.settings.initial_data) is not None:
+        yield "initial_data", initial_data.encode()
     if mismatch := cluster_view.cluster_mismatch.description:
         yield "two_clusters", mismatch
     if identity.has_missing_shards:

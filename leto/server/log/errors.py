@@ -136,6 +136,11 @@ def from_refusal(refusal: Refusal) -> ErrorReply:
 
 def two_clusters(own_cluster_id: int, other_cluster_id: int) -> ErrorReply:
     """Return the error of a single-node cluster whose node seems to belong to another cluster."""
+    if own_cluster_id == other_cluster_id:
+        return ErrorReply(
+            "CLUSTERDOWN another node runs on a copy of this node's data directory, not applied:"
+            " keep the directory on one host, and start the others with empty ones"
+        )
     return ErrorReply(
         f"CLUSTERDOWN this node bootstrapped cluster {own_cluster_id:016x} on its own, but seems"
         f" to belong to cluster {other_cluster_id:016x}, not applied: see its log"

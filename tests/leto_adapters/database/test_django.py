@@ -116,3 +116,13 @@ def test_a_wrong_option_is_explained(run):
     result = run("-m", "django", "migrate", OPTIONS={"peers": "127.0.0.1:2"})
 
     assert "settings.DATABASES['default']: peers= needs address=" in result.stderr
+
+
+def test_a_file_whose_name_resembles_the_copy_of_a_test_is_not_used(run, tmp_path):
+    (tmp_path / "shop_2026.sqlite3").touch()
+
+    result = run(
+        "-c", "from django.db import connection as c; c.cursor()", NAME="shop_2026.sqlite3"
+    )
+
+    assert "pass a new directory, and this file as initial=" in result.stderr

@@ -11,16 +11,14 @@ Django's test runner uses an ordinary database, in memory or in the file `TEST["
 """
 
 import inspect
-import re
 import sqlite3
-from pathlib import Path
 from typing import Any, Final
 
 from django.core import signals
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 from django.db import connections
-from django.db.backends.sqlite3 import base, client
+from django.db.backends.sqlite3 import base, client, creation
 from django.db.backends.sqlite3._functions import register as register_functions
 from django.utils.asyncio import async_unsafe
 
@@ -30,7 +28,6 @@ from leto_adapters.database.opening import NODE_ARGUMENTS, connect, start_node
 
 _ENGINE: Final = __name__.removesuffix(".base")
 _OWN_OPTIONS: Final = NODE_ARGUMENTS | {"cluster_timeout", "stale"}
-_CLONE_NAME: Final = re.compile(r"_\d+$")  # the end of the stem of a parallel test's copy
 _SERVER_ENTRY_POINTS: Final = frozenset({"get_wsgi_application", "get_asgi_application"})
 
 
@@ -44,10 +41,22 @@ class DatabaseClient(client.DatabaseClient):
         )
 
 
+class DatabaseCreation(creation.DatabaseCreation):
+    """The test runner's part of the backend."""
+
+    def get_test_db_clone_settings(self, suffix: str) -> dict[str, Any]:
+        """Return the settings of a parallel test's copy, which is a database for tests too."""
+        settings: dict[str, Any] = super().get_test_db_clone_settings(suffix)
+        if self.is_in_memory_db(settings["NAME"]):
+            return settings
+        return {**settings, "TEST": {**settings["TEST"], "NAME": settings["NAME"]}}
+
+
 class DatabaseWrapper(base.DatabaseWrapper):
     """One thread's connection to the replicated database."""
 
     client_class = DatabaseClient
+    creation_class = DatabaseCreation
     is_in_request = False
 
     def get_connection_params(self) -> dict[str, Any]:
@@ -59,10 +68,9 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     @property
     def _is_ordinary(self) -> bool:
-        """True if this is a database for tests, or one of its clones."""
+        """True if this is a database for tests."""
         name, test_name = self.settings_dict["NAME"], self.settings_dict["TEST"].get("NAME")
-        is_clone = _CLONE_NAME.search(Path(name).stem) is not None and Path(name).is_file()
-        return bool(self.is_in_memory_db()) or name == test_name or is_clone
+        return bool(self.is_in_memory_db()) or name == test_name
 
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> sqlite3.Connection:

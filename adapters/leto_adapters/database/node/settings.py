@@ -101,6 +101,7 @@ class NodeSettings:
         address, and a secret that nobody knows.
         """
         join = sorted({*self.peers, self.advertise or self.address or ""})
+        machine.joins_without_initial = len(join) > 1
         return replicate(
             machine,
             name=self._node_name,

@@ -53,13 +53,25 @@ def import_file(source: Path, file: Path) -> None:
         sqlite3.DatabaseError: `source` is not a database, or is damaged.
     """
     with closing(connect_read_only(source)) as connection:
-        begin_reading(connection)
+        try:
+            begin_reading(connection)
+        except sqlite3.DatabaseError as error:
+            raise sqlite3.DatabaseError(_describe_unreadable(source, error)) from error
         if connection.execute("pragma application_id").fetchall() != [(APPLICATION_ID,)]:
             _import_database(connection, file)
             return
     with closing(Snapshot()) as snapshot:
         snapshot.begin(source)
         copy_store(snapshot, file)
+
+
+def _describe_unreadable(source: Path, error: sqlite3.DatabaseError) -> str:
+    if error.sqlite_errorcode == sqlite3.SQLITE_READONLY_ROLLBACK:
+        return (
+            f"{source} has an unfinished transaction in {source.name}-journal: read the file once"
+            " with sqlite3, which rolls that back"
+        )
+    return f"cannot read {source}: {error}"
 
 
 def _import_database(source: sqlite3.Connection, file: Path) -> None:

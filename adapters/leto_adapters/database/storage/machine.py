@@ -30,6 +30,7 @@ from leto_adapters.database.storage.store import (
 )
 from leto_adapters.database.storage.tree import PageTree, page_count
 from leto_adapters.replicated.disk_adapter import DataDamaged
+from leto_adapters.replicated.hooks import MachineHooks
 from leto_adapters.replicated.sqlite.integrity import is_corruption
 from leto_adapters.runtime.directory import DirectoryUnusable, sync_directory, sync_file
 
@@ -45,7 +46,7 @@ class Visible(NamedTuple):
     head: Head
 
 
-class PageMachine:
+class PageMachine(MachineHooks):
     """The `DiskMachine` of the replicated database.
 
     Attributes:
@@ -209,6 +210,10 @@ class PageMachine:
         old_store.close()
         _delete_leftovers(self.visible.file)
         return notes
+
+    def digest_import(self, source: Path) -> str:  # noqa: ARG002 - the pages have a checksum
+        """Return the checksum of all pages."""
+        return f"{self._head.root:x}"
 
     def close(self) -> None:
         """Discard an open transaction, and close the store."""

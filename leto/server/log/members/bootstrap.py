@@ -5,9 +5,9 @@ This lets every node use the same command line, on its first start and on all la
 cluster is created only when all targets have responded in the same round and all are blank. An
 operator can exclude dead targets once with `RAFT FOUND WITHOUT`, as long as a majority remains.
 
-Each node votes for one *founder*, the node with the smallest id. It votes by adopting the founder's
-node id as its cluster id, which is durable before other nodes can see it. The founder creates the
-cluster once all nodes have voted for it.
+Each node votes for one *founder*: among the nodes with the best kind of `InitialData`, the one with
+the smallest id. It votes by adopting the founder's node id as its cluster id, which is durable
+before other nodes can see it. The founder creates the cluster once all nodes have voted for it.
 
 Invariants:
     1. A node changes its vote only if its founder has withdrawn or is gone: a new node responds at
@@ -15,6 +15,7 @@ Invariants:
        never both have all votes.
     2. A node never creates a cluster alone, because it may have lost its disk while others still
        have the data.
+    3. No node votes while it is unclear with which data the cluster should start.
 """
 
 from collections.abc import Callable, Iterable
@@ -30,9 +31,11 @@ from leto.raft.status import Status
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId
 from leto.server.host.identity import NodeIdentity
 from leto.server.log.members.probe import ProbeResult
+from leto.server.settings import DataOrigin, InitialData
 from leto.wire import NO_CLUSTER, ClusterId
 
 _BOOTSTRAP_LEADER: Final = NodeId(0)
+_RANKS: Final = {origin: rank for rank, origin in enumerate(DataOrigin)}
 
 
 @attrs.define(eq=False)
@@ -101,7 +104,7 @@ class Bootstrap:
         """The founder to vote for, as a cluster id, or None if this node's vote need not change.
 
         Each blank node's `cluster_id` is its vote, and a candidate is a node that votes for itself.
-        A node without a living founder votes for the smallest node id. It keeps its vote while its
+        A node without a living founder votes for the preferred node. It keeps its vote while its
         founder is undecided or a candidate, and follows the founder if that votes for another node.
         """
         if not self._may_vote:
@@ -112,16 +115,32 @@ class Bootstrap:
             node_id for node_id, result in nodes.items() if result.cluster_id == ClusterId(node_id)
         ]
         if founder is None:  # this node has not voted yet, or its founder is gone
-            choice = min(nodes)
+            choice = self._preferred(nodes)
         elif founder.node_id == self._identity.node_id:
-            # If two nodes vote for themselves, the one with the larger id withdraws.
-            choice = min([founder.node_id, *candidates])
+            # If two nodes vote for themselves, one of them withdraws.
+            choice = self._preferred([founder.node_id, *candidates])
         elif founder.cluster_id in {NO_CLUSTER, current_vote}:
             return None
         else:
             founders_vote = NodeId(founder.cluster_id)
-            choice = founders_vote if founders_vote in nodes else min(nodes)
+            choice = founders_vote if founders_vote in nodes else self._preferred(nodes)
         return None if ClusterId(choice) == current_vote else ClusterId(choice)
+
+    @property
+    def data_conflict(self) -> str:
+        """Why the nodes, which are all blank, cannot start a cluster; empty if they can."""
+        if not self._has_majority or self.missing_targets:
+            return ""
+        data_by_target = {
+            target: result.initial_data
+            for target, result in self._blank_by_target.items()
+            if result.initial_data is not None
+        }
+        return _describe_conflict(data_by_target)
+
+    def initial_data_of(self, founder: ClusterId) -> InitialData | None:
+        """Return the data of the node that `next_founder_vote` has chosen."""
+        return self._blank_nodes[NodeId(founder)].initial_data
 
     @property
     def may_bootstrap(self) -> bool:
@@ -171,6 +190,15 @@ class Bootstrap:
 
     # --- helpers ---------------------------------------------------------------------------
 
+    def _preferred(self, node_ids: Iterable[NodeId]) -> NodeId:
+        """Return the best founder among some of the blank nodes."""
+        ranks: dict[NodeId, int] = {}
+        for node_id, result in self._blank_nodes.items():
+            if result.initial_data is None:
+                return min(node_ids)  # as that node does
+            ranks[node_id] = _RANKS[result.initial_data.origin]
+        return min(node_ids, key=lambda node_id: (ranks[node_id], node_id))
+
     @property
     def _targets_text(self) -> str:
         """The targets as a comma-separated list, for error messages."""
@@ -195,5 +223,27 @@ class Bootstrap:
 
     @property
     def _may_vote(self) -> bool:
-        """True if a majority of the targets is blank and no target is missing."""
-        return self._has_majority and not self.missing_targets
+        """True if a majority of the targets is blank, none is missing, and their data agrees."""
+        return self._has_majority and not self.missing_targets and not self.data_conflict
+
+
+def _describe_conflict(data_by_target: dict[str, InitialData]) -> str:
+    """Return why it is unclear which data a cluster should start with; empty if it is clear."""
+    for target, data in data_by_target.items():
+        if data.origin is DataOrigin.MISSING:
+            return (
+                f"the new cluster should start with {data.source} on {target}, but there is no such"
+                " file: correct initial= there, or remove it"
+            )
+    best_rank = min([_RANKS[data.origin] for data in data_by_target.values()], default=0)
+    sources_by_digest = {
+        data.digest: f"{data.source} on {target}"
+        for target, data in data_by_target.items()
+        if _RANKS[data.origin] == best_rank
+    }
+    if len(sources_by_digest) <= 1:
+        return ""
+    return (
+        f"a new cluster cannot start with different data: {' and '.join(sources_by_digest.values())}."
+        " On each host whose data you do not want, delete the node's directory and remove initial="
+    )

@@ -7,6 +7,8 @@ gone.
 A node that has always been the only member of its cluster rejects writes while the other cluster
 exists. Usually such a node has lost its disk or was started without -join by mistake, and the other
 cluster has the real data. Any other node may have the real data itself, and keeps accepting writes.
+
+A copied directory of a cluster of one is a second cluster with the same id. Both reject writes.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -16,7 +18,7 @@ from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.timers import Timer
 from leto.server.log.machine import LoggedMachine
-from leto.server.log.members.probe import Probe, is_other_shard, parse_probe_result
+from leto.server.log.members.probe import Probe, is_copy_of, is_other_shard, parse_probe_result
 from leto.wal import WriteAheadLog
 from leto.wire import NO_CLUSTER, ClusterId
 
@@ -65,9 +67,13 @@ class ClusterMismatch:
             return
         self._cluster_id, self._address, self._reason = cluster_id, address, reason
         self._key_count, self._is_logged = None, False
-        if not self._log.had_peers:
+        if not self._log.had_peers or self._is_copy:
             self._identity.other_cluster_id = cluster_id
         self._timer.set_in(0)
+
+    @property
+    def _is_copy(self) -> bool:
+        return self._cluster_id == self._identity.cluster_id
 
     @property
     def description(self) -> str:
@@ -75,6 +81,12 @@ class ClusterMismatch:
         if self._cluster_id == NO_CLUSTER:
             return ""
         name, cluster_id = self._identity.settings.name, self._identity.cluster_id
+        if self._is_copy:
+            return (
+                f"TWO CLUSTERS: {name} and the node at {self._address} run on copies of one data"
+                " directory, so they replicate nothing, and refuse writes. Keep the directory on"
+                " one host. Stop the others, and start them with empty directories."
+            )
         our_summary = f"cluster {cluster_id:016x} of {name} has {self._machine.summary}"
         location = f" at {self._address}" if self._address else ""
         key_count = "an unknown number of" if self._key_count is None else str(self._key_count)
@@ -113,7 +125,10 @@ class ClusterMismatch:
         assert self._probe is not None, "got a reply although no probe is running"
         self._probe.close()
         still_exists = (
-            result is not None and result.cluster_id == self._cluster_id and not result.is_blank
+            result is not None
+            and result.cluster_id == self._cluster_id
+            and not result.is_blank
+            and (not self._is_copy or is_copy_of(result, self._identity))
         )
         if result is not None and still_exists and not is_other_shard(result, self._identity):
             self._last_seen_at, self._key_count = self._host.turn.now, result.key_count

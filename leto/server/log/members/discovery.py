@@ -21,7 +21,13 @@ from leto.server.host.links import Links
 from leto.server.host.timers import Timer
 from leto.server.log.members.cluster_mismatch import ClusterMismatch
 from leto.server.log.members.own_membership import OwnMembership
-from leto.server.log.members.probe import Probe, ProbeResult, is_other_shard, parse_probe_result
+from leto.server.log.members.probe import (
+    Probe,
+    ProbeResult,
+    is_copy_of,
+    is_other_shard,
+    parse_probe_result,
+)
 from leto.wire import Hello
 
 _URGENT_INTERVAL_US: Final = 3_000_000  # longer than an election takes
@@ -152,6 +158,11 @@ class PeerDiscovery:
         if self._own_membership.is_of_other_cluster(result.cluster_id):
             self._cluster_mismatch.on_detected(
                 result.cluster_id, self._probe.address, "it answers at an address in -join"
+            )
+            return
+        if self._own_membership.is_alone and is_copy_of(result, self._identity):
+            self._cluster_mismatch.on_detected(
+                result.cluster_id, self._probe.address, "it answers with this node's id"
             )
             return
         member = self._status.configuration.member(result.node_id) if result.node_id else None

@@ -16,6 +16,7 @@ Invariants:
        logged: a new reason immediately, and a repeated one at growing intervals.
     4. While a restored cluster lacks some shards, a new node joins only the shard of its first
        target. The other shards cannot know that it belongs to a missing one.
+    5. A node with a restored backup joins only a cluster that has started with that backup.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from leto.server.log.members.probe import (
     ProbeResult,
     parse_probe_result,
 )
-from leto.server.settings import CLIENT_PORT
+from leto.server.settings import CLIENT_PORT, DataOrigin, InitialData
 from leto.wire import NO_CLUSTER, ClusterId
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ _LOG_INTERVAL_MIN_US: Final = 5_000_000  # the initial delay before a reason is 
 _WARNING_DELAY_US: Final = 10_000_000
 _LOG_INTERVAL_MAX_US: Final = 300_000_000
 
+_CONFLICT_STOP_DELAY_US: Final = 5_000_000  # so that the other nodes see the conflict too
 _EXCLUSION_TTL_US: Final = 60_000_000  # how long RAFT FOUND WITHOUT stays in effect
 _REPLY_TIMEOUT_US: Final = 3_500_000
 _BOOTSTRAP_UNDECIDED: Final = ErrorReply(
@@ -105,6 +107,8 @@ class Joiner:
             host.timers, lambda: self._reply_to_bootstrap_command(_BOOTSTRAP_UNDECIDED)
         )
         self._exclusion_timer = Timer(host.timers, self._clear_exclusions)
+        self._last_conflict = ""
+        self._conflict_timer = Timer(host.timers, self._stop_for_conflict)
         self._logged_reason = ""
         self._log_interval_us = _LOG_INTERVAL_MIN_US
         self._next_log_at: Micros = 0
@@ -237,6 +241,11 @@ class Joiner:
                 " bootstrap a new cluster, or give the address of a node in an existing cluster",
             )
             return
+        if conflict := bootstrap.data_conflict:
+            self._last_conflict = conflict
+            self._conflict_timer.set_if_earlier(self._turn.now + _CONFLICT_STOP_DELAY_US)
+        elif not bootstrap.missing_targets:
+            self._conflict_timer.set(None)
         if bootstrap.may_bootstrap:
             self._turn.log_info(
                 "bootstrapping a new cluster", cluster=f"{self._identity.cluster_id:016x}"
@@ -245,15 +254,34 @@ class Joiner:
             return
         vote = bootstrap.next_founder_vote
         if vote is not None:
+            self._warn_if_data_is_ignored(bootstrap.initial_data_of(vote))
             self._backoff_us = self._limits.dial_backoff_min_us
             self._persist_cluster_id(vote, self._begin_round)
             return
-        self.wait_reason = self._describe_missing()
-        self._log_failure("; ".join(dict.fromkeys(reasons.values())))
+        self.wait_reason = conflict or self._describe_missing()
+        self._log_failure(conflict or "; ".join(dict.fromkeys(reasons.values())))
         self._timer.set_in(with_jitter(self._host.rng, self._backoff_us))
         self._backoff_us = min(self._backoff_us * 2, self._limits.dial_backoff_max_us)
         reasons.clear()
         bootstrap.begin_round()
+
+    def _stop_for_conflict(self) -> None:
+        self._stop()
+        self._host.stop(EXIT_FAILED, self._last_conflict)
+
+    def _data_that_differs(self, other: InitialData | None) -> InitialData | None:
+        """Return what this node has imported or restored, unless `other` is the same."""
+        own = self._host.settings.initial_data
+        if own is None or not own.digest or (other is not None and other.digest == own.digest):
+            return None
+        return own
+
+    def _warn_if_data_is_ignored(self, clusters_data: InitialData | None) -> None:
+        if (own := self._data_that_differs(clusters_data)) is not None:
+            self._turn.log_warning(
+                "the initial file is ignored, because the cluster has its data from another node",
+                file=own.source,
+            )
 
     def _describe_missing(self) -> str:
         """Return a message that names the targets this node waits for, and what to do about it."""
@@ -326,7 +354,15 @@ class Joiner:
             )
         elif result.cluster_id == self._identity.cluster_id:
             self._send_join()
+        elif (
+            own := self._data_that_differs(result.initial_data)
+        ) is not None and own.origin is DataOrigin.RESTORED:
+            self._try_next_target(
+                "it belongs to a cluster whose data would replace the backup that was restored on"
+                " this node: stop that cluster and move its directories away, or delete this node's"
+            )
         else:
+            self._warn_if_data_is_ignored(result.initial_data)
             probe = self._probe
             self._persist_cluster_id(
                 result.cluster_id, lambda: None if probe.is_closed else self._send_join()
@@ -442,4 +478,5 @@ class Joiner:
         """Stop probing: cancel the retry timer, and close the current connection."""
         self._is_stopped = True
         self._timer.set(None)
+        self._conflict_timer.set(None)
         self._probe.close()

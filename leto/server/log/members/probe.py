@@ -17,6 +17,7 @@ from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.secret import AuthExchange
 from leto.server.host.timers import Timer
+from leto.server.settings import InitialData
 from leto.server.world import ConnectionDialled, ConnectionId
 from leto.wire import FRAME_MAGIC, NO_CLUSTER, NO_NODE, ClusterId
 
@@ -150,6 +151,7 @@ class ProbeResult:
     known_shard_ids: tuple[int, ...] = ()  # the cluster ids of the shards that the node knows
     is_held: bool = False  # true if the node is a restored shard that waits for RAFT MEET
     has_missing_shards: bool = False  # true if no node is known for some slots
+    initial_data: InitialData | None = None  # of a state machine on disk, since release 0.5
 
     @property
     def is_blank(self) -> bool:
@@ -177,6 +179,14 @@ def is_other_shard(result: ProbeResult, identity: NodeIdentity) -> bool:
         or our_id in result.known_shard_ids
         or (result.is_held and bool(identity.known_shard_ids))
     )
+
+
+def is_copy_of(result: ProbeResult, identity: NodeIdentity) -> bool:
+    """Return whether the probed node is another process that has this node's id.
+
+    A node may reach itself under any name, but it then reports its own peer address.
+    """
+    return result.node_id == identity.node_id and result.peer_address != str(identity.peer_address)
 
 
 def parse_probe_result(reply: Reply) -> ProbeResult | None:
@@ -208,6 +218,7 @@ def parse_probe_result(reply: Reply) -> ProbeResult | None:
         is_configuration_forced=fields.get("configuration_is_forced") == "1",
         excluded_targets=tuple(excluded.split(",")) if excluded else (),
         key_count=_parse_count(fields.get("keys", "")),
+        initial_data=InitialData.decode(fields.get("initial_data", "")),
         is_held="held" in fields,
         has_missing_shards="has_missing_shards" in fields,
         known_shard_ids=tuple(

@@ -54,6 +54,7 @@ NOT_DRAWN = {
         "pass_over": "it skips an entry that no node can apply, and such an entry fails the run",
         "program_version": "all simulated programs have the same version",
         "bootstrap_priority": "the simulated programs have no initial state to prefer",
+        "initial_data": "the simulated programs import no file",
     },
 }
 

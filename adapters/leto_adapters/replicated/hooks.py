@@ -1,0 +1,28 @@
+"""What Leto's own state machines on disk can customize beyond the public `DiskMachine`."""
+
+import hashlib
+from collections.abc import Callable
+from pathlib import Path
+
+from leto.server.admin.status import ServerStatus
+
+
+class MachineHooks:
+    """An optional base class of a `DiskMachine`. Its defaults apply to all other machines.
+
+    Attributes:
+        joins_without_initial: Whether a node whose `initial` file is missing may join a cluster.
+        server_status: Returns the status of the node's current server. It is set at the start.
+    """
+
+    joins_without_initial = False
+    server_status: Callable[[], ServerStatus] | None = None
+
+    def digest_import(self, source: Path) -> str:
+        """Return a digest of the data that has just been installed from `source`."""
+        digest = hashlib.sha256()
+        for path in (source, Path(f"{source}-wal")):  # the second file of a SQLite database
+            if path.exists() and path.stat().st_size:
+                with path.open("rb") as file:
+                    digest.update(hashlib.file_digest(file, "sha256").digest())
+        return digest.hexdigest()
