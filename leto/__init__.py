@@ -24,6 +24,7 @@ Utilities:
     - `ropes` and `checksums`: joining and checksumming large byte strings cheaply.
     - `recursion_limit`: a recursion limit for commands that is the same on all nodes.
     - `levels`: the command levels.
+    - `lineage`: the record of the recoveries that a cluster has been through.
     - `control_commands`: the commands that the server itself logs.
     - `lazy_imports`: exports that are imported on first use.
     - `version`: the version number.

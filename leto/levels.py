@@ -167,6 +167,9 @@ QUOTED_XREAD_ERRORS_LEVEL: Final = 8
 
 # Level 9.
 
+LINEAGE_LEVEL: Final = 9
+"""A recovery records its history in the Raft configuration; see `leto.lineage`."""
+
 PROGRAMS_LEVEL: Final = 8
 """The last level that affects application state machines. Their logs need no higher level."""
 

@@ -163,6 +163,8 @@ class Configuration:
             votes until the joint configuration ends, even if they are not in `members`.
         lease_us: The duration of leader leases, or 0 if leases are disabled.
         is_forced: Whether an operator forced this configuration after a quorum was lost.
+        lineage: The driver's record of the recoveries that the cluster has been through. The Raft
+            core does not interpret it, and copies it to each later configuration.
         voters: The ids of the voters in `members`.
         everyone: `members`, followed by the outgoing voters that are being removed.
         splitting: The ids of the members with the role `SPLITTING`.
@@ -172,6 +174,7 @@ class Configuration:
     outgoing: tuple[Member, ...] = attrs.field(default=(), converter=_sorted_by_id)
     lease_us: Micros = 0
     is_forced: bool = False
+    lineage: str = attrs.field(default="", repr=False)
     # Derived fields. They are computed once, because they are needed for every message.
     voters: tuple[NodeId, ...] = attrs.field(init=False, eq=False, repr=False)
     everyone: tuple[Member, ...] = attrs.field(init=False, eq=False, repr=False)
@@ -392,6 +395,11 @@ class ConfigurationHistory:
         """Return the configuration that was effective at `index`, and all later ones."""
         later = tuple(c for config_index, c in self._history if config_index > index)
         return (self.as_of(index), *later)
+
+    @property
+    def forced_indexes(self) -> list[Index]:
+        """The log indexes of the forced configurations after the snapshot."""
+        return [index for index, configuration in self._history[1:] if configuration.is_forced]
 
     def known_committed(self, commit_index: Index) -> tuple[Configuration, ...]:
         """Return the configurations that are certainly committed. O(configurations kept)."""

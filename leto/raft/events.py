@@ -151,11 +151,13 @@ class ConfigurationForced:
         survivors: The remaining members, including this node. Each must vote for this node.
         command: A command to append just before the forced configuration. It tells the state
             machine, before any later command, that entries may have been lost.
+        lineage: The `lineage` of the forced configuration. If it is empty, the present one is kept.
     """
 
     request_id: RequestId
     survivors: tuple[NodeId, ...]
     command: bytes | None = None
+    lineage: str = attrs.field(default="", repr=False)
 
 
 @attrs.define

@@ -54,6 +54,7 @@ def on_configuration_forced(state: State, event: ConfigurationForced) -> None:
                 survivors=survivors,
                 leaderless_since=leaderless_since,
                 command=event.command,
+                lineage=event.lineage or state.configuration.lineage,
             ),
         )
 
@@ -67,7 +68,8 @@ def force_if_all_voted(state: State, candidate: Candidate) -> None:
     state.trace(QuorumGivenUp, recovery.survivors)
     # The command comes first, so every log that has the configuration also has the command.
     payloads: list[Payload] = [] if recovery.command is None else [Command(recovery.command)]
-    payloads.append(_forced_configuration(state, recovery.survivors))
+    configuration = _forced_configuration(state, recovery.survivors)
+    payloads.append(attrs.evolve(configuration, lineage=recovery.lineage))
     entries = tuple(
         Entry(EntryId(state.current_term, index), payload)
         for index, payload in enumerate(payloads, state.log.last.index + 1)

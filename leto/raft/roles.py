@@ -80,6 +80,7 @@ class Recovery:
     survivors: tuple[NodeId, ...]  # includes the candidate
     leaderless_since: Micros  # when the candidate lost its leader
     command: bytes | None = None  # precedes the forced configuration
+    lineage: str = ""  # that of the forced configuration
 
 
 @attrs.define(kw_only=True)

@@ -88,4 +88,6 @@ def _new_shard_configuration(old_configuration: Configuration) -> Configuration:
         for member in old_configuration.members
         if member.role is MemberRole.SPLITTING
     ]
-    return Configuration(tuple(members), lease_us=old_configuration.lease_us)
+    return Configuration(
+        tuple(members), lease_us=old_configuration.lease_us, lineage=old_configuration.lineage
+    )

@@ -11,7 +11,7 @@ import attrs
 
 from leto.raft.actions import Refusal, RoleName
 from leto.raft.configuration import Configuration, Member
-from leto.raft.entries import HardState, SnapshotMark
+from leto.raft.entries import Entry, HardState, SnapshotMark
 from leto.raft.forced_recovery import without_quorum_since
 from leto.raft.progress import Mode
 from leto.raft.reads import pending_read_ids
@@ -236,6 +236,23 @@ class Status:
     def configuration_index(self) -> Index:
         """The log index of the effective configuration; 0 for the bootstrap configuration."""
         return self._state.configurations.effective_index
+
+    @property
+    def forced_entries(self) -> list[EntryId]:
+        """The entries after the snapshot in which an operator has forced a configuration."""
+        return [self._state.log.id_at(index) for index in self._state.configurations.forced_indexes]
+
+    def term_at(self, index: Index) -> Term | None:
+        """Return the term of an entry, or None if the log does not show it."""
+        return self._state.log.term_at(index)
+
+    def entries_after(self, index: Index) -> tuple[Entry, ...]:
+        """Return the entries after `index` that are in memory, committed or not."""
+        log = self._state.log
+        first_index = max(index, log.released_index) + 1
+        if first_index > log.last.index:
+            return ()
+        return log.entries_from(first_index, until=log.last.index, bytes_max=log.size_bytes)
 
     @property
     def committed_configuration(self) -> Configuration:

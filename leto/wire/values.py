@@ -47,7 +47,9 @@ _HARD_STATE: Final = Struct(">QBQ")  # term, flags, voted_for
 _HAS_VOTED: Final = 1
 _WAS_ADMITTED: Final = 2
 _SNAPSHOT_MARK: Final = Struct(">QQQQQI")  # last included, before log, size, checksum
-_CONFIGURATION_HEAD: Final = Struct(">IB")  # lease, whether it was forced
+_CONFIGURATION_HEAD: Final = Struct(">IB")  # lease, flags
+_IS_FORCED: Final = 1
+_HAS_LINEAGE: Final = 2  # from command level 9 on
 _MEMBER: Final = Struct(">QBI")  # node id, role, priority
 
 _NOOP: Final = 0
@@ -261,11 +263,15 @@ def _decode_payload(kind: int, encoded: Part) -> Payload:
 def put_configuration(parts: Parts, configuration: Configuration) -> None:
     """Append the encoding of a configuration to `parts`.
 
-    The order is the lease duration, the forced flag, the members and the outgoing voters (§4.3).
+    The order is the lease duration, the flags, the members, the outgoing voters (§4.3), and the
+    lineage if there is one.
     """
-    parts.append(_CONFIGURATION_HEAD.pack(configuration.lease_us, configuration.is_forced))
+    flags = _IS_FORCED * configuration.is_forced | _HAS_LINEAGE * bool(configuration.lineage)
+    parts.append(_CONFIGURATION_HEAD.pack(configuration.lease_us, flags))
     _put_members(parts, configuration.members)
     _put_members(parts, configuration.outgoing)
+    if configuration.lineage:
+        parts += blob_parts(configuration.lineage.encode())
 
 
 def _put_members(parts: Parts, members: tuple[Member, ...]) -> None:
@@ -279,9 +285,10 @@ def _put_members(parts: Parts, members: tuple[Member, ...]) -> None:
 
 def read_configuration(reader: Reader) -> Configuration:
     """Decode a configuration. Members that are not sorted by id are malformed."""
-    lease_us, is_forced = reader.unpack(_CONFIGURATION_HEAD)
+    lease_us, flags = reader.unpack(_CONFIGURATION_HEAD)
     members, outgoing = _read_members(reader), _read_members(reader)
-    return Configuration(members, outgoing, lease_us, is_forced != 0)
+    lineage = read_blob(reader).decode("utf-8", "replace") if flags & _HAS_LINEAGE else ""
+    return Configuration(members, outgoing, lease_us, flags & _IS_FORCED != 0, lineage)
 
 
 def _read_members(reader: Reader) -> tuple[Member, ...]:

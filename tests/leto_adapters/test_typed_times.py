@@ -31,6 +31,10 @@ def test_common_forms_are_accepted(text):
     assert AT_1303_MS == parse_time(text)
 
 
+def test_an_hour_may_be_followed_by_a_western_zone():
+    assert parse_time("2026-12-20T19:00Z") == parse_time("2026-12-20T14-05:00")
+
+
 @pytest.mark.parametrize(
     "text, reason",
     [

@@ -17,8 +17,11 @@ _UNIX_MILLISECONDS: Final = re.compile(r"\d{13}", re.ASCII)
 _WEEKDAY: Final = re.compile(r"^(?:MON|TUE|WED|THU|FRI|SAT|SUN) ")  # as systemd prints times
 _UTC_NAME: Final = re.compile(r"(?<=\d) ?(?:UTC|GMT|Z)$")
 _SPACE_BEFORE_OFFSET: Final = re.compile(r" (?=[+-][\d:]+$)")
-# Python reads `14-03` as 14:00 in the zone -03, and `14.03` as 14:00 and 0.03 seconds.
-_AMBIGUOUS_CLOCK: Final = re.compile(r"\d{4}-?W?\d\d-?\d\d?\D\d\d(?:-|(?::?\d\d)?[.,])")
+# Python reads `14-03` as 14:00 in the zone -03, and `14.03` as 14:00 and 0.03 seconds. But
+# `14-05:00` can only be an hour and a zone.
+_AMBIGUOUS_CLOCK: Final = re.compile(
+    r"\d{4}-?W?\d\d-?\d\d?\D\d\d(?:-(?!\d\d:\d\d$)|(?::?\d\d)?[.,])"
+)
 
 
 def parse_time(text: str) -> int:

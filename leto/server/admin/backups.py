@@ -70,11 +70,16 @@ def describe_backup(
             fields["store_id"] = f"{store_id:016x}"
     if as_machine_files(status.machine) is not None:
         fields["storage"] = "file"
+    raft, index = member.raft_driver.status, member.raft_driver.applied_index
+    if raft.configuration.lineage:
+        fields["lineage"] = raft.configuration.lineage
     return {
         **fields,
         "cluster_id": f"{member.identity.cluster_id:016x}",
         "node": status.settings.name,
-        "index": member.raft_driver.applied_index,
+        "index": index,
+        "term": raft.term_at(index) or 0,
+        "stamp_ms": status.machine.stamp_ms,
         "unix_ms": unix_ms,
         "keys": status.key_count,
         "command_level": status.machine.command_level,

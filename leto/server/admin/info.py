@@ -15,7 +15,9 @@ from leto.kv import Kind as CommandKind
 from leto.kv.commands.times import check_wait_arguments
 from leto.kv.eviction import POLICY_PARAMETER
 from leto.kv.storage.keyspace import EXPIRY_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES
+from leto.lineage import decode_lineage, encode_lineage, history_id_of
 from leto.raft.configuration import Member
+from leto.raft.entries import Command
 from leto.raft.types import NodeId
 from leto.resp import Double, MapReply, Reply, Request, Verbatim
 from leto.server.addresses import parse_address
@@ -25,6 +27,7 @@ from leto.server.admin.status import InfoFields, ServerStatus
 from leto.server.clients.command_stats import PERCENTILES
 from leto.server.clients.connection_state import SubscriptionKind
 from leto.server.log.cluster_view import ClusterView
+from leto.server.log.entries import decode_stamp
 from leto.server.log.repair.state import RepairState
 
 command = CommandGroup("server", kind=CommandKind.SERVER)
@@ -464,11 +467,29 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     yield "configuration_index", status.configuration_index
     yield "configuration_is_joint", int(configuration.is_joint)
     yield "configuration_is_forced", int(configuration.is_forced)
+    yield from _history_fields(cluster_view)
     yield "lease_ms", configuration.lease_us // 1000
     yield "reads", server.settings.reads.value
     match_indexes = {follower.node_id: follower.match_index for follower in status.followers}
     for position, member in enumerate(status.configuration.members):
         yield f"member{position}", _format_member(cluster_view, member, match_indexes)
+
+
+def _history_fields(cluster_view: ClusterView) -> InfoFields:
+    """Yield the fields by which `leto recover` tells this node's history from others."""
+    status = cluster_view.raft
+    lineage = decode_lineage(status.configuration.lineage)
+    yield "history_id", f"{history_id_of(lineage, cluster_view.identity.cluster_id):016x}"
+    yield "lineage", encode_lineage(lineage)
+    yield (
+        "forced_entries",
+        ",".join([f"{each.index}@{each.term}" for each in status.forced_entries]),
+    )
+    # Only a few no-ops and configurations usually follow the last command.
+    for entry in reversed(status.entries_after(status.last_log.index - 64)):
+        if isinstance(entry.payload, Command) and (stamp_ms := decode_stamp(entry.payload.data)):
+            yield "last_command", f"index={entry.id.index},term={entry.id.term},stamp_ms={stamp_ms}"
+            break
 
 
 def _damaged_log_fields(state: RepairState) -> InfoFields:

@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 import attrs
 
 from leto.kv import CommandGroup, Kind, help_or_error
+from leto.lineage import HistoryEnds, parse_ends
 from leto.raft.actions import Outcome, Refusal, Refused, Unknown
 from leto.raft.configuration import ChangeLease, ChangePriority, ChangeRole, MemberRole
 from leto.raft.types import NodeId
@@ -109,11 +110,12 @@ command(
     known_level=4,
 )
 command(
-    "RAFT RECOVER [ACCEPT-LOSS] LOST name ...",
+    "RAFT RECOVER [ACCEPT-LOSS] [REPLACES histories] LOST name ...",
     "0.1.0",
     "Force the removal of these members after a majority is permanently lost. Writes that were"
     " stored only on these members are lost. Send this to the survivor with the longest log, or let"
-    " `leto recover` do it. ACCEPT-LOSS is needed if one of them answers and has newer entries",
+    " `leto recover` do it. ACCEPT-LOSS is needed if one of them answers and has newer entries."
+    " With REPLACES, `leto recover` records which entries it knows to be discarded",
 )
 command(
     "RAFT REPLACE old-id new-id",
@@ -170,9 +172,9 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
                 "ERR list the nodes that will never start, as in RAFT FOUND WITHOUT 10.0.0.3"
             )
         case b"RECOVER", _ if (recover := parse_recover_arguments(request)) is not None:
-            lost_names = recover.lost_names
+            lost_names, replaced = recover.lost_names, recover.replaced
             return AdminCommand(
-                lambda node, on_reply: _force_recovery(node, lost_names, on_reply),
+                lambda node, on_reply: _force_recovery(node, lost_names, replaced, on_reply),
                 needs_leadership=False,
             )
         case b"RECOVER", _:
@@ -287,25 +289,33 @@ def _transfer_reply(outcome: Outcome, name: str | None) -> Reply:
 
 @attrs.frozen
 class RecoverArguments:
-    """The arguments of `RAFT RECOVER [ACCEPT-LOSS] LOST name ...`."""
+    """The arguments of `RAFT RECOVER [ACCEPT-LOSS] [REPLACES histories] LOST name ...`."""
 
     lost_names: list[str]
     accepts_loss: bool
+    replaced: HistoryEnds = ()
 
 
 def parse_recover_arguments(request: Request) -> RecoverArguments | None:
     """Parse the arguments of RAFT RECOVER; return None if they are malformed."""
     words = [decode_arg(argument) for argument in request[2:]]
     accepts_loss = bool(words) and words[0].upper() == "ACCEPT-LOSS"
-    match words[accepts_loss:]:
+    words = words[accepts_loss:]
+    replaced: HistoryEnds = ()
+    if len(words) > 1 and words[0].upper() == "REPLACES":
+        try:
+            replaced, words = parse_ends(words[1]), words[2:]
+        except ValueError:
+            return None
+    match words:
         case [keyword, *names] if keyword.upper() == "LOST" and names:
-            return RecoverArguments(names, accepts_loss)
+            return RecoverArguments(names, accepts_loss, replaced)
         case _:
             return None
 
 
 def _force_recovery(
-    local_member: LocalMember, lost_names: list[str], on_reply: ReplyCallback
+    local_member: LocalMember, lost_names: list[str], replaced: HistoryEnds, on_reply: ReplyCallback
 ) -> None:
     """Execute RAFT RECOVER LOST: force a configuration without the members named in `lost_names`.
 
@@ -350,7 +360,7 @@ def _force_recovery(
         if member.name not in lost_names and member.node_id in candidate_ids
     )
     local_member.force_recovery(
-        lost_names, survivors, lambda outcome: on_reply(_recover_reply(outcome))
+        lost_names, survivors, lambda outcome: on_reply(_recover_reply(outcome)), replaced
     )
 
 

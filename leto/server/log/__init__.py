@@ -13,7 +13,8 @@ Suggested reading order:
   (timeouts) and `latency_histogram`.
 - Flow control: `overload` limits the writes that a node takes on, and `slow_reads` the reads.
 - Upgrades: `upgrade` decides when the command level is raised.
-- Damage: `repair` replaces or rewrites damaged files.
+- Damage: `repair` replaces or rewrites damaged files. `forced_history` begins the history that
+  follows a forced recovery.
 - Assembly: `log` bundles the parts above. `member` connects them to the parts that exist after
   `boot`: `storage` (log files and snapshots) and `members` (cluster membership). `cluster_view` is
   a read-only view of those.

@@ -14,6 +14,7 @@ from typing import Final
 
 import attrs
 
+from leto.lineage import Lineage, assign_cluster_id, encode_lineage
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, Member
 from leto.raft.entries import Restored, SnapshotMark
 from leto.raft.types import NodeId, Rng
@@ -128,23 +129,31 @@ def _log_startup(turn: Turn, restored: Restored, cluster_id: ClusterId) -> None:
 
 
 def bootstrap_log(
-    recovered: Recovered, settings: Settings, rng: Rng, content: SnapshotMark = _EMPTY_SNAPSHOT
+    recovered: Recovered,
+    settings: Settings,
+    rng: Rng,
+    content: SnapshotMark = _EMPTY_SNAPSHOT,
+    lineage: Lineage = (),
 ) -> Opened:
     """Create the log of a new single-node cluster in a directory that holds no node.
 
     The log starts with the snapshot `content`, whose configuration is replaced by just this node.
 
-    `recovered` is the result of scanning the directory. `founding` is the new cluster's initial
-    snapshot.
+    `recovered` is the result of scanning the directory. For restored data, `lineage` ends with the
+    record of the restore, which gets the id of the new cluster here.
     """
     node_id = NodeId(generate_id(rng))
     address = NodeIdentity(settings, node_id, incarnation=0).peer_address
     member = Member(node_id=node_id, name=settings.name, address=str(address))
+    cluster_id = ClusterId(generate_id(rng))
+    configuration = Configuration(
+        (member,), lineage=encode_lineage(assign_cluster_id(lineage, cluster_id))
+    )
     return create_log(
         recovered,
         Owner(node_id, settings.name),
-        cluster_id=ClusterId(generate_id(rng)),
-        founding=attrs.evolve(content, configuration=Configuration((member,))),
+        cluster_id=cluster_id,
+        founding=attrs.evolve(content, configuration=configuration),
         segment_bytes=settings.limits.segment_bytes,
     )
 

@@ -13,21 +13,23 @@ from typing import Protocol, TypeAlias
 
 import attrs
 
-from leto.control_commands import clock_command, epoch_command, level_command
-from leto.levels import CONTROL_COMMANDS_LEVEL, EPOCHS_LEVEL
+from leto.control_commands import clock_command
+from leto.levels import CONTROL_COMMANDS_LEVEL
+from leto.lineage import HistoryEnds
 from leto.raft.actions import AnnounceRole, Committed, Outcome, Refused, RoleName, Transferred
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Entry
 from leto.raft.events import DiskSpaceChanged, Event, WriteFailed
 from leto.raft.node import Node
 from leto.raft.types import EntryId, NodeId
-from leto.resp import ErrorReply, Reply, Request, encode_request, encode_requests
+from leto.resp import ErrorReply, Reply, Request, encode_request
 from leto.server.host.host import EXIT_BAD_DATA, EXIT_FAILED, Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import LinkListener, Links
 from leto.server.host.timers import Timer
 from leto.server.log.cluster_view import ClusterView
 from leto.server.log.entries import encode_entry
+from leto.server.log.forced_history import ForcedHistory
 from leto.server.log.forwarder import Forwarder
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.log_clock import CLOCK_CHECK_INTERVAL_US
@@ -287,8 +289,12 @@ class LocalMember(LinkListener):
         lost_names: list[str],
         survivors: tuple[NodeId, ...],
         on_outcome: Callable[[Outcome], None],
+        replaced: HistoryEnds = (),
     ) -> None:
-        """Force a configuration of the `survivors` after a lost quorum, and log the outcome."""
+        """Force a configuration of the `survivors` after a lost quorum, and log the outcome.
+
+        `replaced` has the histories whose entries the operator knowingly discards.
+        """
         self._turn.log_error(
             "RECOVERY: members were declared permanently lost", lost=",".join(lost_names)
         )
@@ -306,24 +312,10 @@ class LocalMember(LinkListener):
                     self._turn.log_error("RECOVERY: the survivors have not agreed yet")
             on_outcome(outcome)
 
-        self.raft_driver.force_configuration(survivors, self._epoch_entry(lost_names), log_outcome)
-
-    def _epoch_entry(self, lost_names: list[str]) -> bytes | None:
-        """Encode the entry that begins a new epoch, unless the survivors could not apply it.
-
-        A node that has restarted without a leader has not applied its log, so it does not know the
-        command level. A key-value store needs no check, because it ignores the command below
-        `EPOCHS_LEVEL`. A program's log moves to that level anyway once its members support it.
-        """
-        machine, requests = self._log.machine, [epoch_command(self._turn.unix_ms)]
-        if not machine.supports_levels:
-            return None
-        if machine.raises_level_automatically:
-            outdated_names = self.cluster_view.members_below_level(EPOCHS_LEVEL)
-            if any(name not in lost_names for name in outdated_names):
-                return None
-            requests.insert(0, level_command(EPOCHS_LEVEL))
-        return encode_entry(0, [encode_requests(requests)]).joined()
+        history = ForcedHistory(self._host, self._log.machine, self.cluster_view, survivors)
+        self.raft_driver.force_configuration(
+            survivors, history.begin_epoch(), history.record_branch(replaced), log_outcome
+        )
 
     def upgrade(self, on_reply: Callable[[Reply], None]) -> None:
         """Handle RAFT UPGRADE: raise the log to the newest command level if all members have it."""

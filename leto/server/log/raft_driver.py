@@ -168,11 +168,15 @@ class RaftDriver:
         self.events.append(TransferRequested(self._register_callback(on_outcome), target))
 
     def force_configuration(
-        self, survivors: tuple[NodeId, ...], command: bytes | None, on_outcome: OutcomeCallback
+        self,
+        survivors: tuple[NodeId, ...],
+        command: bytes | None,
+        lineage: str,
+        on_outcome: OutcomeCallback,
     ) -> None:
         """Force a configuration of only the `survivors` after a lost quorum, behind `command`."""
         self.events.append(
-            ConfigurationForced(self._register_callback(on_outcome), survivors, command)
+            ConfigurationForced(self._register_callback(on_outcome), survivors, command, lineage)
         )
 
     def request_snapshot(self, on_outcome: OutcomeCallback) -> None:

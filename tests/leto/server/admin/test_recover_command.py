@@ -3,6 +3,7 @@
 import attrs
 import pytest
 
+from leto.lineage import decode_lineage
 from leto.resp import OK
 from leto.server.admin.health import find_conditions
 from tests.support.damage import flip_bit_in, info_fields
@@ -163,3 +164,58 @@ def test_damaged_nodes_rejoin_after_a_recovery_and_keep_their_old_files(world):
 
     assert [b"late-value"] * 2 == [execute(machine, "GET late") for machine in damaged]
     assert old_log == damaged[0].files[f"excluded-{old_id}-wal-0000000000000001.log"]
+
+
+def test_a_survivor_without_any_write_does_not_repeat_a_session_id(world):
+    first, second, survivor = world.cluster()
+    survivor.kill()
+    discarded_id = execute(first, "SESSION REGISTER")
+    first.kill()
+    second.kill()
+    survivor.start()
+
+    assert OK == execute(survivor, "RAFT RECOVER LOST id1 id2")
+
+    assert execute(survivor, "SESSION REGISTER") > discarded_id
+
+
+@pytest.mark.plain
+def test_a_log_with_writes_keeps_its_old_level_and_gets_a_warning(world, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("leto.kv.KeyValueMachine.newest_level", 7)
+        survivor, lost = world.cluster(2)
+        assert OK == execute(survivor, "SET a 1")
+    lost.kill()
+    world.run(1_000)
+
+    assert OK == execute(survivor, "RAFT RECOVER LOST id2")
+
+    assert (7, "") == (
+        survivor.node.status.machine.command_level,
+        survivor.raft.configuration.lineage,
+    )
+    assert any("no epoch begins" in line.event for line in survivor.logs)
+
+
+def test_the_record_outlives_snapshots_and_reaches_new_members(world):
+    survivor, lost = world.cluster(2)
+    assert OK == execute(survivor, "SET a 1")
+    lost_id, cluster_id = lost.raft.node_id, lost.consensus.identity.cluster_id
+    last_index = survivor.raft.last_log.index
+    lost.kill()
+    survivor.kill()
+    survivor.start()  # it cannot apply its log, which sets the level
+    assert "list the members" in execute(survivor, "RAFT RECOVER REPLACES x LOST id2").message
+
+    assert OK == execute(survivor, f"RAFT RECOVER REPLACES {cluster_id:x}:99 LOST id2")
+    joiner = world.machine(3, join=1)
+    joiner.start()
+    world.run(1_000)
+    execute(joiner, "SNAPSHOT")
+    survivor.kill()
+    joiner.kill()
+    joiner.start()
+
+    (branch,) = decode_lineage(joiner.raft.snapshot.configuration.lineage)
+    assert (cluster_id, last_index) == (branch.parent_id, branch.index)
+    assert (((cluster_id, 99),), (lost_id,)) == (branch.replaced, branch.excluded_ids)
