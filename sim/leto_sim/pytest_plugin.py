@@ -10,12 +10,16 @@ import shlex
 import sys
 from contextlib import contextmanager
 from math import inf
+from textwrap import indent
+from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Final, cast
+from urllib.parse import unquote
 
 import pytest
 
 from leto_sim.dependencies import missing_dependency_error
 from leto_sim.reports.artifacts import FOLDER, file_name
+from leto_sim.reports.notices import collectors
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
@@ -30,6 +34,7 @@ MARK = "leto"
 SECTION = "leto"
 _LETO_PACKAGES: Final = ("leto", "leto_sim")
 _STATS_PROPERTY: Final = "leto_experience"
+_NOTICE_PROPERTY: Final = "leto_notice"
 _TESTS_NAMED_MAX = 10
 _OPTIONS: Final[dict[str, Any]] = {
     "events": 10_000,
@@ -70,6 +75,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="in a test with hosts, give each process its own copy of these installed packages",
     )
     group.addoption(
+        "--leto-spare",
+        type=_parse_paths,
+        metavar="HOST/PATH,...",
+        help="in a test with hosts, let a power cut lose nothing at these paths",
+    )
+    group.addoption(
+        "--leto-once",
+        action="store_true",
+        help="do not shrink or repeat a run of @world.test, so that a breakpoint stops only once",
+    )
+    group.addoption(
         "--leto-attempts",
         type=int,
         default=100,
@@ -91,11 +107,24 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Register the `leto` marker, whose options configure the plugin's fixtures."""
+    collectors.append({})
     config.addinivalue_line(
         "markers",
         f"{MARK}({', '.join(f'{option}=' for option in _OPTIONS)}): "
         "configure the fixtures leto_cluster, leto_scenario and leto_world",
     )
+
+
+def pytest_unconfigure() -> None:
+    """Stop collecting notices."""
+    del collectors[-1:]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Let a test with `@world.test` supply the arguments that pytest should not set up."""
+    if isinstance(item, pytest.Function) and hasattr(item.obj, "leto_preset_arguments"):
+        item.obj.leto_preset_arguments(item)
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -178,6 +207,9 @@ def pytest_runtest_makereport(
     report = outcome.get_result()
     if call.when != "call":
         return
+    for notices in collectors[-1].values():
+        report.user_properties += [(_NOTICE_PROPERTY, text) for text in notices]
+    collectors[-1].clear()
     simulated = getattr(sys.modules.get("leto_sim.api.simulation"), "simulated", {})
     counts = dict(simulated)
     simulated.clear()
@@ -237,12 +269,13 @@ def _describe_failure(item: pytest.Item, report: pytest.TestReport, error: BaseE
 @contextmanager
 def _hide_library_frames(excinfo: pytest.ExceptionInfo[BaseException] | None) -> Generator[None]:
     """Hide Leto's frames from pytest's traceback, unless the failure is a bug in Leto."""
-    is_user_error = excinfo is not None and _is_user_error(excinfo)
-    namespaces = [
-        vars(module)
-        for name, module in sys.modules.items()
-        if is_user_error and name.partition(".")[0] in _LETO_PACKAGES
-    ]
+    frames = () if excinfo is None else walk_tb(excinfo.tb)
+    uses_leto = any(_is_leto(frame.f_globals.get("__name__")) for frame, _ in frames)
+    if excinfo is None or not uses_leto or not _is_user_error(excinfo):
+        yield
+        return
+    modules = sys.modules.copy()  # another thread may be importing
+    namespaces = [vars(module) for name, module in modules.items() if _is_leto(name)]
     for namespace in namespaces:
         namespace["__tracebackhide__"] = True  # pytest reads frame globals
     try:
@@ -252,18 +285,43 @@ def _hide_library_frames(excinfo: pytest.ExceptionInfo[BaseException] | None) ->
             namespace.pop("__tracebackhide__", None)  # a module can have several names
 
 
+def _is_leto(module_name: object) -> bool:
+    return str(module_name).partition(".")[0] in _LETO_PACKAGES
+
+
 def _is_user_error(excinfo: pytest.ExceptionInfo[BaseException]) -> bool:
     """Return whether an exception comes from user code, or is one that Leto raises on purpose.
 
     Other built-in exceptions from inside Leto, such as `AssertionError`, are bugs in Leto.
     """
-    raised_in = str(excinfo.traceback[-1].frame.f_globals.get("__name__"))
-    is_from_user_code = raised_in.partition(".")[0] not in _LETO_PACKAGES
+    is_from_user_code = not _is_leto(excinfo.traceback[-1].frame.f_globals.get("__name__"))
     is_deliberate = excinfo.type.__module__ != "builtins" or excinfo.type in {TypeError, ValueError}
     return is_from_user_code or is_deliberate
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Say what the tests that have passed may have missed."""
+    _list_notices(terminalreporter)
+    _list_tests_without_restore(terminalreporter)
+
+
+def _list_notices(terminalreporter: pytest.TerminalReporter) -> None:
+    tests_by_notice: dict[str, dict[str, None]] = {}
+    for report in terminalreporter.getreports("passed"):
+        for name, text in report.user_properties:
+            if name == _NOTICE_PROPERTY:
+                tests_by_notice.setdefault(text, {})[report.nodeid.partition("[")[0]] = None
+    if tests_by_notice:
+        terminalreporter.section("notices of the simulator")
+    for text, tests in tests_by_notice.items():
+        terminalreporter.write_line("\n".join([*_abridge(list(tests)), indent(text, "  ")]))
+
+
+def _abridge(tests: list[str]) -> list[str]:
+    return tests[:_TESTS_NAMED_MAX] + ["..."] * (len(tests) > _TESTS_NAMED_MAX)
+
+
+def _list_tests_without_restore(terminalreporter: pytest.TerminalReporter) -> None:
     """List the passed tests that never restored a snapshot, and so did not test `restore`.
 
     Skip this if a test failed: that failure may be in `restore`, and should be fixed first.
@@ -285,10 +343,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
             "No snapshot was ever restored in these tests, so restore() is untested.\n"
             "Give them more events or seeds; pytest -rP shows what each test covered."
         )
-        for test in [
-            *tests_without_restore[:_TESTS_NAMED_MAX],
-            *(["..."] if tests_without_restore[_TESTS_NAMED_MAX:] else []),
-        ]:
+        for test in _abridge(tests_without_restore):
             terminalreporter.write_line(f"  {test}")
 
 
@@ -316,6 +371,11 @@ def _marker_options(item: pytest.Item) -> Mapping[str, Any]:
 def _parse_names(text: str) -> frozenset[str]:
     """Parse a comma-separated list, or `none`."""
     return frozenset(() if text == "none" else text.split(","))
+
+
+def _parse_paths(text: str) -> frozenset[tuple[str, str]]:
+    """Parse `--leto-spare` into pairs of a host and a path."""
+    return frozenset(unquote(name).partition("/")[::2] for name in _parse_names(text))
 
 
 def _parse_faults(text: str) -> frozenset[int]:

@@ -7,14 +7,16 @@ servers.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
-from typing import Final, NamedTuple, Protocol, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias, cast
 
 import attrs
 
-from leto.raft import Node
 from leto.raft.configuration import Configuration
 from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.world.result import PropertyViolated
+
+if TYPE_CHECKING:
+    from leto.raft import Node
 
 BOUNDED_MEMORY: Final = "memory and disk use are bounded"
 DEFAULT_SIZE_MAX: Final = 1_000  # generous for simulations with few clients and nodes
@@ -182,7 +184,7 @@ class ObservedCore(ObservedNode, Protocol):
     """An observed node that also exposes its `Node` object."""
 
     @property
-    def node(self) -> Node: ...
+    def node(self) -> "Node": ...
 
 
 def core_idle_bounds(core: ObservedNode) -> Bounds:

@@ -3,8 +3,7 @@
 import attrs
 
 from leto.raft.types import Micros
-from leto_sim.systems.servers.process import FIRST_UNIX_MS
-from leto_sim.world.time import Clock, Scheduler
+from leto_sim.world.time import FIRST_UNIX_MS, Clock, Scheduler
 
 
 @attrs.define

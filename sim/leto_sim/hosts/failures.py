@@ -3,6 +3,7 @@
 1. A failed assertion that no code handles always fails the test, wherever it is raised.
 2. An injected disk error excuses only the exit that it has caused.
 3. Any other error that a task, callback or handler leaves unhandled is counted, but is no failure.
+   One that is typical of a bug causes a notice.
 """
 
 import errno
@@ -23,7 +24,7 @@ _DISK_ERROR_TEXTS: Final = (
     "disk I/O error",  # SQLite's words for these two
     "disk is full",
 )
-_BUG_TYPES: Final = (
+BUG_TYPES: Final = (
     ArithmeticError,
     AttributeError,
     EOFError,
@@ -65,7 +66,7 @@ def _is_typical_of_a_bug(error: BaseException | None) -> bool:
     """Return whether an error comes from wrong code, damaged data, or another failed file call."""
     if isinstance(error, OSError):  # a connection may well break during a shutdown
         return error.errno is not None and not isinstance(error, ConnectionError | TimeoutError)
-    return isinstance(error, _BUG_TYPES)
+    return isinstance(error, BUG_TYPES)
 
 
 def causes_of(error: BaseException | None) -> Iterator[BaseException]:

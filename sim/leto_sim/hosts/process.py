@@ -59,6 +59,7 @@ class Kernel:
         pipes: The inode numbers of the real pipes that processes have created.
         context: The context variables with which each process starts: those from before the run.
         unsimulated: The libraries with I/O in C that programs have used.
+        notices: Reasons why the run may have missed a bug, by their topic.
     """
 
     seed: int
@@ -76,6 +77,7 @@ class Kernel:
     real_locks: RealLocks = attrs.Factory(RealLocks)
     context: Context = attrs.Factory(copy_context)
     unsimulated: set[str] = attrs.Factory(set)
+    notices: dict[str, str] = attrs.Factory(dict)
 
 
 class Process(BaseProcess):

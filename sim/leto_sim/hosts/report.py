@@ -73,6 +73,7 @@ class Totals:
         stalls: The number of stalls before each line.
         shared_packages: The warning about each package with shared state.
         unsimulated: The libraries with I/O in C that programs have used.
+        notices_by_topic: See `Kernel.notices`.
     """
 
     runs: int = 0
@@ -89,6 +90,7 @@ class Totals:
     private_packages: frozenset[str] = frozenset()
     shared_packages: dict[str, str] = attrs.Factory(dict)
     unsimulated: frozenset[str] = frozenset()
+    notices_by_topic: dict[str, str] = attrs.Factory(dict)
     raft_nodes: int = 0
     raft_starts: int = 0
     raft_events: int = 0
@@ -116,6 +118,7 @@ class Totals:
             logged_assertions=journal.logged_assertions,
             shared_packages=_shared_packages(kernel),
             unsimulated=frozenset(kernel.unsimulated),
+            notices_by_topic=kernel.notices,
             raft_nodes=len(raft.nodes),
             raft_starts=raft.start_count,
             raft_events=raft.event_count,
@@ -150,16 +153,18 @@ class Totals:
         yield from self.shared_packages.values()
         yield from map(_describe_c_io, sorted(self.unsimulated))
 
+    def notices(self) -> Iterator[str]:
+        """Yield further such reasons, which must not fail a suite that runs with `-W error`."""
+        yield from self.notices_by_topic.values()
+        if self.runs_with_tracer:
+            yield "no thread could stall, because other tools use all IDs of sys.monitoring"
+
     def __str__(self) -> str:
         call_sites = f", at {pluralize(len(self.crash_points), 'call site')}" * bool(
             self.crash_points
         )
         stalling_lines = pluralize(len(self.stalls), "line")
         stalls = [f"{self.stalls.total():,}, before {stalling_lines}" if self.stalls else "none"]
-        if self.runs_with_tracer:
-            stalls.append(
-                f"a debugger or coverage prevented them in {pluralize(self.runs_with_tracer, 'run')}"
-            )
         if self.missed_deadlines:
             stalls.append(
                 f"left out of {pluralize(self.missed_deadlines, 'run')} that they made too slow"

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from functools import partial
 from importlib import import_module
 from pathlib import Path
+from traceback import format_exception
 from typing import Final
 
 from leto.raft.types import Micros
@@ -18,7 +19,7 @@ from leto_sim.hosts.current import outside
 from leto_sim.hosts.dispatcher import Dispatcher
 from leto_sim.hosts.errors import SimulationWarning, TookTooLong
 from leto_sim.hosts.execution import TEST, TEST_ADDRESS, Execution
-from leto_sim.hosts.failures import is_assertion
+from leto_sim.hosts.failures import BUG_TYPES, is_assertion
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.fakes.sqlite import simulate_sqlite
 from leto_sim.hosts.fakes.unsupported import block_unsupported_packages
@@ -36,6 +37,7 @@ from leto_sim.hosts.report import Totals, describe_causes, describe_events
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.stalls import StallPlan, Stalls
 from leto_sim.hosts.storm import FAULTS, Storms
+from leto_sim.reports.notices import publish_notices
 from leto_sim.systems.servers.network import StreamConditions, StreamNetwork
 from leto_sim.world.time import SECOND, Scheduler
 
@@ -43,6 +45,7 @@ TIME_LIMIT_S: Final = 600.0
 _HOSTS_MAX: Final = 250
 _HOST_NAME: Final = re.compile(r"[a-z][a-z0-9.-]*")
 _JITTER_US: Final = 32
+_FRAMES_MAX: Final = 4
 
 
 class HostWorld:
@@ -233,6 +236,7 @@ class HostWorld:
         )  # one run's storm may well be too short for a fault
         for text in totals.warnings():
             warnings.warn(text, SimulationWarning, stacklevel=2)
+        publish_notices(object(), totals.notices(), SimulationWarning)
         return result
 
     def simulate(self, test: "Callable[[HostWorld], object]") -> object:
@@ -321,6 +325,12 @@ class HostWorld:
             self.journal.logged_assertions.append(f"{host} logged {description}")
         elif is_assertion(error):
             self.kernel.dispatcher.fail(error)
+        elif not is_handled and isinstance(error, BUG_TYPES):
+            traceback = "".join(format_exception(error, limit=-_FRAMES_MAX, chain=False)).rstrip()
+            self.kernel.notices[type(error).__name__] = (
+                f"with seed {self.seed}, a task, job or callback on {host} ended with an error that"
+                f" no code handled:\n{traceback}"
+            )
 
     def _time_out(self) -> None:
         """Fail the run, because the test has exceeded its limit of simulated time."""

@@ -8,11 +8,14 @@ Two kinds of failure would blame a correct program, and are not reported:
 """
 
 import shlex
+import sys
 import warnings
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from urllib.parse import quote
 
 import attrs
 
@@ -23,17 +26,21 @@ from leto_sim.hosts.report import Totals, describe_cautions
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.stalls import StallPlan
 from leto_sim.programs.calls import CallTracker, Victim
+from leto_sim.programs.fixtures import BoundTest
 from leto_sim.programs.real_world import RealWorld
 from leto_sim.programs.report import format_call_table, suppress_output
 from leto_sim.programs.trials import Trial, Trials
 from leto_sim.reports.artifacts import FOLDER, file_name, write_artifact
+from leto_sim.reports.notices import publish_notices
 from leto_sim.reports.text import format_commands, pluralize
 from leto_sim.search.interface import Outcome, SimulatedTest, capture_failure, find_failure
-from leto_sim.search.report import shrink_and_report
+from leto_sim.search.report import describe_run, shrink_and_report
 from leto_sim.search.shrinking import ATTEMPTS_MAX, Budget, without_chunks
 
 if TYPE_CHECKING:
     import pytest
+
+    from leto_sim.programs.examples import Example
 
 AnyWorld: TypeAlias = HostWorld | RealWorld
 _Outcome: TypeAlias = Outcome[Trial, AnyWorld]
@@ -43,43 +50,61 @@ _SHRINK_TIMEOUT_S: Final = 30.0
 _NO_STALLS: Final = StallPlan(frozenset())
 
 
+@attrs.define(eq=False)
+class Progress:
+    """What the runs of a test have shown so far, over all of Hypothesis's examples."""
+
+    totals: Totals = attrs.Factory(Totals)
+    private_packages: frozenset[str] = frozenset()
+    may_add_private_packages: bool = True
+
+
 class ProgramTest(SimulatedTest[Trial, AnyWorld]):
     """A test function with its arguments bound, except for the world.
 
     Args:
         main: The test function.
         new_world: Returns the world of a trial, which is recorded if the second argument is true.
-        request: pytest's request, or None if the test was called directly.
+        progress: What earlier runs of the test have shown. This search adds to it.
         victims: The kinds of process to kill at Redis calls.
         asks_for_stalls: Whether the test has asked for stalls.
     """
 
     def __init__(
         self,
-        main: Callable[[Any], object],
+        main: BoundTest,
         new_world: Callable[[Trial, bool], AnyWorld],
-        request: "pytest.FixtureRequest | None",
+        progress: Progress,
         *,
         victims: Collection[Victim] = (),
         asks_for_stalls: bool = False,
         is_repeatable: bool = True,
     ) -> None:
         self.is_repeatable = is_repeatable
-        self._main, self._new_world, self._request = main, new_world, request
+        self._main, self._new_world, self._request = main, new_world, main.request
         self._victims, self._asks_for_stalls = victims, asks_for_stalls
-        self._totals = Totals()
-        self._private_packages: frozenset[str] = self._option(
-            "--leto-private-packages", frozenset()
-        )
-        self._may_add_private_packages = not self._private_packages
+        self._progress, self._totals = progress, progress.totals
+        if chosen := self._option("--leto-private-packages", None):
+            progress.private_packages, progress.may_add_private_packages = chosen, False
+        self._runs_once = self._option("--leto-once", default=False)
+        self._example = _current_example()
         self._storm_fault_count = 0  # in the failed run, before shrinking
 
-    def search(self, run_count: int | None) -> None:
+    def search(self, run_count: int | None, *, default_count: int | None) -> None:
         """Run the trials, and raise the error of the first that fails, with a report."""
-        requested = self._option("--leto-seeds", None)
-        numbers = requested if requested is not None or run_count is None else range(run_count)
-        stalls = StallPlan(self._option("--leto-stalls", None))
-        selection = Selection(self._option("--leto-faults", None), stalls=stalls)
+        example, numbers = self._example, self._option("--leto-seeds", None)
+        if numbers is None and example and example.seed is not None and not self._victims:
+            numbers = range(example.seed, example.seed + (run_count or 1))
+        count = default_count if run_count is None else run_count
+        with example.simulating() if example else nullcontext():
+            self._search(range(count) if numbers is None and count is not None else numbers)
+
+    def _search(self, numbers: range | None) -> None:
+        selection = Selection(
+            self._option("--leto-faults", None),
+            self._option("--leto-spare", frozenset()),
+            StallPlan(self._option("--leto-stalls", None)),
+        )
         trials = Trials(self._victims, numbers, selection)
 
         def on_passed(outcome: _Outcome) -> None:
@@ -95,17 +120,28 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
                 raise self._report(failed)
         if selection.faults is not None:  # the user has chosen the faults, perhaps none
             self._totals.storms = 0
+        self._summarize(trials)
+
+    def _summarize(self, trials: Trials) -> None:
+        """Say what the runs have contained, and what they may have missed."""
+        notices = list(self._totals.notices())
         for text in self._totals.warnings():
-            warnings.warn(text, SimulationWarning, stacklevel=4)
-        if trials.skipped_count and requested is None:
+            if self._example:  # a later example may still do what is missing
+                notices.append(text)
+            else:
+                warnings.warn(text, SimulationWarning, stacklevel=6)
+        publish_notices(self._progress, notices, SimulationWarning)
+        if trials.skipped_count and self._option("--leto-seeds", None) is None:
             runs = self._totals.runs
             warnings.warn(
                 f"{runs} runs are too few to inject a fault at every call, so this test may miss a"
                 f" fault: use seeds={runs + trials.skipped_count}, or leave out seeds",
                 SimulationWarning,
-                stacklevel=4,
+                stacklevel=6,
             )
         if self._request is not None:  # shown by `pytest -rP`
+            sections = self._request.node._report_sections  # noqa: SLF001 - of earlier examples
+            sections[:] = [section for section in sections if section[1] != "leto"]
             self._request.node.add_report_section("call", "leto", str(self._totals))
 
     def _count(self, passed: _Outcome) -> None:
@@ -118,9 +154,12 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
 
     def _report(self, failed: _Outcome) -> BaseException:
         assert failed.error is not None, "a failed run has an error"
+        if self._example and not self._example.is_final:
+            return failed.error  # Hypothesis shrinks its example first
         if isinstance(failed.error, OutsideTheWorld | Stuck):  # no fault is to blame
             run = failed.run
-            cautions = describe_cautions(run.kernel) if isinstance(run, HostWorld) else ()
+            cautions = [*describe_cautions(run.kernel)] if isinstance(run, HostWorld) else []
+            cautions += self._main.describe_shared_fixtures()
             failed.error.add_note("\n".join([*cautions, *format_commands(**self.commands(failed))]))
             return failed.error
         if isinstance(failed.run, HostWorld):
@@ -130,17 +169,29 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
             self._option("--leto-shrink", _SHRINK_TIMEOUT_S),
         )
         path = None if self._request is None else _path_of(self._request)
+        if self._runs_once:
+            page_path = path if self.is_repeatable else None
+            failed.error.add_note(describe_run(self, failed, page_path))
+            return failed.error
         return shrink_and_report(self, failed, budget, path)
 
     # --- Running a trial ---
 
     def run(self, case: Trial, *, recorded: bool = False) -> _Outcome:
         """Run a trial. For a new one, also decide on private packages, and excuse slow stalls."""
+        if self._runs_once:
+            case, recorded = (
+                attrs.evolve(case, private_packages=self._progress.private_packages),
+                True,
+            )
         if case.private_packages is not None:
             return self._run_once(case, recorded=recorded)
         outcome = self._run_with_private_packages(case)
         if outcome.error is not None and self._needs_shared_packages(outcome):
-            self._private_packages, self._may_add_private_packages = frozenset(), False
+            self._progress.private_packages, self._progress.may_add_private_packages = (
+                frozenset(),
+                False,
+            )
             outcome = self._run_with_private_packages(case)
         if outcome.error is not None and self._has_only_missed_a_deadline(outcome):
             self._totals.missed_deadlines += 1
@@ -152,25 +203,34 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
         simulate = world.simulate if isinstance(world, HostWorld) else world.run
         shows_output = recorded or not self.is_repeatable or self._option("--capture", "") == "no"
         with nullcontext() if shows_output else suppress_output():
-            return Outcome(trial, world, capture_failure(lambda: simulate(self._main)))
+            run = partial(capture_failure, partial(simulate, self._main))
+            error = self._example.run(trial.seed, run) if self._example else run()
+        return Outcome(trial, world, error)
 
     def _run_with_private_packages(self, trial: Trial) -> _Outcome:
         """Run a trial, and again whenever it shows that another package should be private."""
         while True:
-            outcome = self._run_once(attrs.evolve(trial, private_packages=self._private_packages))
-            can_repeat = self._may_add_private_packages and not isinstance(outcome.error, Stuck)
+            outcome = self._run_once(
+                attrs.evolve(trial, private_packages=self._progress.private_packages)
+            )
+            can_repeat = self._progress.may_add_private_packages and not isinstance(
+                outcome.error, Stuck
+            )
             if not isinstance(outcome.run, HostWorld) or not can_repeat:
                 return outcome
             watch = outcome.run.kernel.packages
-            more = watch.private_candidates(outcome.run.private_packages) - self._private_packages
+            more = (
+                watch.private_candidates(outcome.run.private_packages)
+                - self._progress.private_packages
+            )
             if not more:
                 return outcome
             watch.undo_changes(more)
-            self._private_packages |= more
+            self._progress.private_packages |= more
 
     def _needs_shared_packages(self, failed: _Outcome) -> bool:
         """Return whether the test fails before any restart, and passes if packages are shared."""
-        if not self._private_packages or not self._may_add_private_packages:
+        if not self._progress.private_packages or not self._progress.may_add_private_packages:
             return False
         calm = attrs.evolve(
             failed.case, faults=(), selection=Selection(frozenset(), stalls=_NO_STALLS)
@@ -236,12 +296,14 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
             yield from failed.run.explain()
         else:
             yield from (*format_call_table(failed.run.calls), "")
+        yield from self._main.describe_shared_fixtures()
 
     def commands(self, failed: _Outcome) -> Mapping[str, str]:
         trial, selection = failed.case, failed.case.selection
         lists = {
             "faults": selection.faults,
             "stalls": selection.stalls.sites,
+            "spare": frozenset(quote("/".join(path)) for path in selection.spared) or None,
             "private-packages": trial.private_packages or None,
         }
         flags = [
@@ -249,7 +311,9 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
             for name, items in lists.items()
             if items is not None
         ]
-        return {"rerun": _rerun_command(self._request, trial.number) + "".join(flags)}
+        return {
+            "rerun": _rerun_command(self._request, trial.number) + "".join(flags) + " --leto-once"
+        }
 
     def draw(self, recorded: _Outcome, command: str) -> str:
         assert isinstance(recorded.run, HostWorld), "only a simulation is recorded"
@@ -271,6 +335,16 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
         """Return the value of a pytest command-line option, or `default` if it is not set."""
         value = None if self._request is None else self._request.config.getoption(flag, None)
         return default if value is None else value
+
+
+def _current_example() -> "Example | None":
+    """Return the example that Hypothesis is running, if the test has `@given`."""
+    hypothesis = sys.modules.get("hypothesis")
+    if hypothesis is None or not hypothesis.currently_in_test_context():
+        return None
+    from leto_sim.programs.examples import Example  # noqa: PLC0415 - Hypothesis loads slowly
+
+    return Example()
 
 
 def explain_single_run(

@@ -17,6 +17,7 @@ from leto_sim.checkers import Checkers
 from leto_sim.hosts.network.base import Address
 from leto_sim.nemesis.cluster_view import ClusterView
 from leto_sim.programs.calls import Call
+from leto_sim.programs.trials import KEEPS
 from leto_sim.reports.text import ClientOperation
 from leto_sim.reports.view.document import build_document, render_page
 from leto_sim.systems.servers.checks.reply_checker import ReplyChecker
@@ -27,9 +28,6 @@ from leto_sim.systems.servers.key_value_system import KeyValueSystem
 from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.world.result import PropertyViolated, SimulationFailed, Violation
 from leto_sim.world.time import MS, SECOND
-
-KEEPS: Final = {"always": 0, "everysec": SECOND, "nothing": None}
-"""The sync interval of a single server for each `appendfsync` mode; None if it never syncs."""
 
 DOWN_US: Final = SECOND  # how long a supervisor takes to restart a server
 _CLUSTER_HOSTNAMES: Final = {"leto", "localhost", "127.0.0.1", "::1", "redis"}

@@ -14,6 +14,10 @@ import attrs
 from leto_sim.hosts.selection import Selection
 from leto_sim.programs.calls import Call, CallFault, CallPhase, Victim
 from leto_sim.world.randomness import stream
+from leto_sim.world.time import SECOND
+
+KEEPS: Final = {"always": 0, "everysec": SECOND, "nothing": None}
+"""The sync interval of a single server for each `appendfsync` mode; None if it never syncs."""
 
 _SECOND_FAULT_PROBABILITY: Final = 0.5
 

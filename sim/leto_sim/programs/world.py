@@ -3,30 +3,33 @@
 import inspect
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_args
+from typing import TYPE_CHECKING, Any, Final, get_args
+from weakref import WeakKeyDictionary
 
+from leto.lazy_imports import lazy_attributes
 from leto_sim.hosts import Host, HostWorld
 from leto_sim.hosts.raft import GroupOf
 from leto_sim.hosts.world import TIME_LIMIT_S, host_names, package_names
 from leto_sim.programs.calls import Victim
+from leto_sim.programs.fixtures import BoundTest, as_pytest_test
 from leto_sim.programs.real_world import RealWorld
-from leto_sim.programs.runner import AnyWorld, ProgramTest
-from leto_sim.programs.servers import KEEPS
-from leto_sim.programs.simulated_world import Program, World
-from leto_sim.programs.trials import Trial
+from leto_sim.programs.runner import AnyWorld, ProgramTest, Progress
+from leto_sim.programs.trials import KEEPS, Trial
 
 if TYPE_CHECKING:
-    import pytest
+    from leto_sim.programs.simulated_world import Program, World
+else:  # these load the whole Redis server
+    __getattr__ = lazy_attributes(
+        globals(),
+        Program="leto_sim.programs.simulated_world:Program",
+        World="leto_sim.programs.simulated_world:World",
+    )
 
 __all__ = ["Host", "HostWorld", "Program", "RealWorld", "World", "test"]
 
 _VICTIMS: Final = get_args(Victim)
 _SEEDS: Final = 20  # with hosts, and without faults at calls
 _NODES: Final = 3
-
-_Request: TypeAlias = "pytest.FixtureRequest | None"
-_Runner: TypeAlias = Callable[[Callable[[Any], Any], _Request], None]
-"""A function that runs a test, which takes only the world, as often as necessary."""
 
 
 def test(
@@ -44,6 +47,7 @@ def test(
     crash_points: bool = True,
     private_packages: Collection[str] = (),
     shared_packages: Collection[str] = (),
+    fresh_fixtures: bool = False,
 ) -> Callable[[Callable[..., object]], Callable[..., None]]:
     """Return a decorator that runs a function `test(world)` many times, with different faults.
 
@@ -53,7 +57,8 @@ def test(
     Args:
         nodes: The number of servers, by default 3. A single one behaves like a redis-server.
         seeds: The number of runs. By default there is one for each phase of each call that the
-            programs make, or 20 with `hosts` and without `kill`.
+            programs make, or 20 with `hosts` and without `kill`. Under Hypothesis's `@given`, each
+            example has one run instead of 20, with a seed of its own.
         kill: The victim of the faults at calls, or several: `"leader"`, `"node"` (the server that
             the program is connected to) or `"program"` (the caller). `"power"` cuts the caller's
             power, and `"pause"` suspends it for a minute. With `()` the runs differ only in their
@@ -73,6 +78,8 @@ def test(
         private_packages: Installed packages of which each process imports its own copy. With
             `hosts`, packages whose state changes are added, unless they contain C code.
         shared_packages: Installed packages that all processes share, without a warning.
+        fresh_fixtures: Whether each run sets up the test's function-scoped fixtures again, inside
+            the simulation. By default, all runs share them.
 
     Returns:
         A decorator that turns the function into a pytest test.
@@ -97,14 +104,18 @@ def test(
         "crash_points": crash_points,
         "shared_packages": package_names(shared_packages),
     }
+    world_class: Callable[..., HostWorld] = HostWorld
     if has_servers:
+        from leto_sim.programs.simulated_world import World  # noqa: PLC0415 - see `__getattr__`
+
+        world_class = World
         options |= {"nodes": _NODES if nodes is None else nodes, "keeps": keeps or "everysec"}
 
     def new_world(trial: Trial, recorded: bool) -> AnyWorld:  # noqa: FBT001
         if server is not None:
             return RealWorld(server, trial.faults)
         private = declared_private | (trial.private_packages or frozenset())
-        create = partial(World, faults=trial.faults) if has_servers else HostWorld
+        create = partial(world_class, faults=trial.faults) if has_servers else world_class
         return create(
             seed=trial.seed,
             selection=trial.selection,
@@ -113,50 +124,32 @@ def test(
             **options,
         )
 
-    def run(main: Callable[[Any], Any], request: _Request) -> None:
+    # Hypothesis calls a test once for each example, always with the same request.
+    progress_by_request = WeakKeyDictionary[object, Progress]()
+
+    def search(main: BoundTest) -> None:
+        progress = Progress()
+        if main.request is not None:
+            progress = progress_by_request.setdefault(main.request, progress)
         ProgramTest(
             main,
             new_world,
-            request,
+            progress,
             victims=victims,
             asks_for_stalls=bool(stalls),
             is_repeatable=server is None,
-        ).search(_SEEDS if seeds is None and hosts is not None and not victims else seeds)
+        ).search(seeds, default_count=_SEEDS if hosts is not None and not victims else None)
 
     def decorate(main: Callable[..., object]) -> Callable[..., None]:
         if hosts is None and inspect.iscoroutinefunction(main) != (server is None):
             function_kind = "an async function" if server is None else "an ordinary function"
             raise TypeError(f"{main.__name__} must be {function_kind}")
-        return _as_pytest_test(run, main)
+        return as_pytest_test(main, search, fresh_fixtures=fresh_fixtures)
 
     return decorate
 
 
 vars(test)["__test__"] = False  # keep pytest from collecting the decorator as a test
-
-
-def _as_pytest_test(runner: _Runner, main: Callable[..., object]) -> Callable[..., None]:
-    """Turn `main(world, ...)` into a pytest test that passes it to `runner`.
-
-    The test's signature has pytest's `request` and the fixtures of `main`, but no `world`.
-    """
-    parameter_names = list(inspect.signature(main).parameters)
-    self_count = 1 if parameter_names[:1] == ["self"] else 0
-
-    def run(*instance: object, request: _Request = None, **fixtures: object) -> None:
-        runner(lambda world: main(*instance, world, **fixtures), request)
-
-    run.__name__, run.__doc__, run.__module__ = main.__name__, main.__doc__, main.__module__
-    vars(run).update(vars(main))  # copy pytest's marks
-    keyword = inspect.Parameter.KEYWORD_ONLY
-    fixture_parameters = [
-        inspect.Parameter(name, keyword) for name in ("request", *parameter_names[self_count + 1 :])
-    ]
-    self_parameters = [
-        inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)
-    ] * self_count
-    vars(run)["__signature__"] = inspect.Signature([*self_parameters, *fixture_parameters])
-    return run
 
 
 def _choose_victims(

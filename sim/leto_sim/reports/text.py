@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import groupby
 from textwrap import wrap
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import attrs
 
@@ -21,9 +21,11 @@ from leto.raft.traces import NameOf
 from leto.raft.types import Index, Micros, NodeId, Term
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.reports.legend import explain_notation
-from leto_sim.workloads import HistoryEntry, Workload
 from leto_sim.world.durable_log import LogImage
 from leto_sim.world.result import Evidence, RunResult, TraceLine, Violation
+
+if TYPE_CHECKING:
+    from leto_sim.workloads import HistoryEntry, Workload
 
 COLUMNS = 80
 LISTED_ENTRIES_MAX = 20
@@ -396,7 +398,7 @@ class ClientOperation:
         return (self.client, self.position, self.text) in evidence.operations
 
 
-def to_client_operation(entry: HistoryEntry, workload: Workload) -> ClientOperation:
+def to_client_operation(entry: "HistoryEntry", workload: "Workload") -> ClientOperation:
     """Convert a client's request from the history to an operation for display.
 
     The workload formats the request and its result. `entry.number` is the id of its last attempt,

@@ -32,19 +32,29 @@ def write_report(
     test: SimulatedTest[CaseT, RunT], shrunk: Shrunk[CaseT, RunT], path: Path | None
 ) -> Report[CaseT, RunT]:
     """Explain a shrunk failure, and write its page to `path` plus `.html` if a path is given."""
-    shown, page_path, warning = shrunk.smallest, "", []
-    commands = test.commands(shown)
-    if test.is_repeatable:
-        recorded = test.run(shown.case, recorded=True)
-        if _identify(test, recorded) != _identify(test, shown):
-            warning = ["", NOT_REPEATABLE]
-        else:
-            shown = recorded
-            if path is not None:
-                page = test.draw(recorded, next(iter(commands.values()), ""))
-                page_path = write_artifact(path.with_name(f"{path.name}.html"), page)
-    footer = format_commands(**commands, view=page_path, shrunk=shrunk.summary)
-    return Report("\n".join([*test.explain(shown), *footer, *warning]), shown)
+    shown = shrunk.smallest
+    if not test.is_repeatable:
+        return Report(describe_run(test, shown, None, shrunk.summary), shown)
+    recorded = test.run(shown.case, recorded=True)
+    if _identify(test, recorded) != _identify(test, shown):
+        text = describe_run(test, shown, None, shrunk.summary)
+        return Report(f"{text}\n\n{NOT_REPEATABLE}", shown)
+    return Report(describe_run(test, recorded, path, shrunk.summary), recorded)
+
+
+def describe_run(
+    test: SimulatedTest[CaseT, RunT],
+    failed: Outcome[CaseT, RunT],
+    path: Path | None,
+    shrunk: str = "",
+) -> str:
+    """Explain a failed run. With a `path`, the run must be recorded, and its page is written."""
+    commands, page_path = test.commands(failed), ""
+    if path is not None:
+        page = test.draw(failed, next(iter(commands.values()), ""))
+        page_path = write_artifact(path.with_name(f"{path.name}.html"), page)
+    footer = format_commands(**commands, view=page_path, shrunk=shrunk)
+    return "\n".join([*test.explain(failed), *footer])
 
 
 def shrink_and_report(

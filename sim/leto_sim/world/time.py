@@ -25,6 +25,7 @@ EventT = TypeVar("EventT")
 
 MS: Final = 1_000
 SECOND: Final = 1_000 * MS
+FIRST_UNIX_MS: Final = 1_700_000_000_000  # what wall clocks show at the start of a run
 TRUE_RATE = 1_000_000  # the rate of a clock without drift, in millionths
 NEVER: Micros = 1 << 62  # the time at which a stopped clock reaches a later reading
 

@@ -57,7 +57,7 @@ def test_the_call_at_which_a_kill_does_harm_is_named_and_repeated(run, pytester)
                 "*id1 * is killed, and restarts after a second",
                 "*worker-1  RPOP jobs  *no reply: *",
                 "*worker-1  RPOP jobs * None",
-                "*rerun * pytest test_it.py::test_done_once --leto-seeds 2..2",
+                "*rerun * pytest test_it.py::test_done_once --leto-seeds 2..2 --leto-once",
                 "*view *leto-runs*test_it.py-test_done_once.html",
             ]
         )

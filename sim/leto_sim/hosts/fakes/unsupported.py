@@ -102,7 +102,9 @@ class _PackageBlocker(MetaPathFinder):
 def block_unsupported_packages() -> Generator[None]:
     """Make programs fail to import the packages that cannot be simulated, within the block."""
     module_names = [
-        module_name for module_name in sys.modules if module_name.partition(".")[0] in _PACKAGES
+        module_name
+        for module_name in list(sys.modules)
+        if module_name.partition(".")[0] in _PACKAGES
     ]
     hidden_modules, blocker = (
         {module_name: sys.modules.pop(module_name) for module_name in module_names},

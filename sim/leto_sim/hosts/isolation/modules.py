@@ -119,7 +119,7 @@ class IsolatedModules:
         Resetting `_LoadedModules.count` invalidates the cached list of the user's modules.
         """
         adopted_packages.add(package)
-        names = [name for name in sys.modules if name.partition(".")[0] == package]
+        names = [name for name in list(sys.modules) if name.partition(".")[0] == package]
         unloaded = {name: sys.modules.pop(name) for name in names if is_private_module(name)}
         self._test_modules = {**unloaded, **self._test_modules}
         _LoadedModules.count = 0
@@ -204,7 +204,9 @@ def _remove_private_modules() -> Mapping[str, ModuleType]:
         _LoadedModules.count,
         _LoadedModules.last,
     ):
-        modules = {name: module for name, module in sys.modules.items() if is_private_module(name)}
+        modules = {
+            name: module for name, module in sys.modules.copy().items() if is_private_module(name)
+        }
     for name in modules:
         del sys.modules[name]
     return modules
@@ -306,7 +308,7 @@ def record_original_variables() -> None:
     `_paired_namespaces` lists the corresponding objects in two copies of a module. Here it gets the
     same module twice, only to list the objects.
     """
-    for name, module in list(sys.modules.items()):
+    for name, module in sys.modules.copy().items():
         if is_user_module(name):
             for namespace, _ in _paired_namespaces(module, module):
                 _original_variables[id(namespace)] = dict(vars(namespace))

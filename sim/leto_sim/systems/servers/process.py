@@ -15,14 +15,13 @@ from leto.server import world
 from leto.server.program.consistency_check import OutcomesDiffer
 from leto_sim.systems.servers.network import Sockets, StreamNetwork
 from leto_sim.world.result import PropertyViolated, describe_exception
-from leto_sim.world.time import Processor, Scheduler
+from leto_sim.world.time import FIRST_UNIX_MS, Processor, Scheduler
 
 if TYPE_CHECKING:
     from leto_sim.systems.servers.disk import DiskQueue
 
 MILLION: Final = 1_000_000
 TIMER_LATENESS_US: Final = 20  # the minimum timer delay, so that immediate timers advance time
-FIRST_UNIX_MS: Final = 1_700_000_000_000
 
 
 class FactHandler(Protocol):

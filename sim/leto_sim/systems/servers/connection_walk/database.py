@@ -14,7 +14,7 @@ from leto.levels import COMMAND_LEVEL
 from leto.resp import RESP2, Reply, Request, decode_reply, encode_reply
 from leto.steps import run_to_end
 from leto_sim.systems.servers.connection_walk.commands import DB_INDEXES, KEYS, STREAM
-from leto_sim.systems.servers.process import FIRST_UNIX_MS
+from leto_sim.world.time import FIRST_UNIX_MS
 
 DatabaseKey: TypeAlias = tuple[int, bytes]
 KeyState: TypeAlias = tuple[Reply, int | None]

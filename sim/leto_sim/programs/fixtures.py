@@ -1,0 +1,126 @@
+"""The parameters of a simulated test: pytest's fixtures, default values, and the world."""
+
+import inspect
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import attrs
+
+from leto_sim.hosts.isolation.marshalling import SCALAR_TYPES
+
+if TYPE_CHECKING:
+    import pytest
+
+Request: TypeAlias = "pytest.FixtureRequest | None"
+_FRESH = object()  # stands for a fixture until a run sets it up
+
+
+@attrs.frozen
+class BoundTest:
+    """A test function with all its arguments, except for the world.
+
+    Attributes:
+        request: pytest's request, or None if the test was called directly.
+    """
+
+    _main: Callable[..., object]
+    _instance: tuple[object, ...]
+    _arguments: Mapping[str, object]
+    request: Request
+
+    def __call__(self, world: object) -> object:
+        """Call the test. Fresh fixtures are set up here, so that their threads are simulated."""
+        with ExitStack() as stack:
+            arguments = dict(self._arguments)
+            if fresh := [name for name, value in arguments.items() if value is _FRESH]:
+                assert self.request is not None, "only pytest leaves fixtures to the run"
+                stack.callback(_tear_down, self.request, set(_active_fixtures(self.request)))
+                arguments |= {name: self.request.getfixturevalue(name) for name in fresh}
+            result = self._main(*self._instance, world, **arguments)
+            if fresh and inspect.iscoroutine(result):
+                return _await_within(stack.pop_all(), result)
+            return result
+
+    def describe_shared_fixtures(self) -> Iterator[str]:
+        """Yield a line that names the fixtures through which one run can affect the next."""
+        if self.request is None:
+            return
+        active = _active_fixtures(self.request)
+        shared = [
+            name
+            for name, value in self._arguments.items()
+            if name in active
+            and active[name].func.__name__ != "get_direct_param_fixture_func"  # `parametrize`
+            and type(value) not in SCALAR_TYPES
+        ]
+        if shared:
+            yield (
+                f"caution     all runs share the fixture {', '.join(shared)}, whose threads are not"
+                " simulated; see fresh_fixtures=True"
+            )
+
+
+def as_pytest_test(
+    main: Callable[..., object], search: Callable[[BoundTest], None], *, fresh_fixtures: bool
+) -> Callable[..., None]:
+    """Turn `main(world, ...)` into a test with `request` in place of the world."""
+    parameters = list(inspect.signature(main).parameters.values())
+    self_names = [parameter.name for parameter in parameters[:1] if parameter.name == "self"]
+    others = {
+        parameter.name: parameter
+        for parameter in parameters[len(self_names) + 1 :]
+        if parameter.kind not in {parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD}
+    }
+    # `@given` fills parameters from the right, and rejects keyword-only ones and default values.
+    names = list(dict.fromkeys([*self_names, "request", *others]))
+
+    def test(*positional: Any, **named: Any) -> None:  # noqa: ANN401
+        named |= zip(names, positional, strict=False)
+        instance = tuple(map(named.pop, self_names))
+        request = named.get("request") if "request" in others else named.pop("request", None)
+        if request is not None and fresh_fixtures and "tmp_path_factory" in request.fixturenames:
+            # During a run, pytest would put it into the world's temporary directory.
+            request.getfixturevalue("tmp_path_factory").getbasetemp()
+        search(BoundTest(main, instance, named, request))
+
+    def preset_arguments(item: "pytest.Function") -> None:
+        """Keep pytest from setting up the fresh fixtures, and those that do not exist."""
+        fixtures = item._fixtureinfo.name2fixturedefs  # noqa: SLF001
+        for name, parameter in others.items():
+            if parameter.default is not parameter.empty and name not in {*fixtures, "request"}:
+                item.funcargs[name] = parameter.default
+        pending = list(others) if fresh_fixtures else []
+        for name in pending:
+            if name in fixtures.keys() - item.funcargs and fixtures[name][-1].scope == "function":
+                item.funcargs[name] = _FRESH
+                pending.extend(fixtures[name][-1].argnames)
+
+    test.__name__, test.__doc__, test.__module__ = main.__name__, main.__doc__, main.__module__
+    test.__annotations__ = {n: p.annotation for n, p in others.items() if p.annotation != p.empty}
+    kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
+    vars(test).update(
+        vars(main),  # pytest's marks
+        __signature__=inspect.Signature([inspect.Parameter(name, kind) for name in names]),
+        leto_preset_arguments=preset_arguments,
+    )
+    return test
+
+
+async def _await_within(stack: ExitStack, test: Awaitable[object]) -> object:
+    with stack:
+        return await test
+
+
+def _active_fixtures(request: "pytest.FixtureRequest") -> dict[str, Any]:
+    return request._fixture_defs  # noqa: SLF001 - pytest has no public way to repeat a fixture
+
+
+def _tear_down(request: "pytest.FixtureRequest", kept: set[str]) -> None:
+    """Finalize the fixtures that a run has set up, in reverse order, and forget them."""
+    active, stash = _active_fixtures(request), request.node.stash._storage  # noqa: SLF001
+    with ExitStack() as stack:
+        stack.callback(stash.update, dict(stash))  # `tmp_path` deletes an entry that it needs
+        for name in [name for name in active if name not in kept]:
+            if active[name].scope == "function":
+                stack.callback(active.pop(name).finish, request)
