@@ -30,7 +30,7 @@ from leto.wire.values import (
 )
 
 WIRE_MAJOR: Final = 1
-WIRE_MINOR: Final = 4
+WIRE_MINOR: Final = 5
 
 NO_NODE: Final = NodeId(0)
 
@@ -38,6 +38,7 @@ SHORT_TEXT_BYTES_MAX: Final = 1024  # far more than any name or address needs
 GOODBYE_LENGTH_MAX: Final = 4096
 
 _PING: Final = Struct(">QQQB")
+_PING_NUMBERS: Final = Struct(">QQ")
 
 
 @attrs.frozen(kw_only=True)
@@ -60,6 +61,8 @@ class Hello:
         announced: The address to advertise to clients instead of `client_address`, if any.
         program_version: The version of the application that embeds the node; see
             `leto.server.program.calls`.
+        process_id: A random number that tells apart two processes which were started from copies
+            of one directory. It is 0 before version 1.5.
         major: The sender's major protocol version.
         minor: The sender's minor protocol version.
     """
@@ -76,6 +79,7 @@ class Hello:
     nonce: bytes = b""
     announced: str = ""
     program_version: int = 0
+    process_id: int = 0
     major: int = WIRE_MAJOR
     minor: int = WIRE_MINOR
 
@@ -88,16 +92,20 @@ class Ping:
     """A keepalive message, which also carries the sender's clocks.
 
     Attributes:
-        unix_ms: The sender's wall clock. Added in wire version 1.1; the other fields in 1.2.
+        unix_ms: The sender's wall clock. Added in wire version 1.1; the next three fields in 1.2.
         term: The term in which the sender leads.
         stamp_us: The leader's clock for log timestamps, which is monotonic.
         has_readers: Whether the sender serves stale reads, and so wants to learn of commits soon.
+        question: If not 0, a number that the receiver must send back at once. Added in 1.5.
+        answer: The `question` that this ping answers, or 0.
     """
 
     unix_ms: int = 0
     term: Term = 0
     stamp_us: int = 0
     has_readers: bool = False
+    question: int = 0
+    answer: int = 0
 
 
 class GoodbyeCode(IntEnum):
@@ -117,10 +125,12 @@ class Goodbye:
     Attributes:
         code: The reason.
         text: A human-readable explanation.
+        is_forced: For `REMOVED`, whether a forced recovery has excluded the receiver. Added in 1.5.
     """
 
     code: GoodbyeCode
     text: str
+    is_forced: bool = False
 
 
 def check_hello(
@@ -209,6 +219,7 @@ def put_hello(hello: Hello) -> Parts:
         *blob_parts(hello.nonce),
         *text_parts(hello.announced),
         U32.pack(hello.program_version),
+        U64.pack(hello.process_id),
     ]
 
 
@@ -233,6 +244,7 @@ def read_hello(reader: Reader) -> Hello:
         nonce=read_blob(reader) if reader.remaining else b"",
         announced=_read_short_text(reader) if reader.remaining else "",
         program_version=reader.number(U32) if reader.remaining else 0,
+        process_id=reader.number(U64) if reader.remaining else 0,
     )
 
 
@@ -247,7 +259,8 @@ def _read_short_text(reader: Reader) -> str:
 
 def put_ping(ping: Ping) -> Parts:
     """Encode a `Ping` as a frame body."""
-    return [_PING.pack(ping.unix_ms, ping.term, ping.stamp_us, ping.has_readers)]
+    clocks = _PING.pack(ping.unix_ms, ping.term, ping.stamp_us, ping.has_readers)
+    return [clocks, _PING_NUMBERS.pack(ping.question, ping.answer)]
 
 
 def read_ping(reader: Reader) -> Ping:
@@ -256,19 +269,22 @@ def read_ping(reader: Reader) -> Ping:
     if not reader.remaining:
         return Ping(unix_ms)
     term, log_clock_us = validate_counter(reader.number(U64)), validate_counter(reader.number(U64))
-    return Ping(unix_ms, term, log_clock_us, reader.flag())
+    has_readers = reader.flag()
+    question, answer = reader.unpack(_PING_NUMBERS) if reader.remaining else (0, 0)
+    return Ping(unix_ms, term, log_clock_us, has_readers, question, answer)
 
 
 def put_goodbye(goodbye: Goodbye) -> Parts:
     """Encode a `Goodbye` as a frame body, truncating a long text."""
-    return [U16.pack(goodbye.code), *text_parts(goodbye.text[:GOODBYE_LENGTH_MAX])]
+    text = text_parts(goodbye.text[:GOODBYE_LENGTH_MAX])
+    return [U16.pack(goodbye.code), *text, bytes([goodbye.is_forced])]
 
 
 def read_goodbye(reader: Reader) -> Goodbye:
     """Decode a `Goodbye` from a frame body."""
     raw_code = reader.number(U16)
     code = GoodbyeCode(raw_code) if raw_code in _GOODBYE_CODES else GoodbyeCode.OTHER
-    return Goodbye(code, reader.text())
+    return Goodbye(code, reader.text(), reader.flag() if reader.remaining else False)
 
 
 _GOODBYE_CODES: Final = frozenset(int(code) for code in GoodbyeCode)

@@ -270,10 +270,16 @@ SAID_IN_1_3 = [
     *SAID[2:],
     *SAID_SINCE[2:],
 ]
+SAID_IN_1_5 = [
+    attrs.evolve(SAID_IN_1_3[0], minor=5, process_id=(1 << 63) + 7),
+    Ping(1_700_000_000_000, question=3, answer=2),
+    Goodbye(GoodbyeCode.REMOVED, "not a member", is_forced=True),
+]
 
 
 @pytest.mark.parametrize(
-    "version, said", [("1.0", SAID), ("1.1", SAID_SINCE), ("1.3", SAID_IN_1_3)]
+    "version, said",
+    [("1.0", SAID), ("1.1", SAID_SINCE), ("1.3", SAID_IN_1_3), ("1.5", SAID_IN_1_5)],
 )
 def test_every_message_of_an_earlier_wire_is_understood(version, said):
     frames = FrameReader().feed((HERE / f"wire-{version}.bin").read_bytes())

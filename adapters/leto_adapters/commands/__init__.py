@@ -8,6 +8,7 @@ Each subcommand is a module that is imported on demand. Its `main(arguments)` re
 - `backup` saves all data to a file, and `restore` creates a new cluster from that file, or from
   a past moment (see `leto_adapters.restoring`).
 - `repair` creates a new cluster from the damaged data directories of stopped nodes.
+- `readmit` undoes the exclusion of a stopped node by a forced recovery.
 - `check` and `inspect` read an archive, or the data directory of a stopped node.
 - `import` copies data from Redis (see `leto_adapters.importing`), and `export` writes an RDB file.
 - `certs` creates TLS certificates.
@@ -27,6 +28,7 @@ COMMANDS: Final[Mapping[str, str]] = {
     "backup": "Write all data of a running cluster to a file.",
     "restore": "Create the first node of a new cluster from a backup, or by point-in-time recovery.",
     "repair": "Create the first node of a new cluster from the damaged directories of all voters.",
+    "readmit": "Let a stopped node vote again that a forced recovery has excluded.",
     "split": "Turn some members into a new shard, which owns half of the data.",
     "move": "Replace a member of a shard with a new node.",
     "remove": "Remove a node from the cluster.",

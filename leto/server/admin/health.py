@@ -19,6 +19,7 @@ from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.status import ServerStatus
 from leto.server.host.secret import SECRET_REMEDY
 from leto.server.log.cluster_view import ClusterView
+from leto.server.log.members.exclusion import describe_exclusion
 from leto.server.log.members.split_brain import describe_split_brain
 from leto.wire import NO_CLUSTER
 
@@ -284,9 +285,27 @@ def _check_cluster_mismatch(
 
 def _check_split_brain(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
     """Check that no former or present member leads a second cluster after a forced recovery."""
-    if rivals := cluster_view.links.quarantined_peers:
-        description = describe_split_brain(server.settings.name, rivals.values())
+    if rivals := cluster_view.split_brain.rival_names:
+        description = describe_split_brain(server.settings.name, rivals)
         yield Condition("split_brain", Severity.PROBLEM, description)
+
+
+def _check_exclusion(_server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that no forced recovery has excluded this node."""
+    if cluster_view.identity.excluded_by:
+        yield Condition("excluded", Severity.NOT_SERVING, describe_exclusion(cluster_view.identity))
+
+
+def _check_duplicates(_server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Check that no second process uses the node id of a member."""
+    for duplicate in cluster_view.links.duplicates.running:
+        yield Condition(
+            "duplicate_node",
+            Severity.PROBLEM,
+            f"a second process at {duplicate.address} runs on a copy of the data directory of"
+            f" {duplicate.name}, and is refused: stop it before you restart any node",
+            duplicate.name,
+        )
 
 
 def _check_leader(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
@@ -504,6 +523,8 @@ def _check_repair_login(server: ServerStatus, cluster_view: ClusterView) -> Iter
 _CLUSTER_CHECKS: Final[tuple[Callable[[ServerStatus, ClusterView], Iterator[Condition]], ...]] = (
     _check_cluster_mismatch,
     _check_split_brain,
+    _check_exclusion,
+    _check_duplicates,
     _check_leader,
     _check_own_lag,
     _check_followers,

@@ -7,6 +7,6 @@ bundles them.
 
 Then read about the connections between nodes: `identity` (this node's ids and addresses), `link`
 (one connection), `dialer` (reconnection with backoff), `links` (all connections to peers),
-`client_addresses` and `peer_versions` (data from the peers' handshakes), and `shared_port` (one
-port for peers and clients).
+`duplicates` (two processes with one node id), `client_addresses` and `peer_versions` (data from the
+peers' handshakes), and `shared_port` (one port for peers and clients).
 """

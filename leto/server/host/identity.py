@@ -27,6 +27,8 @@ class NodeIdentity:
     incarnation: int
     cluster_id: ClusterId = NO_CLUSTER
     observed_host: str = ""
+    process_id: int = 0  # random, unlike the incarnation, which a copy of the directory repeats
+    excluded_by: str = ""  # see `leto.server.log.members.exclusion`
     other_cluster_id: ClusterId = NO_CLUSTER  # another cluster that regards this node as its member
     known_shard_ids: tuple[int, ...] = ()  # the cluster ids of all shards; may include our own
     has_missing_shards: bool = False  # some slots have no known nodes, as after a restore
@@ -95,4 +97,5 @@ class NodeIdentity:
             blank=blank,
             command_level=COMMAND_LEVEL,
             program_version=self.settings.program_version,
+            process_id=self.process_id,
         )

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
+from leto.server.addresses import Address, parse_address
 from leto.server.host.connection_table import Endpoint
 from leto.wire import LONG_STRING_OFFSETS, FrameReader, Hello, PeerMessage, Unreadable, decode
 
@@ -86,6 +87,18 @@ class Link(Endpoint):
                 return
         if self._reader.error is not None:
             self._owner.drop(self, self._reader.error)
+
+    def peer_address(self, hello: Hello) -> str:
+        """Return the address of the peer that has sent `hello`, or an empty string if unknown.
+
+        For an inbound link, this combines the remote host with the port that the peer reported.
+        """
+        if self.is_outbound:
+            return self.resolved_address
+        remote, reported = parse_address(self.resolved_address), parse_address(hello.peer_address)
+        return (
+            "" if remote is None or reported is None else str(Address(remote.host, reported.port))
+        )
 
     def report_handshake(self, result: Hello | str) -> None:
         """Call the `on_handshake` callback, at most once, with the peer's `Hello` or an error."""

@@ -30,6 +30,7 @@ from leto.server.addresses import Address, parse_address
 from leto.server.host.client_addresses import ClientAddresses
 from leto.server.host.connection_table import DialFailureCallback, Endpoint
 from leto.server.host.dialer import PeerDialer, Route
+from leto.server.host.duplicates import Duplicates, WaitingLink, may_be_duplicate
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.link import HandshakeCallback, Link, LinkOwner
@@ -95,6 +96,14 @@ class LinkListener(Protocol):
         """Return whether the log shows that a node is no longer a member."""
         ...
 
+    def is_excluded(self, node_id: NodeId) -> bool:
+        """Return whether a forced recovery is the reason why a node is no longer a member."""
+        ...
+
+    def on_removed_peer(self, hello: Hello) -> None:
+        """Handle a former member that is still running, and has been sent a notice."""
+        ...
+
     def is_of_other_cluster(self, hello: Hello) -> bool:
         """Return whether the peer that sent this `Hello` belongs to an unrelated cluster."""
         ...
@@ -107,7 +116,7 @@ class LinkListener(Protocol):
         """Record the clock readings in a peer's ping."""
         ...
 
-    def on_removal_notice(self, sender: Hello, text: str) -> None:
+    def on_removal_notice(self, sender: Hello, notice: Goodbye) -> None:
         """Handle a peer's notice that this node has been removed from the cluster."""
         ...
 
@@ -159,6 +168,7 @@ class Links(LinkOwner):
         self._ever_members: set[NodeId] = set()  # all nodes that have ever been members
         self._members_with_lost_data: set[NodeId] = set()
         self.quarantined_peers: dict[NodeId, str] = {}  # the other side of a split brain, by name
+        self.duplicates = Duplicates(host.timers, self._resume_link)
         self._configuration = EMPTY_CONFIGURATION
         # The local host of the latest outbound connection, or else that of the first link.
         self.own_host = ""
@@ -272,20 +282,9 @@ class Links(LinkOwner):
         return None if link is None else link.hello
 
     def observed_address(self, node_id: NodeId) -> str:
-        """Return a peer's address as seen on its link, or an empty string if there is no link.
-
-        For an inbound link, this combines the remote host with the port that the peer reported.
-        """
+        """Return a peer's address as seen on its link, or an empty string if there is no link."""
         link = self._sending_links.get(node_id)
-        if link is None or link.hello is None or link.is_outbound:
-            return "" if link is None else link.resolved_address
-        remote, reported = (
-            parse_address(link.resolved_address),
-            parse_address(link.hello.peer_address),
-        )
-        return (
-            "" if remote is None or reported is None else str(Address(remote.host, reported.port))
-        )
+        return "" if link is None or link.hello is None else link.peer_address(link.hello)
 
     def client_addresses_of_peers(self) -> list[str]:
         """Return the known client addresses of all connected peers."""
@@ -356,6 +355,8 @@ class Links(LinkOwner):
         if link.hello is not None and not isinstance(message, _INSPECTED_MESSAGES):
             self._emit_event(MessageReceived(link.hello.node_id, message))
             return
+        if link.hello is None and self.duplicates.try_defer(link, message):
+            return
         match message:
             case Goodbye():
                 self._on_goodbye(link, message)
@@ -366,11 +367,7 @@ class Links(LinkOwner):
                     self.send(link.hello.node_id, self._listener.build_ping())
                 self._emit_event(MessageReceived(link.hello.node_id, message))
             case Ping():
-                self._listener.on_ping(link.hello.node_id, message)
-                if message.has_readers:
-                    self.peers_with_stale_reads[link.hello.node_id] = None
-                else:
-                    self.peers_with_stale_reads.pop(link.hello.node_id, None)
+                self._on_ping(link, link.hello.node_id, message)
             case (
                 ForwardedBatch()
                 | BatchRejected()
@@ -499,9 +496,25 @@ class Links(LinkOwner):
             self._enqueue(link, encode(link.handshake.send(message)))
         except StopIteration as stop:
             if isinstance(stop.value, Hello):
-                self._accept_or_reject_peer(link, stop.value)
+                self._on_handshake_done(link, stop.value)
             else:
                 self._reject(link, GoodbyeCode.REFUSED, stop.value)
+
+    def _on_handshake_done(self, link: Link, peer_hello: Hello) -> None:
+        """Decide on a peer, or first find out whether an earlier process of it is still running."""
+        first = self._sending_links.get(peer_hello.node_id)
+        if first is None or first.hello is None or not may_be_duplicate(first.hello, peer_hello):
+            self._accept_or_reject_peer(link, peer_hello)
+            return
+        question = self.duplicates.begin_wait(link, peer_hello, first)
+        self._enqueue(first, encode(attrs.evolve(self._listener.build_ping(), question=question)))
+
+    def _resume_link(self, waiting: WaitingLink) -> None:
+        """Continue with a link whose peer is no duplicate, and handle what it has sent so far."""
+        self._accept_or_reject_peer(waiting.link, waiting.hello)
+        for message in waiting.messages:
+            if not waiting.link.is_closed:
+                self.on_message(waiting.link, message)
 
     def _accept_or_reject_peer(self, link: Link, peer_hello: Hello) -> None:
         """Establish or reject a link after its handshake, based on the peer's `Hello`.
@@ -537,7 +550,7 @@ class Links(LinkOwner):
                 link, GoodbyeCode.REFUSED, f"{our_hello} refuses {peer_hello}: {rejection}"
             )
         elif not is_joining and self._listener.is_removed(peer_hello.node_id):
-            self._reject(link, GoodbyeCode.REMOVED, _removed_text(peer_hello))
+            self._reject_as_removed(link, peer_hello)
         elif peer_hello.node_id in self._members_with_lost_data:
             self._reject(link, GoodbyeCode.DATA_LOST, _data_lost_text(peer_hello))
         else:
@@ -633,7 +646,7 @@ class Links(LinkOwner):
         """Mark a link as up after a successful handshake, and close the links that it replaces.
 
         An older link to the same peer is replaced if it has the same direction, or if it leads to
-        an earlier process of that peer (a lower incarnation).
+        another process of that peer.
         """
         self.rejection_reasons.pop(peer_hello.node_id, None)
         for older_link in list(self._links.values()):
@@ -646,6 +659,7 @@ class Links(LinkOwner):
             if (
                 older_link.is_outbound is link.is_outbound
                 or older_link.hello.incarnation < peer_hello.incarnation
+                or older_link.hello.process_id != peer_hello.process_id
             ):
                 self._abort(older_link)  # keep one link per direction, and none to a dead process
                 self._remove_link(older_link)
@@ -666,7 +680,13 @@ class Links(LinkOwner):
         link.report_handshake(peer_hello)
         self._listener.on_link_up()
 
-    def _reject(self, link: Link, code: GoodbyeCode, text: str) -> None:
+    def _reject_as_removed(self, link: Link, hello: Hello) -> None:
+        text = f"{hello} is not a member of this cluster any more"
+        is_forced = self._listener.is_excluded(hello.node_id)
+        self._reject(link, GoodbyeCode.REMOVED, text, is_forced=is_forced)
+        self._listener.on_removed_peer(hello)
+
+    def _reject(self, link: Link, code: GoodbyeCode, text: str, *, is_forced: bool = False) -> None:
         """Send `Goodbye` with the reason and close the link. Repeated reasons are logged rarely."""
         if len(self._rejection_counts) >= _REJECTION_REASONS_MAX:
             self._rejection_counts.clear()
@@ -676,7 +696,7 @@ class Links(LinkOwner):
             self.turn.log_warning(
                 "peer refused", address=link.remote_address, reason=text, count=count
             )
-        self._enqueue(link, encode(Goodbye(code, text)))
+        self._enqueue(link, encode(Goodbye(code, text, is_forced)))
         self.drop(link, text)
 
     def _on_goodbye(self, link: Link, goodbye: Goodbye) -> None:
@@ -688,7 +708,7 @@ class Links(LinkOwner):
         if link.hello is not None:
             match goodbye.code:
                 case GoodbyeCode.REMOVED:
-                    self._listener.on_removal_notice(link.hello, goodbye.text)
+                    self._listener.on_removal_notice(link.hello, goodbye)
                 case GoodbyeCode.DATA_LOST:
                     self._listener.on_data_loss_notice(link.hello, goodbye.text)
                 case GoodbyeCode.STOPPING:
@@ -716,6 +736,20 @@ class Links(LinkOwner):
             wait_us = self._limits.link_silence_max_us - silence_us
             self._timers.call_in(wait_us, lambda: self._check_liveness(link))
 
+    def _on_ping(self, link: Link, sender: NodeId, ping: Ping) -> None:
+        """Pass a ping on, answer its question, and refuse any duplicates that it reveals."""
+        self._listener.on_ping(sender, ping)
+        if ping.has_readers:
+            self.peers_with_stale_reads[sender] = None
+        else:
+            self.peers_with_stale_reads.pop(sender, None)
+        if ping.question:
+            answer = attrs.evolve(self._listener.build_ping(), answer=ping.question)
+            self._enqueue(link, encode(answer))
+        for duplicate in self.duplicates.on_answer(link, ping.answer):
+            text = f"{duplicate.hello} is a copy of a node that is still running: stop the copy"
+            self._reject(duplicate.link, GoodbyeCode.REFUSED, text)
+
     def _on_ping_timer(self) -> None:
         """Disconnect removed members, ping the other peers, and restart the timer."""
         self._disconnect_removed_peers()
@@ -734,7 +768,7 @@ class Links(LinkOwner):
                 and (not link.hello.blank or link.hello.node_id in self._ever_members)
                 and self._listener.is_removed(link.hello.node_id)
             ):
-                self._reject(link, GoodbyeCode.REMOVED, _removed_text(link.hello))
+                self._reject_as_removed(link, link.hello)
 
     # --- helpers -----------------------------------------------------------------
 
@@ -773,6 +807,7 @@ class Links(LinkOwner):
     def _remove_link(self, link: Link) -> None:
         """Remove a link from the tables, and fall back to another link to the same peer, if any."""
         self._links.pop(link.connection, None)
+        self.duplicates.on_link_removed(link)
         if link.hello is None or self._sending_links.get(link.hello.node_id) is not link:
             return
         node_id = link.hello.node_id
@@ -793,8 +828,3 @@ def _is_bulky(message: Message | ServerMessage | Ping) -> bool:
 def _data_lost_text(hello: Hello) -> str:
     """Return the text of the notice that is sent to a member that has lost data."""
     return f"{hello} has lost log entries that it had acknowledged"
-
-
-def _removed_text(hello: Hello) -> str:
-    """Return the text of the notice that is sent to a removed member."""
-    return f"{hello} is not a member of this cluster any more"

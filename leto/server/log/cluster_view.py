@@ -9,6 +9,7 @@ from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import Links
 from leto.server.log.members.cluster_mismatch import ClusterMismatch
 from leto.server.log.members.own_membership import OwnMembership
+from leto.server.log.members.split_brain import SplitBrain
 from leto.server.log.storage import Storage
 from leto.wire import NO_CLUSTER
 
@@ -21,6 +22,7 @@ class ClusterView:
     identity: NodeIdentity
     own_membership: OwnMembership
     cluster_mismatch: ClusterMismatch
+    split_brain: SplitBrain
     storage: Storage
     links: Links
     boot_last_index: Index  # the last log index when this process started

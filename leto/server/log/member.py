@@ -37,6 +37,7 @@ from leto.server.log.machine_files import as_machine_files
 from leto.server.log.members.address_changes import AddressChanges
 from leto.server.log.members.cluster_mismatch import ClusterMismatch
 from leto.server.log.members.discovery import PeerDiscovery
+from leto.server.log.members.exclusion import Exclusion
 from leto.server.log.members.joiner import Joiner
 from leto.server.log.members.membership import Membership
 from leto.server.log.members.own_membership import OwnMembership
@@ -54,6 +55,7 @@ from leto.wire import (
     ClusterId,
     ForwardedAdminCommand,
     ForwardedBatch,
+    Goodbye,
     Hello,
     Ping,
     ServerMessage,
@@ -126,6 +128,7 @@ class LocalMember(LinkListener):
         self._turn = host.turn
         self._events: deque[Event] = deque()
         self.identity = identity
+        identity.process_id = log.batches.incarnation
         self.links = links
         config = host.settings.raft
         if host.settings.repairs:
@@ -169,11 +172,13 @@ class LocalMember(LinkListener):
                 is_replacement=bool(log.repair_state.damaged_files),
             )
 
+        self._exclusion = Exclusion(host, identity, node.status, links)
         self.own_membership = OwnMembership(
             host,
             identity,
             node.status,
             opened.log,
+            self._exclusion,
             start_joiner if host.settings.join else None,
         )
         self.cluster_mismatch = ClusterMismatch(host, log.machine, identity, opened.log)
@@ -184,7 +189,7 @@ class LocalMember(LinkListener):
             host.settings.limits,
             self.storage,
             log,
-            send=links.send,
+            send=self._exclusion.send if identity.excluded_by else links.send,
             on_applied=self._on_applied,
             on_role_change=self._on_role_change,
             on_fail_stop=lambda reason: host.stop(
@@ -201,6 +206,7 @@ class LocalMember(LinkListener):
             identity=identity,
             own_membership=self.own_membership,
             cluster_mismatch=self.cluster_mismatch,
+            split_brain=self._split_brain,
             storage=self.storage,
             links=links,
             boot_last_index=driver.status.last_log.index,
@@ -500,6 +506,8 @@ class LocalMember(LinkListener):
                     "no leader", role=announcement.role.value, term=announcement.term
                 )
         leader = announcement.leader
+        if leader:
+            self._exclusion.on_leader_known()
         if leader is not None and self.links.peer_versions.sends_log_time(leader):
             log.log_clock.expect_time_from_leader(announcement.term)
         log.reads.cancel_retry_delay()
@@ -541,6 +549,14 @@ class LocalMember(LinkListener):
         """Return whether the log shows that a node is no longer a member."""
         return self.own_membership.is_removed(node_id)
 
+    def is_excluded(self, node_id: NodeId) -> bool:
+        """Return whether a forced recovery is the reason why a node is no longer a member."""
+        return self.own_membership.is_excluded(node_id)
+
+    def on_removed_peer(self, hello: Hello) -> None:
+        """Check that a former member does not belong to a second cluster."""
+        self._split_brain.on_removed_peer(hello)
+
     def is_of_other_cluster(self, hello: Hello) -> bool:
         """Return whether the peer that sent this `Hello` belongs to an unrelated cluster."""
         return self.own_membership.is_of_other_cluster(hello.cluster_id)
@@ -559,9 +575,9 @@ class LocalMember(LinkListener):
         if ping.term:
             log_clock.record_leader_time(ping.term, ping.stamp_us)
 
-    def on_removal_notice(self, sender: Hello, text: str) -> None:
+    def on_removal_notice(self, sender: Hello, notice: Goodbye) -> None:
         """Exit or rejoin if a peer is right to report that this node is not a member."""
-        self._split_brain.on_removal_notice(sender, text)
+        self._split_brain.on_removal_notice(sender, notice)
 
     def on_data_loss_notice(self, sender: Hello, text: str) -> None:
         """Have this node replaced, because a leader has found that it has lost entries."""

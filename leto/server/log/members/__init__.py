@@ -6,5 +6,6 @@ Suggested reading order: `membership` (JOIN, LEAVE and other changes on the lead
 `address_changes` (members that have moved), `own_membership` (this node's own status), `joiner`
 (how a blank node joins, using `probe`), `bootstrap` (which of several blank nodes creates the
 cluster), `discovery` (how a member finds peers that have moved), `cluster_mismatch` (a
-second cluster created by accident), and `split_brain` (a second one created by a forced recovery).
+second cluster created by accident), `split_brain` (a second one created by a forced recovery), and
+`exclusion` (how the nodes that such a recovery has left out remember it).
 """

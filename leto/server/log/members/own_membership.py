@@ -9,6 +9,7 @@ Invariants:
 """
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 from leto.raft.configuration import Configuration
@@ -18,9 +19,10 @@ from leto.resp import ErrorReply, Reply
 from leto.server.host.host import EXIT_NOT_A_MEMBER, Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.timers import Timer
+from leto.server.log.members.exclusion import Exclusion
 from leto.server.log.members.joiner import Joiner
 from leto.wal import WriteAheadLog
-from leto.wire import NO_CLUSTER, ClusterId, Hello
+from leto.wire import NO_CLUSTER, ClusterId, Goodbye, Hello
 
 _EXIT_DELAY_US: Final = 1_000_000  # lets a removed leader tell the others what it has committed
 
@@ -38,6 +40,7 @@ class OwnMembership:
         identity: NodeIdentity,
         status: Status,
         log: WriteAheadLog,
+        exclusion: Exclusion,
         start_joiner: Callable[[], Joiner] | None,
     ) -> None:
         """Record whether this node is a member, and start joining if it has no configuration."""
@@ -45,6 +48,9 @@ class OwnMembership:
         self._identity = identity
         self._status = status
         self._log = log
+        self._exclusion = exclusion
+        self._applied_configuration = status.committed_configuration
+        self._excluded_ids: set[NodeId] = set()  # by the forced configurations applied so far
         self._start_joiner = start_joiner
         self._is_member = self._is_member_of(status.committed_configuration)
         self._exit_timer = Timer(host.timers, self._exit_unless_catching_up)
@@ -111,6 +117,10 @@ class OwnMembership:
             and status.configuration.member(node_id) is None
         )
 
+    def is_excluded(self, node_id: NodeId) -> bool:
+        """Return whether the configurations show that a forced recovery has left a node out."""
+        return node_id in self._excluded_ids or self._status.configuration.is_forced
+
     def on_configuration_change(self, configuration: Configuration) -> None:
         """Finish or restart joining when a possibly uncommitted configuration takes effect.
 
@@ -130,6 +140,10 @@ class OwnMembership:
 
     def on_configuration_committed(self, configuration: Configuration) -> None:
         """Schedule this node's exit if a committed configuration has removed it."""
+        if configuration.is_forced:
+            self._excluded_ids |= {each.node_id for each in self._applied_configuration.everyone}
+        self._excluded_ids -= {each.node_id for each in configuration.everyone}
+        self._applied_configuration = configuration
         was_member, self._is_member = self._is_member, self._is_member_of(configuration)
         if self._is_member:
             self._finish_joining_if_member()
@@ -137,7 +151,7 @@ class OwnMembership:
         elif was_member:
             self._schedule_exit()
 
-    def on_removal_notice(self, sender: Hello, text: str) -> None:
+    def on_removal_notice(self, sender: Hello, notice: Goodbye) -> None:
         """Exit because a peer reports this node's removal, or rejoin if it was never a member.
 
         A `Joiner` is the task that asks the cluster to admit this node. Without -join there is
@@ -152,7 +166,11 @@ class OwnMembership:
                 self._joiner = self._start_joiner()
             if self._joiner is not None:
                 return
-        self._exit_as_removed(f"{sender.name} says: {text}")
+        exit_node = partial(self._exit_as_removed, f"{sender.name} says: {notice.text}")
+        if notice.is_forced:
+            self._exclusion.store(sender.name, exit_node)
+        else:
+            exit_node()
 
     # --- helpers ---------------------------------------------------------------------
 

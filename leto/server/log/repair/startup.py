@@ -32,6 +32,7 @@ from leto.server.host.identity import NodeIdentity
 from leto.server.host.randomness import generate_id
 from leto.server.log.boot import boot, check_owner
 from leto.server.log.machine_files import MachineFiles
+from leto.server.log.members.exclusion import EXCLUSION_FILE, parse_exclusion
 from leto.server.log.repair.replace_request import ReplaceRequest
 from leto.server.log.repair.state import (
     DAMAGED_PREFIX,
@@ -113,6 +114,9 @@ class Startup:
         )
         if isinstance(outcome, Corrupt):
             return (yield from self._begin_replacement(outcome))
+        if not isinstance(outcome, str):
+            content, identity = (yield from self._read_file(EXCLUSION_FILE)), outcome[1]
+            identity.excluded_by = parse_exclusion(content, identity.node_id)
         return outcome
 
     def _begin_replacement(self, damage: Corrupt) -> DiskJobs[_Outcome]:
@@ -267,11 +271,15 @@ class Startup:
 
     def _read_record(self, name: str) -> DiskJobs[RepairRecord | None]:
         """Read the record in the file `name`; return None if it is missing or damaged."""
+        return parse_record((yield from self._read_file(name)))
+
+    def _read_file(self, name: str) -> DiskJobs[bytes]:
+        """Read a small file; one that is missing counts as empty."""
         for file in self._files:
             if file.name == name:
                 (content,) = yield (ReadAt(name, 0, file.size_bytes),)
-                return parse_record(content)
-        return None
+                return content
+        return b""
 
     def _read_newest_head(self) -> DiskJobs[SegmentHead | None]:
         """Read the head of the newest segment that has an intact one. It identifies the node.

@@ -2,7 +2,7 @@
 
     replacing       the node is to be replaced, and must not run under its old id
     last-repair     the last replacement or rewrite, kept for the operator
-    repair.partial  one of those two while it is being written; deleted at the next start
+    repair.partial  a small file while it is being written; deleted at the next start
     damaged-*       the old log and snapshot, kept until the new member has caught up
     excluded-*      the same, but never deleted: they may have writes that a forced recovery lost
 
@@ -41,14 +41,18 @@ class RepairRecord:
     def disk_operations_to_store(self, file: str) -> tuple[DiskOperation, ...]:
         """Return the disk operations that store this record in `file`, atomically and durably."""
         text = json.dumps(attrs.asdict(self)).encode()
-        content = b"%b\n%08x\n" % (text, crc32(text))
-        return (
-            WriteAt(PARTIAL_RECORD_FILE, 0, content),
-            Truncate(PARTIAL_RECORD_FILE, len(content)),
-            SyncFile(PARTIAL_RECORD_FILE),
-            Rename(PARTIAL_RECORD_FILE, file),
-            SyncDirectory(),
-        )
+        return disk_operations_to_replace(file, b"%b\n%08x\n" % (text, crc32(text)))
+
+
+def disk_operations_to_replace(file: str, content: bytes) -> tuple[DiskOperation, ...]:
+    """Return the disk operations that write a small file, atomically and durably."""
+    return (
+        WriteAt(PARTIAL_RECORD_FILE, 0, content),
+        Truncate(PARTIAL_RECORD_FILE, len(content)),
+        SyncFile(PARTIAL_RECORD_FILE),
+        Rename(PARTIAL_RECORD_FILE, file),
+        SyncDirectory(),
+    )
 
 
 def parse_record(content: bytes) -> RepairRecord | None:

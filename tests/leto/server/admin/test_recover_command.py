@@ -43,6 +43,7 @@ def test_a_removed_node_finds_out_from_a_leader_that_it_did_not_know(world):
     world.run_until(lambda: removed.has_ended)
 
     assert (5, "id4 says: ") == (removed.exit_code, removed.stop.message[:10])
+    assert "exclusion" not in removed.files
 
 
 def test_it_is_rejected_while_a_named_node_has_a_leader(world):
@@ -115,6 +116,80 @@ def test_lost_members_that_return_together_exit_before_they_elect_a_leader(world
     world.run(2_000)
 
     assert [(5, []), (5, [])] == [(m.exit_code, m.messages("leading")) for m in lost]
+
+
+def test_the_recovered_side_reports_a_split_brain_until_the_other_has_stopped(world, split_brain):
+    world.run(10_000)
+    assert "both id3 and id1 and id2 have a leader" in conditions(split_brain[2])["split_brain"]
+
+    split_brain[0].kill()
+    split_brain[1].kill()
+    world.run(20_000)
+
+    assert "split_brain" not in conditions(split_brain[2])
+
+
+@pytest.fixture
+def excluded(world):
+    """id1 and id2 have exited on their notices, after a new node has joined the survivor id3."""
+    *lost, survivor = machines = world.cluster()
+    for machine in lost:
+        machine.kill()
+    world.run(1_000)
+    assert OK == execute(survivor, "RAFT RECOVER LOST id1 id2")
+    world.machine(4, join=3).start()
+    world.run_until(lambda: "id4" in survivor.members)
+    for machine in lost:
+        machine.start()
+    world.run(2_000)
+    assert [5, 5] == [machine.exit_code for machine in lost]
+    return machines
+
+
+def test_excluded_nodes_elect_no_leader_while_the_survivor_is_down(world, excluded):
+    *lost, survivor = excluded
+    survivor.kill()
+
+    for machine in lost:
+        machine.start()
+    world.run(10_000)
+
+    assert [None, None] == [machine.raft.leader for machine in lost]
+    assert "has continued on id3" in conditions(lost[0])["excluded"]
+
+
+def test_a_join_ends_an_exclusion(world, excluded):
+    returning, _, survivor = excluded
+
+    returning.start()
+    assert OK == execute(survivor, f"JOIN {returning.consensus.identity.peer_address} id1")
+    world.run(2_000)
+
+    assert "exclusion" not in returning.files
+    assert OK == execute(survivor, "RAFT TRANSFER id1")
+
+
+def test_an_exclusion_of_another_node_id_is_ignored(world):
+    machine = world.founded()
+    machine.kill()
+    machine.files["exclusion"] = bytearray(b"%016x id3\n" % 77)
+
+    machine.start()
+    world.run(1_000)
+
+    assert OK == execute(machine, "SET a b")
+
+
+def test_an_excluded_node_that_needs_no_other_vote_exits(world):
+    machine = world.founded()
+    node_id = machine.raft.node_id
+    machine.kill()
+    machine.files["exclusion"] = bytearray(b"%016x id3\n" % node_id)
+
+    machine.start()
+    world.run(1_000)
+
+    assert (5, True) == (machine.exit_code, "exclusion" in machine.files)
 
 
 def damage_two(world, *, is_third_behind, join=EVERYWHERE):

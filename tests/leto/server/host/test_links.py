@@ -9,6 +9,7 @@ from leto.raft.entries import SnapshotMark
 from leto.raft.messages import AppendEntries, InstallSnapshot, TimeoutNow
 from leto.raft.types import BEFORE_LOG, NodeId
 from leto.resp import OK
+from leto.server.admin.health import find_conditions
 from leto.server.world import Dial, Port
 from leto.wire import (
     NO_CLUSTER,
@@ -17,6 +18,7 @@ from leto.wire import (
     Goodbye,
     GoodbyeCode,
     Hello,
+    Ping,
     Unreadable,
     decode,
     encode,
@@ -207,19 +209,53 @@ def test_a_late_hello_of_an_earlier_process_is_not_kept_as_the_members_link_erro
     assert b"refused_for" not in world.client(machine).execute("INFO raft")
 
 
-def test_of_two_processes_with_the_data_of_one_node_the_later_one_stays(world):
-    founder, other = world.cluster(2)
-    copy = world.machine(2, peer_bind=":26379", listen=":6379")
-    copy.files = {name: data[:] for name, data in other.files.items()}
+def copy_of(machine):
+    copy = machine.world.machine(2, peer_bind=":26379", listen=":6379")
+    copy.files = {name: data[:] for name, data in machine.files.items()}
+    return copy
+
+
+def condition_names(machine):
+    return [condition.name for condition in find_conditions(machine.node.status)]
+
+
+@pytest.mark.parametrize("has_same_incarnation", [False, True])
+def test_a_copy_of_a_running_node_is_refused_and_reported(world, has_same_incarnation):
+    founder, other = world.cluster(2, repairs=True)
+    copy = copy_of(other)
+    if has_same_incarnation:
+        other.kill()
+        other.start()
+        world.run(3_000)
+    assert OK == world.client(founder).execute("SET a b")
 
     copy.start()
     world.run(10_000)
 
-    links = [machine.raft.leader for machine in (copy, other)]
-    assert [founder.raft.node_id, None] == links
+    assert [None, founder.raft.node_id] == [machine.raft.leader for machine in (copy, other)]
+    assert other.stop is None
+    assert "duplicate_node" in condition_names(founder)
     refused = founder.messages("peer refused")
-    assert "started later from a copy of its data directory" in str(refused[0]["reason"])
+    assert "a copy of a node that is still running" in str(refused[0]["reason"])
     assert len(refused) < 10
+
+    copy.kill()
+    world.run(6_000)
+
+    assert "duplicate_node" not in condition_names(founder)
+
+
+def test_a_new_process_replaces_one_whose_old_pings_still_arrive(world):
+    _, machine, _ = world.cluster()
+    first, second = Stranger(world, machine), Stranger(world, machine)
+    first.say(hello_of(machine))
+
+    second.say(attrs.evolve(hello_of(machine), incarnation=9, process_id=9))
+    first.say(Ping())
+    world.run(1_600)
+
+    assert (True, False) == (first.client.is_closed, second.client.is_closed)
+    assert "duplicate_node" not in condition_names(machine)
 
 
 def test_of_two_links_the_older_one_serves_when_the_newer_is_gone(world):

@@ -5,6 +5,7 @@ import pytest
 
 from leto.raft.status import Status
 from leto.resp import OK
+from leto.wire import Goodbye, GoodbyeCode
 
 
 def test_a_leader_that_removed_itself_lets_the_others_learn_it_first(world):
@@ -158,7 +159,7 @@ def test_a_node_that_knows_of_its_removal_does_not_ask_again(world, monkeypatch)
     monkeypatch.setattr(Status, "was_admitted", False)  # a snapshot has made its log forget that
 
     node.own_membership.on_removal_notice(
-        node.identity.build_hello(blank=False), "you are not a member any more"
+        node.identity.build_hello(blank=False), Goodbye(GoodbyeCode.REMOVED, "not a member")
     )
 
     assert machine.node.deadline is None
