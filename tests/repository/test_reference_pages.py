@@ -97,7 +97,8 @@ def test_generated_tables_are_those_of_the_code(request, page, table):
 
 
 def test_the_page_of_log_lines_has_every_warning():
-    page = (ROOT / "docs" / "how-to" / "troubleshooting.md").read_text()
+    texts = (path.read_text() for path in (ROOT / "docs").rglob("*.md"))
+    page = "".join(text.partition("\n## Log lines\n")[2].partition("\n## ")[0] for text in texts)
     named = re.findall(r"^\| (`.*?`) \|", page, re.MULTILINE)
     beginnings = tuple(text for cell in named for text in re.findall("`(.*?)`", cell))
 
