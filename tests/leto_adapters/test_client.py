@@ -149,17 +149,16 @@ async def test_a_write_goes_on_to_the_next_node_when_one_sends_it_away(error):
     async def node(reply):
         async def answer(reader, writer):
             while words := await reader.readline():
-                for _ in range(2 * int(words[1:])):
-                    await reader.readline()
-                writer.write(b":1\r\n" if reply is None else f"-{reply}\r\n".encode())
+                lines = [await reader.readline() for _ in range(2 * int(words[1:]))]
+                is_accepted = reply is None or lines[1] == b"CLIENT\r\n"  # redis-py's greeting
+                writer.write(b":1\r\n" if is_accepted else f"-{reply}\r\n".encode())
             writer.close()
 
         server = await asyncio.start_server(answer, "127.0.0.1")
         return server, f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
     (follower, first), (leader, second) = await node(error), await node(None)
-    options = {"protocol": 2, "driver_info": None}
-    async with follower, leader, connect([first, second], patience_s=5, **options) as cluster:
+    async with follower, leader, connect([first, second], patience_s=5, protocol=2) as cluster:
         assert 1 == await cluster.counter("visits").add()
 
 

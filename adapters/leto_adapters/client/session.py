@@ -33,6 +33,7 @@ from the session's id, because no session survives a recovery.
 
 # Errors that a retry, on this node or another, may not get. redis-py raises its own exception
 # classes for some of them and strips their prefix; the others are recognized by prefix.
+# Its older versions have classes for CLUSTERDOWN and MOVED only in the cluster client.
 _TRANSIENT_ERRORS: Final = (
     ConnectionError,
     TimeoutError,
@@ -40,7 +41,15 @@ _TRANSIENT_ERRORS: Final = (
     MovedError,
     ReadOnlyError,
 )
-_TRANSIENT_ERROR_PREFIXES: Final = ("not leader", "UNKNOWN", "MISCONF", "BUSY", "stopping")
+_TRANSIENT_ERROR_PREFIXES: Final = (
+    "not leader",
+    "UNKNOWN",
+    "MISCONF",
+    "BUSY",
+    "stopping",
+    "CLUSTERDOWN",
+    "MOVED",
+)
 
 
 class NoAnswer(Exception):
@@ -182,7 +191,7 @@ class Session:
                         if not str(error).startswith(_TRANSIENT_ERROR_PREFIXES):
                             raise
                         last_error = error
-                    may_have_executed = may_have_executed or not isinstance(last_error, MovedError)
+                    may_have_executed = may_have_executed or not _is_redirect(last_error)
                     if self._node is node:  # a concurrent command may have switched nodes already
                         self._node = next(self._node_cycle)
                     await asyncio.sleep(RETRY_S)
@@ -192,6 +201,10 @@ class Session:
             raise NoAnswer(
                 f"no node has answered in {self._timeout_s:g} s: {last_error}"
             ) from last_error
+
+
+def _is_redirect(error: Exception) -> bool:
+    return isinstance(error, MovedError) or _is_error_with_prefix(error, "MOVED")
 
 
 def _is_error_with_prefix(reply: object, prefix: str) -> bool:
