@@ -16,11 +16,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, assert_never
 
-from leto.server.admin.shutdown import Shutdown, reject_new_requests
+from leto.server.admin.shutdown import Shutdown, abandon_unsent_writes, reject_new_requests
 from leto.server.host.host import EXIT_FAILED, Host
 from leto.server.host.links import Links
 from leto.server.host.shared_port import shared_port_acceptor
-from leto.server.log import errors
 from leto.server.log.machine_files import as_machine_files
 from leto.server.log.member import FrontendMessage, LocalMember, LogListener
 from leto.server.log.repair.startup import Startup
@@ -361,7 +360,8 @@ class ServerLoop(LogListener):
             return
         self._has_stopped = True
         reject_new_requests(self._log, self._frontend)
-        self._log.batches.reject_unsent(errors.STOPPING)
+        abandon_unsent_writes(self._log, self._frontend)
+        self._frontend.clients.abandon_reads()
         self._log.deadlines.time_out_until(self._turn.now)
         while self._frontend.clients.flush():
             pass

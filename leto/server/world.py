@@ -114,7 +114,8 @@ class OutputBacklog:
     """A report of how many transmitted bytes are still in a connection's send buffer.
 
     The world reports this after a `Transmit` that could not be sent immediately, and again, with 0,
-    when the buffer has drained.
+    when the buffer has drained. In between, it may repeat the report whenever the other end has
+    read some output, which tells a slow client from one that does not read.
     """
 
     connection: ConnectionId

@@ -11,6 +11,7 @@ actions on a connection that is not open are ignored, and a write error aborts t
 
 import asyncio
 import socket
+import sys
 from collections import deque
 from collections.abc import Callable, Sized
 from contextlib import suppress
@@ -44,6 +45,9 @@ _KEEPALIVE_OPTIONS: Final = (
 )
 
 _CORK: Final = getattr(socket, "TCP_CORK", None)  # Linux only
+_TCP_INFO: Final = getattr(socket, "TCP_INFO", None) if sys.platform == "linux" else None
+_BYTES_ACKED: Final = slice(120, 128)  # the field `tcpi_bytes_acked` of Linux's `struct tcp_info`
+_OUTPUT_POLL_S: Final = 0.25
 
 SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
 
@@ -72,6 +76,7 @@ class Connection(asyncio.Protocol):
         "_is_client",
         "_is_lingering",
         "_is_paused",
+        "_is_watching_output",
         "_keepalive_s",
         "_on_opened",
         "_pending_output",
@@ -109,6 +114,7 @@ class Connection(asyncio.Protocol):
         self._has_input_ended = False
         self._is_lingering = False
         self._is_paused = False  # whether the server has paused reading
+        self._is_watching_output = False
         self.read_bytes_max = _READ_BYTES_MIN  # see `ReadLimiter`
         self._pending_output: deque[memoryview] = deque()  # unsent chunks of large output
 
@@ -191,6 +197,26 @@ class Connection(asyncio.Protocol):
             unsent_bytes += sum(map(len, self._pending_output))
         if unsent_bytes:
             self._post_event(OutputBacklog(self.id, unsent_bytes))
+            if self._is_client and not self._is_watching_output:
+                self._watch_output(0, None)
+
+    def _watch_output(self, last_unsent_bytes: int, last_acked: bytes | None) -> None:
+        """Report the backlog again whenever the client has read some of it, until it is gone.
+
+        The kernel takes more output only after a megabyte or so has been read. Its count of
+        acknowledged bytes shows a slow reader much sooner.
+        """
+        unsent_bytes = 0
+        if self._is_open:
+            unsent_bytes = self.transport.get_write_buffer_size()
+            unsent_bytes += sum(map(len, self._pending_output))
+        self._is_watching_output = unsent_bytes > 0
+        if unsent_bytes:
+            acked = _bytes_acked(self.transport.get_extra_info("socket"))
+            if unsent_bytes < last_unsent_bytes or last_acked not in {None, acked}:
+                self._post_event(OutputBacklog(self.id, unsent_bytes))
+            loop = asyncio.get_running_loop()
+            loop.call_later(_OUTPUT_POLL_S, self._watch_output, unsent_bytes, acked)
 
     def perform(self, action: ConnectionOrder) -> None:
         """Perform the server's action: pause reading, resume reading, or close the connection."""
@@ -338,6 +364,14 @@ class ReadLimiter(asyncio.BufferedProtocol):
     def resume_writing(self) -> None:
         """Pass on that the write buffer has drained."""
         self._protocol.resume_writing()
+
+
+def _bytes_acked(sock: socket.socket) -> bytes:
+    """Return the kernel's raw count of the output that has arrived; empty if it is unknown."""
+    if _TCP_INFO is not None:
+        with suppress(OSError):  # a Unix socket, or the client has disconnected
+            return sock.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, _BYTES_ACKED.stop)[_BYTES_ACKED]
+    return b""
 
 
 def _enable_keepalive(sock: socket.socket, idle_s: int) -> None:

@@ -57,6 +57,8 @@ class Shutdown:
         """Move on to the next stage if the current one is over. Call this at the end of a turn."""
         now = self._turn.now
         if self._stage is _Stage.TRANSFERRING:
+            if self._log.batches.open_batch.command_count:  # a busy leader has returned them
+                abandon_unsent_writes(self._log, self._frontend)
             if now >= self._exit_deadline or self._is_finished():
                 self._terminate()
             else:
@@ -73,7 +75,7 @@ class Shutdown:
         else:
             self._stage = _Stage.TRANSFERRING
             self._exit_deadline = max(self._exit_deadline, now + self._limits.stop_within_us // 2)
-            self._log.batches.reject_unsent(errors.STOPPING)
+            abandon_unsent_writes(self._log, self._frontend)
             if (member := self._frontend.status.member) is not None:
                 member.transfer_before_shutdown()
         self._timer.set(now)
@@ -103,3 +105,10 @@ def reject_new_requests(log: ReplicatedLog, frontend: AdminFrontend) -> None:
     log.admission.close()
     frontend.clients.close_undrained()
     frontend.reject_all(errors.STOPPING)
+    frontend.clients.close_instead_of_rejecting()
+
+
+def abandon_unsent_writes(log: ReplicatedLog, frontend: AdminFrontend) -> None:
+    """Keep the queued writes out of the log. Their clients see only a closed connection."""
+    log.batches.reject_unsent(errors.STOPPING)
+    frontend.clients.close_instead_of_rejecting()

@@ -2,8 +2,8 @@
 
 Reading order:
 - `connections` parses requests and sends replies. Its parts are `connection_state`, `reply_queue`
-  and `backpressure`. `client_modes` adapts "not leader" errors to the kind of client, and
-  `reply_filter` implements CLIENT REPLY.
+  and `backpressure`, with `read_ahead`. `client_modes` adapts "not leader" errors to the kind of
+  client, and `reply_filter` implements CLIENT REPLY.
 - `client_table` owns all connections, and `dispatch` maps each command to its handler.
   `client_memory` counts the memory that the clients use.
 - `connection_commands` serves PING, HELLO, SELECT and similar commands. `client_command` serves

@@ -2,7 +2,7 @@
 
 Each connection has three soft limits: on the number of pending commands, on their size, and on the
 size of the unread replies. Reading pauses at any of them. It resumes only at half of each, to avoid
-flapping.
+flapping. The input of a client that reads nothing at all is buffered instead; see `read_ahead`.
 
 All connections also share one budget for pending requests. Any of them may use what is free. Once
 nothing is free, each is held to an equal share. Only pipelines count, so a client that waits for
@@ -17,18 +17,18 @@ Invariants:
 
 from collections import deque
 from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from leto.raft.types import Micros
 from leto.resp import Request
+from leto.server.clients.client_memory import ClientMemory
+from leto.server.clients.read_ahead import READ_AHEAD_AFTER_US, ReadAheadBuffer
 from leto.server.clients.reply_queue import ReplyQueue
 from leto.server.host.connection_table import ConnectionTable
 from leto.server.host.turn import Turn
 from leto.server.log.overload import OverloadControl
 from leto.server.settings import Limits
 from leto.server.world import ConnectionId
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
 
 _COMMAND_BYTES: Final = 256  # the memory of a parsed command and its reply, apart from arguments
 _COPIES: Final = 2  # of each argument: the parsed one, and the one that is encoded for the log
@@ -75,7 +75,9 @@ class Backpressure:
     """The flow control of one client connection.
 
     Attributes:
-        is_paused: True if the I/O layer has been told to stop reading from the client.
+        is_paused: True if the client's further input must wait, in its socket or in `read_ahead`.
+        read_ahead: The buffer that takes all further input, if there is one.
+        unread_since: Since when the client has many unread replies and has read none, or None.
         pending_input_bytes: The input received since the reply queue was last empty, or held only
             a blocked command.
         charged_count: The number of this client's pending commands that `charge` has counted.
@@ -89,10 +91,13 @@ class Backpressure:
         replies: ReplyQueue,
         connection_table: ConnectionTable,
         budget: RequestBudget,
+        memory: ClientMemory,
         turn: Turn,
         limits: Limits,
     ) -> None:
         self.is_paused = False
+        self.read_ahead: ReadAheadBuffer | None = None
+        self.unread_since: Micros | None = None
         self.pending_input_bytes = 0
         self.charged_count = 0
         self.input_since: Micros = 0
@@ -100,6 +105,7 @@ class Backpressure:
         self._replies = replies
         self._connection_table = connection_table
         self._budget = budget
+        self._memory = memory
         self._turn = turn
         self._limits = limits
         self._charges: deque[tuple[int, int]] = deque()  # the count and size of each, oldest first
@@ -108,11 +114,44 @@ class Backpressure:
         self._paused_at: Micros = 0  # the start of the last pause, until input has followed it
         self._resumed_at: Micros = 0
         self._resumed_in_turn = 0
+        self._is_reading = True
+        self._is_serving_read_ahead = False  # the parser's input has come from `read_ahead`
+        self._reported_unsent_bytes = 0
 
     @property
     def stalled_bytes(self) -> int:
         """The size of the pending requests that count as client memory."""
         return self._charged_bytes if self._is_stalled else 0
+
+    @property
+    def read_ahead_bytes(self) -> int:
+        """The size of the input that has been read, but not passed to the parser."""
+        return 0 if self.read_ahead is None else self.read_ahead.size_bytes
+
+    @property
+    def is_deadlocked(self) -> bool:
+        """True if the client reads nothing, and there is no memory for more of its input."""
+        return self.read_ahead is not None and self.read_ahead.is_deadlocked(self._unread_us)
+
+    @property
+    def _unread_us(self) -> Micros:
+        return 0 if self.unread_since is None else self._turn.now - self.unread_since
+
+    def on_output_backlog(self, unsent_bytes: int) -> None:
+        """Record a report of the unsent output. Unless that has grown, the client has read some."""
+        if unsent_bytes * 2 <= self._limits.output_soft_bytes:
+            self.unread_since = None
+        elif self.unread_since is None or unsent_bytes <= self._reported_unsent_bytes:
+            self.unread_since = self._turn.now
+        self._replies.unsent_bytes = self._reported_unsent_bytes = unsent_bytes
+
+    def take_read_ahead(self) -> bytes:
+        """Remove and return the oldest buffered input. Its writes keep their arrival time."""
+        assert self.read_ahead is not None, "the caller has checked `read_ahead_bytes`"
+        data, self.input_since = self.read_ahead.pop_oldest()
+        self.pending_input_bytes += len(data)
+        self._paused_at, self._is_serving_read_ahead = 0, True
+        return data
 
     def allowance(self) -> int:
         """Return how many more requests the budget lets this client have pending."""
@@ -175,22 +214,39 @@ class Backpressure:
         """
         must_wait = has_unserved_input and self._has_used_share()
         if self.is_paused:
-            if self._replies.is_stalled:  # the client itself, or an operator, has caused this wait
+            if self._replies.is_stalled and not self._is_serving_read_ahead:
+                # The client itself, or an operator, has caused this wait.
                 self.input_since = self._paused_at = 0
-            if self._is_within_half_of_limits() and not must_wait:
-                self.is_paused = False
+            if must_wait or self.read_ahead_bytes or not self._is_within_half_of_limits():
+                self._read_ahead_if_needed()
+            else:
+                self.is_paused, self.read_ahead = False, None
                 self._resumed_at, self._resumed_in_turn = self._turn.now, self._turn.number
-                self._connection_table.resume_reading(self._connection_id)
+                self._set_reading(is_reading=True)
         elif must_wait or self._exceeds_own_limits():
             self.is_paused = True
-            self._connection_table.pause_reading(self._connection_id)
+            self._set_reading(is_reading=False)
             if not self._replies.is_stalled:
                 self._paused_at = self._turn.now
                 self.input_since = self.input_since or self._paused_at
 
+    def _read_ahead_if_needed(self) -> None:
+        if self.read_ahead is None and self._unread_us >= READ_AHEAD_AFTER_US:
+            self.read_ahead = ReadAheadBuffer(self._memory)
+        if self.read_ahead is not None:
+            self._set_reading(is_reading=self.read_ahead.may_grow(self._unread_us))
+
+    def _set_reading(self, *, is_reading: bool) -> None:
+        if is_reading and not self._is_reading:
+            self._connection_table.resume_reading(self._connection_id)
+        elif self._is_reading and not is_reading:
+            self._connection_table.pause_reading(self._connection_id)
+        self._is_reading = is_reading
+
     def on_input(self) -> None:
         """Update `input_since`, which is not 0, for input that has just been read."""
         if not self.is_paused:
+            self._is_serving_read_ahead = False
             has_waited = (
                 self._turn.number - self._resumed_in_turn <= _PROMPT_INPUT_TURNS
                 and self._turn.now - self._resumed_at <= _PROMPT_INPUT_US

@@ -139,6 +139,22 @@ class ClientTable(ConnectionOwner):
             if connection.closing and not connection.is_drained:
                 connection.close_after_replies()
 
+    def close_instead_of_rejecting(self) -> None:
+        """Close the drained clients' connections before any error that says that the node stops."""
+        for connection in self.connected.values():
+            if connection.closing:
+                connection.close_instead_of_rejecting()
+
+    def abandon_reads(self) -> None:
+        """Close the drained clients' connections before the reads that no write follows."""
+        for connection in self.connected.values():
+            for pending in reversed(connection.pending) if connection.closing else ():
+                if isinstance(pending, PendingRead):
+                    pending.reject(errors.STOPPING)
+                elif isinstance(pending, PendingReply) and pending.requests:
+                    break
+        self.close_instead_of_rejecting()
+
     def accept(self, accepted: ConnectionAccepted) -> Endpoint:
         """Create the connection for a new client; reject it if there is no capacity for it."""
         self.statistics.accepted_count += 1

@@ -133,10 +133,12 @@ class ClientState:
         self.db_index = 0
         self.reads_locally = False
         self.is_no_touch = False  # CLIENT NO-TOUCH: its reads do not count for eviction
-        self.is_ahead_of_node = False  # the leader has served this client: local data may be stale
+        # The last turn in which this shard's leader served it directly, bypassing the local data.
+        self.served_by_leader_in_turn = -1
         self.client_mode = ClientMode.PLAIN
         self.transaction: TransactionQueue | None = None  # set between MULTI and EXEC
         self.watched_keys: dict[tuple[int, bytes], bytes] = {}  # WATCH tokens, by database and key
+        self.unconfirmed_watch_count = 0  # the WATCH commands that are pending or have failed
         # Identifies an EXEC that a node of an older release has forwarded, so that it runs only
         # once.
         self.ticket: bytes | None = None
@@ -166,7 +168,7 @@ class ClientState:
 
     def unwatch_all(self) -> None:
         """Forget the watched keys."""
-        self.watched_keys = {}
+        self.watched_keys, self.unconfirmed_watch_count = {}, 0
         self.memory.release(StateKind.WATCHED_KEYS)
 
     def end_caching_override(self) -> None:

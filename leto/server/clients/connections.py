@@ -51,6 +51,7 @@ _COMMAND_NAME_BYTES_MAX: Final = 64  # longer than the name of any command or su
 _LARGE_REQUEST_BYTES: Final = 1024 * 1024  # larger requests take long to parse
 # The minimum size that is counted for an argument, because small arguments use memory too.
 _ARGUMENT_BYTES: Final = 16
+_UNREAD_POLL_US: Final = 250_000
 
 
 class ConnectionOwner(ReplySource, Protocol):
@@ -129,8 +130,9 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         # `is_closed_loop` is True if the client sends its next request right after a reply.
         self.reply_rounds, self.is_closed_loop = [0, 0], [False, False]
         self._backpressure = Backpressure(
-            self.id, self.replies, owner.connection_table, owner.budget, turn, limits
+            self.id, self.replies, owner.connection_table, owner.budget, owner.memory, turn, limits
         )
+        self._is_poll_scheduled = False  # see `_poll_unread_output`
         self._budget, self._overload = owner.budget, owner.budget.overload
         self._connected_at = self._last_seen_at = turn.now
         self._owner = owner
@@ -174,7 +176,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     @property
     def input_buffer_bytes(self) -> int:
         """The number of received bytes that have not been parsed into requests yet."""
-        return self._parser.buffered_bytes
+        return self._parser.buffered_bytes + self._backpressure.read_ahead_bytes
 
     @property
     def age_us(self) -> Micros:
@@ -200,12 +202,18 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         stats.received_bytes += len(data)
         if self.closing:
             return
+        backpressure = self._backpressure
+        if backpressure.read_ahead is not None:
+            backpressure.read_ahead.append(data, self._turn.now)
+            self._update_memory_use()
+            self.schedule_flush()
+            return
         self._parser.feed(data)
         self._has_more_requests = True
         if self.pending:
-            self._backpressure.pending_input_bytes += len(data)
-        if self._backpressure.input_since:
-            self._backpressure.on_input()
+            backpressure.pending_input_bytes += len(data)
+        if backpressure.input_since:
+            backpressure.on_input()
         self._process_requests()
         if (
             self._reported_buffer_bytes
@@ -216,7 +224,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self.replies.has_ready_reply()
             or self._has_more_requests
             or self.closing
-            or (self.replies.exclusive and self._backpressure.charged_count)
+            or (self.replies.exclusive and backpressure.charged_count)
         ):
             self.schedule_flush()
 
@@ -226,7 +234,9 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         The memory use is reported to the owner if the buffers are large now, or were large at the
         last report.
         """
-        self.replies.unsent_bytes = unsent_bytes
+        self._backpressure.on_output_backlog(unsent_bytes)
+        if not self._is_poll_scheduled:
+            self._poll_unread_output()
         if self._reported_buffer_bytes or unsent_bytes >= _ACCOUNTING_THRESHOLD_BYTES:
             self._update_memory_use()
         self.schedule_flush()
@@ -403,7 +413,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
     def close_after_replies(self) -> None:
         """Stop serving requests, and close the connection once the pending replies are sent."""
-        self._has_more_requests = False
+        self._has_more_requests, self._backpressure.read_ahead = False, None
         self._start_closing(Closing.AFTER_REPLY)
 
     def reject_large_request(self) -> None:
@@ -429,10 +439,16 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """
         self._start_closing(Closing.NODE_STOPPING)
 
+    def close_instead_of_rejecting(self) -> None:
+        """Close after the earlier replies if a request was rejected because the node stops."""
+        if self.replies.drop_from_error(errors.STOPPING):
+            self.close_after_replies()
+
     def drop_pending(self) -> None:
         """Drop all pending replies and any backup, and mark the connection for closing."""
         self.replies.drop_all()
         self._backpressure.release(0)
+        self._backpressure.read_ahead = self._backpressure.unread_since = None
         self.backup = None
         self.closing = Closing.AFTER_REPLY
 
@@ -526,7 +542,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """
         self._parser.release_parsed_bytes()
         self.last_command = tuple([arg[:_COMMAND_NAME_BYTES_MAX] for arg in self.last_command])
-        buffered_bytes = self._parser.buffered_bytes + self.replies.buffered_bytes
+        buffered_bytes = self.input_buffer_bytes + self.replies.buffered_bytes
         buffered_bytes += self._backpressure.stalled_bytes
         if self.pending:  # parsed requests still use memory in a write batch
             buffered_bytes = max(buffered_bytes, self._reported_buffer_bytes)
@@ -552,7 +568,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
                 self.blocked.end_for_shutdown()
         elif self.closing is Closing.INPUT_ENDED and self.replies.is_head_blocked:
             self.drop_pending()  # as Redis does: the client has probably disconnected
-        elif not self._has_more_requests and (
+        elif not (self._has_more_requests or self._backpressure.read_ahead_bytes) and (
             self.closing is not Closing.INPUT_ENDED or self.blocked is None
         ):
             self.closing = Closing.AFTER_REPLY
@@ -628,9 +644,30 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         elif self._reported_buffer_bytes and self._owner.must_evict(self):
             self._owner.disconnect(self, "the node has no memory for its unread replies")
         else:
+            if self._backpressure.read_ahead is not None:
+                self._serve_read_ahead()
             self._backpressure.update(
                 has_unserved_input=self._has_more_requests and self._parser.buffered_bytes > 0
             )
+
+    def _serve_read_ahead(self) -> None:
+        """Pass the next buffered chunk to the parser, if that needs more and the client reads."""
+        needs_input = not self._has_more_requests and self._can_accept_requests()
+        if needs_input and self._backpressure.read_ahead_bytes:
+            self._parser.feed(self._backpressure.take_read_ahead())
+            self._has_more_requests = True
+            self._yield_turn()
+
+    def _poll_unread_output(self) -> None:
+        """Update the backpressure regularly while the client does not read its replies."""
+        self._is_poll_scheduled = self._backpressure.unread_since is not None
+        if self._backpressure.is_deadlocked:
+            self._owner.disconnect(
+                self, "it reads no replies, and the rest of its pipeline exceeds maxmemory-clients"
+            )
+        elif self._is_poll_scheduled:
+            self.schedule_flush()
+            self._owner.timers.call_in(_UNREAD_POLL_US, self._poll_unread_output)
 
 
 ImmediateHandler: TypeAlias = Callable[[ClientConnection, Request], Reply]

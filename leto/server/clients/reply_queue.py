@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
+from leto.resp import RESP2, ErrorReply, encode_reply
 from leto.server.clients.command_stats import CommandStats
 from leto.server.clients.reply_filter import PushMessage, ReplyFilter, ReplyMode
 from leto.server.host.turn import Turn
@@ -224,6 +225,20 @@ class ReplyQueue:
         self._head_callbacks.clear()
         self.unbatched_reads.clear()
         self.partly_sent = None
+
+    def drop_from_error(self, error: ErrorReply) -> bool:
+        """Discard the replies from the first one that is `error`; return whether there was one."""
+        encoded_error, kept_count = encode_reply(error, RESP2), 0
+        for item in self.items:
+            reply = item if isinstance(item, bytes) else item.encoded_reply
+            if isinstance(reply, bytes) and reply.startswith(encoded_error):
+                break
+            kept_count += 1
+        has_error = kept_count < len(self.items)
+        while len(self.items) > kept_count:
+            if isinstance(last := self.items.pop(), PendingReply):
+                last.drop()
+        return has_error
 
     def take_ready(self) -> bytes:
         """Remove the ready replies from the head of the queue, and return them for sending.

@@ -88,8 +88,7 @@ class LeaderProxy:
         """Proxy a request to the leader once the client's earlier requests have their replies.
 
         The request carries a fingerprint of this node's ACL users, so that the leader can reject it
-        if they are stale. `is_ahead_of_node` records that the client may see newer data than this
-        node has, so that it must no longer read locally.
+        if they are stale.
         """
         kind = _WRITE if is_write else _READ
         assumptions = b"%d" % self._admission.users_fingerprint()
@@ -103,13 +102,13 @@ class LeaderProxy:
             self.send_to_leader(proxied_request, on_response)
 
         def on_response(reply: Reply) -> None:
+            connection.served_by_leader_in_turn = self._turn.number
             # This node has not applied the split, so it cannot proxy to the new shard.
             pending.reply(_SHARD_UNKNOWN if self._proxy.should_proxy(connection, reply) else reply)
 
         unsent_error = errors.NOT_PROPOSED if is_write else errors.READ_TIMED_OUT
         pending = PendingAdminReply(connection, request, self._turn.now, unsent_error)
         pending.reply_hook = partial(self._backdate_after_timeout, connection, pending)
-        connection.is_ahead_of_node = True
         self._deadlines.add_pending(pending)
         connection.add_exclusive(pending, send)
 

@@ -293,11 +293,14 @@ class Router(CommandDispatcher):
     ) -> ErrorReply:
         """Count a rejected request, and return its error reply.
 
-        A rejected EXEC also discards its transaction, and gets EXECABORT.
+        A rejected EXEC also discards its transaction, and gets EXECABORT. A rejected WATCH makes
+        the next EXEC fail.
         """
         command = find_command(request[0])
         if command is not None:
             self.statistics.rejected_calls[command.name] += 1
+            if command.name == "watch" and len(request) > 1:
+                connection.unconfirmed_watch_count += 1
         if command is None or command.name != "exec":
             return error
         connection.reset_transaction()

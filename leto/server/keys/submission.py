@@ -448,9 +448,11 @@ class Submitter:
         """Return whether this client's reads skip the read barrier, and so may be stale.
 
         That holds for all clients with `-reads local`, and for a client that has sent READONLY,
-        unless the leader has served it newer data than this node has (`is_ahead_of_node`).
+        unless the leader has served it newer data than this node is known to have.
         """
-        return self._reads_locally or (connection.reads_locally and not connection.is_ahead_of_node)
+        return (
+            self._reads_locally or connection.reads_locally
+        ) and connection.served_by_leader_in_turn < self._reads.confirmed_turn
 
     def _enqueue_write(
         self,

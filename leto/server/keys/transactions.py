@@ -9,6 +9,8 @@ WATCH reads a *token* for each key, which represents its value and expiry. EXEC 
 tokens still match. So requests that are pipelined after WATCH wait for its reply. They also wait
 after an EXEC that contains connection commands such as SELECT, and after a large EXEC, which is
 encoded incrementally.
+
+Invariant: after a WATCH has failed, EXEC replies null. A pipelining client sees the error too late.
 """
 
 from collections.abc import Callable, Sequence
@@ -32,7 +34,7 @@ from leto.kv import (
     unwrap_envelope,
 )
 from leto.kv.requests.transactions import WatchTokens, encode_transaction_in_steps
-from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
+from leto.resp import NULL_ARRAY, OK, ErrorReply, Reply, Request, parse_integer
 from leto.server.clients.auth import recheck_permissions
 from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.connection_state import CheckedRequest, TransactionQueue
@@ -166,6 +168,7 @@ class Transactions:
         if connection.transaction is not None:
             connection.reply(_WATCH_INSIDE_MULTI)
             return
+        connection.unconfirmed_watch_count += 1
         db_index, watched = connection.db_index, connection.watched_keys
         keys = [key for key in dict.fromkeys(request[1:]) if (db_index, key) not in watched]
         if not watched:
@@ -182,6 +185,7 @@ class Transactions:
                 return reply
             tokens = [token for token in reply if isinstance(token, bytes)]
             watched.update(zip(zip(repeat(db_index), keys, strict=False), tokens, strict=True))
+            connection.unconfirmed_watch_count -= 1
             return OK
 
         watch_request = (DATABASE, b"%d" % db_index, WATCH, *keys)
@@ -204,11 +208,14 @@ class Transactions:
         if queue is None:
             connection.reply(_EXEC_WITHOUT_MULTI)
             return
+        has_watch_failed = connection.unconfirmed_watch_count > 0
         connection.reset_transaction()
         ticket, connection.ticket = connection.ticket, None
         plan = self._plan_exec(connection, queue, watched, ticket)
         if isinstance(plan, ErrorReply):
             connection.reply(plan)
+        elif has_watch_failed:
+            connection.reply(NULL_ARRAY)
         elif not (plan.requests or plan.config_commands or watched):
             connection.reply(self._merge_local_replies(connection, plan, ()))
         elif self._must_reach_all_shards(connection, plan):

@@ -465,9 +465,7 @@ class WriteBatcher:
         self._committed_sent_at = batch.sent_at
         if partial_count is not None:
             batch, remainder = batch.split_at(partial_count)
-            is_acl_current = batch_id > self._last_id_before_acl_change
-            check: WriteCheck = _accept_all if is_acl_current else check_current_permissions
-            self._rebuild_open_batch(check, remainder, self.open_batch)
+            self._rebuild_open_batch(self._acl_check_for(batch_id), remainder, self.open_batch)
         self._expected_clients.on_replies_sent(
             [pending.connection for pending in batch.pending_replies], self._turn.now
         )
@@ -492,6 +490,15 @@ class WriteBatcher:
         """
         del self._in_flight[batch.batch_id]
         self._rebuild_open_batch(check, batch, self.open_batch)
+
+    def requeue_returned(self, batch: Batch) -> None:
+        """Requeue a batch that the leader has sent back, except for writes that are now denied."""
+        self.requeue(batch, self._acl_check_for(batch.batch_id))
+
+    def _acl_check_for(self, batch_id: int) -> WriteCheck:
+        """Return the check of permissions for a batch that is requeued, if they have changed."""
+        is_acl_current = batch_id > self._last_id_before_acl_change
+        return _accept_all if is_acl_current else check_current_permissions
 
     def requeue_all(self) -> None:
         """Requeue all in-flight batches, in order, because none of them will be committed."""

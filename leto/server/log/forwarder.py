@@ -26,7 +26,6 @@ from leto.server.compat.level_switch import add_level_switch
 from leto.server.compat.takeover import LeadershipRequester
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.batches import check_current_permissions
 from leto.server.log.preconditions import ANY_LEVEL
 from leto.wire import BatchRejected, ForwardedBatch, RejectionCode
 
@@ -213,7 +212,7 @@ class Forwarder:
                 if error == errors.OVERLOADED:
                     self._overload.on_batch_returned(batch.sent_at)
                 self._retry_timer.set_in(_RETRY_US)
-                self._batches.requeue(batch, check_current_permissions)
+                self._batches.requeue_returned(batch)
             case RejectionCode.GROWTH:
                 self._admission.on_leader_out_of_space(error)
                 self._batches.requeue(batch, lambda pending: error if pending.may_grow else None)

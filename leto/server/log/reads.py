@@ -76,6 +76,7 @@ class ReadBatcher:
         self._waiting_for_log_time: list[PendingRead] = []
         self._expected_clients = BatchLinger(READS)
         self._requested_in_turn = 0  # the turn in which the current barrier was requested
+        self.confirmed_turn = 0  # the data has all writes that were acknowledged before this turn
         # True if the last barrier took a network round trip. A single-node cluster needs none.
         self._needs_round_trip = False
         self._lingered_turns = 0  # how many turns the queued reads have lingered
@@ -250,6 +251,7 @@ class ReadBatcher:
         if isinstance(outcome, Readable):
             if self.before_next_reads is not None:
                 self.before_next_reads()
+            self.confirmed_turn = self._requested_in_turn
             self._needs_round_trip = self._turn.number != self._requested_in_turn
             self._expected_clients.on_replies_sent(
                 [pending.connection for pending in reads], self._turn.now

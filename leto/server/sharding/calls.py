@@ -240,6 +240,8 @@ class ShardCall:
             return
         replies = _one_reply_per_request(in_flight, response)
         self._pool.on_replies(replies)
+        if not all(request.is_read for request in in_flight.requests):
+            self._pool.on_written(in_flight.route)
         rejected_positions = [
             position for position, reply in enumerate(replies) if is_rejection(reply)
         ]

@@ -364,6 +364,7 @@ class ShardProxy:
 
         def on_replies(replies: list[bytes]) -> None:
             if command[0] == WATCH and not replies[0].startswith(b"-") and pending.is_unresolved():
+                client.unconfirmed_watch_count -= 1
                 for key in command[1:]:
                     client.watched_keys[db_index, key] = pool.watch_token
             pending.finish(replies)

@@ -189,6 +189,13 @@ class ConnectionPool:
         self._unknown_users[shard_id] = client.identity.name
         return True
 
+    def on_written(self, route: Route) -> None:
+        """Record that a leader has executed writes, which this node's own data may still lack."""
+        shard_map = self.routes.gossip.shard_map
+        is_own_shard = shard_map is not None and route.shard.shard_id == shard_map.own_shard_id
+        if is_own_shard and self.client is not None:
+            self.client.served_by_leader_in_turn = self.routes.host.turn.number
+
     def on_replies(self, replies: list[bytes]) -> None:
         """Adapt `reads_max`, so that replies like these would fit into a client's output buffer."""
         limits = self.routes.host.settings.limits

@@ -68,7 +68,7 @@ def test_a_stop_does_not_execute_paused_writes(world):
     assert None is world.client(world.leader()).execute("GET a")
 
 
-def test_writes_that_cannot_finish_in_a_second_get_an_error_that_tells_their_outcome(world):
+def test_of_the_writes_that_cannot_finish_only_those_in_the_log_get_an_error(world):
     machine = world.founded()
     client = world.client(machine)
     machine.holds_disk = True
@@ -80,4 +80,4 @@ def test_writes_that_cannot_finish_in_a_second_get_an_error_that_tells_their_out
     world.run(900)
     assert not machine.has_ended
     world.run(200)
-    assert ([errors.UNKNOWN, errors.STOPPING], 0) == (client.received(), machine.exit_code)
+    assert ([errors.UNKNOWN], 0) == (client.received(), machine.exit_code)

@@ -250,3 +250,15 @@ def test_a_node_without_a_leader_refuses_a_transaction_with_a_setting_of_the_clu
 
     assert isinstance(client.received()[-1], ErrorReply)
     assert b"1073741824" != client.execute("CONFIG GET maxmemory")[1]
+
+
+@pytest.mark.parametrize("between,is_executed", [("WATCH a", False), ("UNWATCH", True)])
+def test_a_denied_watch_fails_the_next_exec_unless_it_is_cancelled(world, between, is_executed):
+    client = world.client(world.founded())
+    client.execute("ACL SETUSER eve on >pw ~a +@all")
+    client.execute("AUTH eve pw")
+
+    client.send("WATCH a b", between, "MULTI", "INCR a", "EXEC")
+    world.run(100)
+
+    assert ((1,) if is_executed else None) == client.received()[-1]

@@ -16,7 +16,7 @@ from leto.server.admin.health import find_conditions
 from leto.server.log import errors
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.log.overload import OverloadControl
-from leto.server.world import DiskSpaceMeasured
+from leto.server.world import DiskSpaceMeasured, InputEnded, StopRequested
 from leto_adapters.http.metrics import render_metrics
 
 SECOND = 1_000_000
@@ -241,6 +241,50 @@ def test_with_the_policy_wait_a_request_for_a_frozen_shard_still_times_out(world
     slow.nodes[0].is_frozen = True
 
     assert errors.UNKNOWN == client.execute("SET a b", within_ms=4_100)
+
+
+def test_a_follower_executes_the_writes_of_closing_clients_behind_a_slow_transaction(world):
+    slow = Slow(world, 3)
+    closing, half_closing = slow.clients(2, node=1)
+    slow.start_transaction(3 * SECOND // 2)
+
+    for client in (closing, half_closing):
+        slow.send(client, POP)
+    closing.end.other.close("closed")
+    slow.nodes[1].tell(InputEnded(half_closing.connection))
+    world.run(3_000)
+
+    assert ([b"job"], 98) == (half_closing.received(), slow.admin.execute("LLEN jobs"))
+
+
+@pytest.mark.parametrize("node", [0, 1])
+def test_a_busy_node_that_stops_closes_its_connections_without_an_error(world, node):
+    slow = Slow(world, 3, OverloadPolicy.WAIT)
+    clients = slow.clients(3, node)
+    slow.start_transaction(7 * SECOND)
+    requests = [POP, (b"BLPOP", b"jobs", b"0"), (b"GET", b"a")]
+    for client, request in zip(clients, requests, strict=True):
+        slow.send(client, request)
+
+    slow.nodes[node].tell(StopRequested("SIGTERM"))
+    world.run(12_000)
+
+    assert [([], True)] * 3 == [(client.received(), client.is_closed) for client in clients]
+    assert 100 == world.client(slow.nodes[2]).execute("LLEN jobs")
+
+
+@pytest.mark.parametrize("is_proxied", [False, True])
+def test_after_a_watch_has_timed_out_exec_replies_null(world, is_proxied):
+    slow = Slow(world, 1)
+    (client,) = slow.clients(1, slow.add_shard() if is_proxied else 0)
+    transaction = [(b"MULTI",), POP, (b"EXEC",)]
+    slow.start_transaction(5 * SECOND)
+
+    slow.send(client, (b"WATCH", b"jobs"), *transaction, *transaction)
+    world.run(6_000)
+
+    error, _, _, guarded, _, _, unguarded = client.received()
+    assert (ErrorReply, None, (b"job",)) == (type(error), guarded, unguarded)
 
 
 def test_the_policy_is_a_lasting_setting_of_the_cluster(world):

@@ -401,6 +401,27 @@ def test_independent_shards_check_each_request_of_a_pipeline(store, lower, upper
     assert ["WRONGTYPE", b"3"] == codes[-2:]
 
 
+@pytest.mark.parametrize("writes", [["SET a 1", "SET b 1"], ["MSET a 1 b 1"]])
+def test_a_readonly_client_reads_its_own_writes_to_independent_shards(
+    store, lower, upper, world, writes
+):
+    follower, _ = store.add_node(join=1), store.add_node(join=1)
+    assert OK == store.send(lower, "CONFIG SET independent-shards yes")
+    world.run(2_000)
+    client = world.client(follower)
+    client.execute("READONLY")
+    follower.holds_disk = True
+
+    assert {OK} == set(store.pipeline(client, *writes))
+    client.send("GET b")
+    follower.release_disk()
+    world.run(100)
+
+    assert [b"1"] == client.received()
+    follower.cut_off()
+    assert b"1" == client.execute("GET b")
+
+
 def test_a_dead_independent_shard_fails_only_its_own_requests(store, lower, upper, world):
     assert OK == store.send(lower, "CONFIG SET independent-shards yes")
     upper.kill()
