@@ -15,7 +15,7 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup --no-load
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
-.PHONY: help demo docs playground servers test thorough bench dissertation soak torture check lint layout mypy imports compiled dist wheel native format constraints clean
+.PHONY: help demo docs playground servers quick slow-tests test mutations thorough bench dissertation soak torture check lint layout mypy imports compiled dist wheel native format constraints clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / { printf "make %-22s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -33,6 +33,18 @@ docs: $(VENV)/docs.stamp tools/playground/node_modules tools/site/node_modules #
 tools/%/node_modules: tools/%/package-lock.json
 	npm ci --prefix $(@D) --no-audit --no-fund
 	@touch $@
+
+QUICK := -p tests.support.quick tests/leto tests/traces tests/paper
+quick slow-tests: export HYPOTHESIS_PROFILE := quick
+
+quick: $(VENV)/test.stamp ## Run the fast tests of the sans-IO core, in about a minute
+	$(PYTEST) $(QUICK) $(ARGS)
+
+slow-tests: $(VENV)/test.stamp ## Measure again which tests `quick` leaves out
+	$(BIN)/python -m pytest $(QUICK) --list-slow
+
+mutations: $(VENV)/test.stamp ## Check that the tests notice mutations of the lines changed since main
+	$(BIN)/python -m tools.mutation $(ARGS)
 
 test: $(VENV)/bench.stamp ## Run the tests; ARGS="tests/leto -k inline" runs a part of them
 	$(PYTEST) $(ARGS)

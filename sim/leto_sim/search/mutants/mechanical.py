@@ -9,9 +9,9 @@ one that no check notices.
 """
 
 import ast
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import attrs
 
@@ -45,6 +45,9 @@ class _Mutation:
     code: str
 
 
+_Candidate: TypeAlias = tuple[str, str, _Mutation]  # a file, its source, and a mutation of it
+
+
 def draw_mutants(
     catalog: MutantCatalog, paths: Sequence[str], count: int, seed: int
 ) -> list[Mutant]:
@@ -55,16 +58,35 @@ def draw_mutants(
     Raises:
         MutantError: A path has no source files of the catalog's packages.
     """
-    candidates = [
+    candidates = _find_candidates(catalog, paths)
+    drawn = stream(seed, "mutations").sample(candidates, min(count, len(candidates)))
+    return _create_mutants(catalog, drawn)
+
+
+def mutants_of_lines(catalog: MutantCatalog, lines: Mapping[str, set[int]]) -> list[Mutant]:
+    """Return all mutations of code that touches these lines, which are given for each file."""
+    selected = [
+        (file, source, mutation)
+        for file, source, mutation in _find_candidates(catalog, list(lines))
+        for node in [mutation.node]
+        if lines[file].intersection(range(node.lineno, (node.end_lineno or node.lineno) + 1))
+    ]
+    return _create_mutants(catalog, selected)
+
+
+def _find_candidates(catalog: MutantCatalog, paths: Sequence[str]) -> list[_Candidate]:
+    return [
         (file, source, mutation)
         for file in _source_files(catalog, paths)
         for source in [(catalog.root / file).read_text(encoding="utf-8")]
         for mutation in _find_mutations(ast.parse(source), catalog.settings.output_calls)
     ]
-    drawn = stream(seed, "mutations").sample(candidates, min(count, len(candidates)))
+
+
+def _create_mutants(catalog: MutantCatalog, candidates: list[_Candidate]) -> list[Mutant]:
     return [
         _create_mutant(catalog, f"M{number}", *candidate)
-        for number, candidate in enumerate(drawn, start=1)
+        for number, candidate in enumerate(candidates, start=1)
     ]
 
 
@@ -100,7 +122,7 @@ def _find_mutations(
 def _is_left_out(node: ast.AST, output_calls: Sequence[str]) -> bool:
     """Return whether a node is an assertion or a formatted string, or only produces output."""
     match node:
-        case ast.Assert() | ast.JoinedStr():
+        case ast.Assert() | ast.FunctionDef(name="check_invariants") | ast.JoinedStr():
             return True
         case ast.Expr(ast.Call(ast.Attribute(attr=name) | ast.Name(name))):
             return name == _NEVER_RUNS or name in output_calls
