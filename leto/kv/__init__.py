@@ -4,6 +4,7 @@ It does not depend on the log, the network or a clock. Reading order:
 
 - `machine`: the state machine, which executes requests.
 - `state`: its data, time and snapshots.
+- `data`: the interface through which a server looks at keys.
 - `control`, `transactions`: execute control commands and transactions.
 - `commands`: the command table, and the metadata that is derived from it.
 - `types`: a module for each value type, with its commands.

@@ -34,6 +34,7 @@ from leto.kv.commands.table import (
     load_builtin_commands,
 )
 from leto.kv.control import CONTROL_HANDLERS
+from leto.kv.data import Data
 from leto.kv.errors import CommandError, call_or_error_reply
 from leto.kv.events import KeyspaceEvents
 from leto.kv.lua import Sandbox
@@ -566,6 +567,15 @@ class KeyValueMachine(KeyValueState):
 
     # Hooks and queries for this node's clients. None of this is replicated.
 
+    @property
+    def data(self) -> Data | None:
+        """The keys, or None while a restore has loaded only some of them."""
+        return self if self._snapshot_reader is None else None
+
+    def cached_script(self, digest: bytes) -> bytes | None:
+        """Return the source of the script with this SHA-1 digest, or None if it is not cached."""
+        return self._databases[SCRIPTS_DB].get_string(digest.lower())
+
     def set_client_hooks(
         self,
         publish: Publish,
@@ -621,8 +631,10 @@ class KeyValueMachine(KeyValueState):
         """Parse a blocking command and its timeout in milliseconds, or return an error reply.
 
         Call this when the client starts to wait, because a stream ID of `$` is resolved now.
+        During a restore it stays unresolved, and the caller must parse the request again later.
         """
-        return call_or_error_reply(parse_blocking, self._databases[db_index], request)
+        keyspace = None if self.is_restoring else self._databases[db_index]
+        return call_or_error_reply(parse_blocking, keyspace, request)
 
 
 def _after_yield(reply: Reply | Incremental[Reply]) -> Steps[Reply]:

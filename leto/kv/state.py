@@ -460,7 +460,11 @@ class KeyValueState:
         )
 
     def begin_restore(self) -> None:
-        """Clear the state, and prepare to receive a snapshot through `restore_chunk`."""
+        """Delete the keys and sessions, and prepare to receive a snapshot through `restore_chunk`.
+
+        The users, settings, scripts, functions, shard map and command level keep their values
+        until `finish_restore` replaces them all at once.
+        """
         self._clear()
         self._snapshot_reader = SnapshotReader(self._databases, self._sessions)
 
@@ -491,15 +495,12 @@ class KeyValueState:
             self._abandon_restore()
             raise
         self.set_command_level(self._snapshot_reader.command_level)
-        if self.command_level > 1:  # at level 1 the session table's time may lag behind
-            self.correction_ms = self.unix_ms - self._sessions.stamp_ms
+        # At level 1 there is no correction, and the session table's time may lag behind.
+        self.correction_ms = self.unix_ms - self._sessions.stamp_ms if self.command_level > 1 else 0
         self._databases.set_time(self.unix_ms)  # includes databases that are not in the snapshot
-        self._snapshot_reader = None
-        self.users.on_restored()
-        self.eviction_rules = parse_eviction_rules(self.settings)
+        self._end_restore()
         self._on_users_changed(None)
         self._on_settings_changed()
-        self.shard_map = self.stored_shard_map.load()
         self.on_shard_map_changed(())
 
     def set_command_level(self, level: int) -> None:
@@ -507,17 +508,23 @@ class KeyValueState:
         self.command_level = self._databases.command_level = level
 
     def _abandon_restore(self) -> None:
+        """Reset the whole state, because the snapshot cannot be read."""
         self._clear()
-        self._snapshot_reader = None
-
-    def _clear(self) -> None:
-        """Reset the data, sessions, command level and clock correction to their initial values."""
+        self._databases.replace_internal({})
         self.set_command_level(1)
         self.correction_ms = 0
-        self.eviction_rules = None
-        self._databases.pause_expiry(0)
-        self._databases.begin_restore()
+        self._end_restore()
+
+    def _end_restore(self) -> None:
+        """Reload everything that is derived from the internal databases, before any hook runs."""
+        self._snapshot_reader = None
+        self.users.on_restored()
+        self.eviction_rules = parse_eviction_rules(self.settings)
         self.shard_map = self.stored_shard_map.load()
+
+    def _clear(self) -> None:
+        """Delete the keys and the sessions."""
+        self._databases.begin_restore()
         self._sessions.clear()
 
     def digest(self) -> bytes:

@@ -160,14 +160,18 @@ def may_block(arguments: Request) -> bool:
     return options.block_ms is not None and bool(options.streams)
 
 
-def parse_blocking(keyspace: Keyspace, arguments: Request) -> tuple[BlockingCommand, int]:
+def parse_blocking(keyspace: Keyspace | None, arguments: Request) -> tuple[BlockingCommand, int]:
     """Parse a blocking command. Return it with its timeout in milliseconds, or 0 for none.
+
+    XREAD's ids `$` and `+` are resolved in `keyspace`, if there is one.
 
     Raises:
         CommandError: The arguments are invalid.
     """
     if arguments[0].upper().startswith(b"XREAD"):
-        return _parse_blocking_xread(resolve_last_ids(keyspace, arguments))
+        return _parse_blocking_xread(
+            arguments if keyspace is None else resolve_last_ids(keyspace, arguments)
+        )
     blocking = _parse_blocking_pop(arguments)
     # Validate the arguments with a dry run on an empty keyspace.
     dry_run_reply = _FUNCTIONS[blocking.name](

@@ -399,10 +399,23 @@ class Databases:
             keyspace.undo = log
 
     def begin_restore(self) -> None:
-        """Reset all databases, including the internal ones. Their memory is freed incrementally."""
-        for db_index, keyspace in self._keyspaces.items():
+        """Reset the client databases, and free their memory incrementally.
+
+        The internal databases are small, so they stay in use until `replace_internal`.
+        """
+        self.pause_expiry(0)
+        self.set_key_filter(None)
+        for db_index, keyspace in self.items():
             keyspace.clear()
             keyspace.restore_state(keyspace.stamp_ms, _initial_state(db_index))
+
+    def replace_internal(self, keyspaces: dict[int, Keyspace]) -> None:
+        """Replace all internal databases. Those that are not given become empty."""
+        for db_index in range(DATABASE_COUNT, SHARD_MAP_DB + 1):
+            self._keyspaces.pop(db_index, None)
+        for db_index, keyspace in keyspaces.items():
+            keyspace.entry_index = self.database_0.entry_index
+            self._keyspaces[db_index] = keyspace
 
     def freeze(self) -> FrozenDatabases:
         """Return an unchanging view of database 0 and of all others that have any state."""

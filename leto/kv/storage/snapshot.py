@@ -52,7 +52,7 @@ from typing import Final
 import attrs
 
 from leto.kv.storage.collection import Collection
-from leto.kv.storage.databases import SHARD_MAP_DB, Databases, FrozenDatabases
+from leto.kv.storage.databases import DATABASE_COUNT, SHARD_MAP_DB, Databases, FrozenDatabases
 from leto.kv.storage.keyspace import FrozenKeyspace, Keyspace, KeyspaceState
 from leto.kv.storage.paged_string import (
     STRING_TYPES,
@@ -261,6 +261,7 @@ class SnapshotReader:
         self._session_table = table
         self._sessions_reader: SessionsReader | None = None  # set while the sessions are being read
         self._keyspace = databases.database_0  # the database that receives the next entries
+        self._internal: dict[int, Keyspace] = {}  # hidden from the machine until `finish`
         self._stamp_ms = 0
         # The entries left in the current database; None until the header is read.
         self._remaining_entries: int | None = None
@@ -290,7 +291,9 @@ class SnapshotReader:
         self._chunks_bytes = len(data) - next_offset
 
     def finish(self) -> None:
-        """Check that the snapshot was complete, and set the expiry times of 0 or less.
+        """Check that the snapshot was complete, and replace the internal databases.
+
+        The expiry times of 0 or less are also set only now.
 
         Raises:
             SnapshotUnreadable: The snapshot is truncated.
@@ -309,6 +312,7 @@ class SnapshotReader:
             if keyspace.get(key) is None:
                 raise SnapshotUnreadable("the snapshot has an expiry time for a missing key")
             keyspace.expire_at(key, expires_at_ms)
+        self._databases.replace_internal(self._internal)
 
     def _read_part(self, data: bytes, offset: int) -> int:
         """Read the next section, entry or run of strings, and return the offset after it.
@@ -338,7 +342,7 @@ class SnapshotReader:
         """
         magic, self._stamp_ms, self._remaining_entries = _HEADER.unpack_from(data)
         _check_magic(magic)
-        self._keyspace.restore_state(self._stamp_ms, KeyspaceState())
+        self._select(0, KeyspaceState())
         if magic != _MAGIC_WITHOUT_SESSIONS:
             self._sessions_reader = SessionsReader(
                 self._session_table, with_owners=magic == _MAGIC_WITH_OWNERS
@@ -370,10 +374,20 @@ class SnapshotReader:
         )
         if db_index > SHARD_MAP_DB:
             raise SnapshotUnreadable(f"there is no database {db_index}")
-        self._keyspace = self._databases[db_index]
-        self._keyspace.restore_state(self._stamp_ms, KeyspaceState(change_count, prng_state))
+        self._select(db_index, KeyspaceState(change_count, prng_state))
         self._needed_bytes = 1
         return offset + _DATABASE.size
+
+    def _select(self, db_index: int, state: KeyspaceState) -> None:
+        """Direct the next entries to a database."""
+        if db_index < DATABASE_COUNT:
+            self._keyspace = self._databases[db_index]
+        else:
+            self._keyspace = self._internal.setdefault(db_index, Keyspace())
+            self._keyspace.meter = self._databases.meter
+        # Higher levels adjust expiry times and versions, but these must be loaded as they are.
+        self._keyspace.command_level = 1
+        self._keyspace.restore_state(self._stamp_ms, state)
 
     def _read_entry(self, data: bytes, offset: int) -> int:
         """Read what the type byte announces. Formats without that byte have only strings."""

@@ -128,22 +128,27 @@ class ClusterCommands:
                 return slot_of(key)
             case b"COUNTKEYSINSLOT", (slot_text,):
                 slot = parse_integer(slot_text)
-                is_valid_slot = slot is not None and 0 <= slot < SLOT_COUNT
-                return len(self._keys_in_slot(slot)) if is_valid_slot else _INVALID_SLOT
+                if slot is None or not 0 <= slot < SLOT_COUNT:
+                    return _INVALID_SLOT
+                keys = self._keys_in_slot(slot)
+                return errors.LOADING if keys is None else len(keys)
             case b"GETKEYSINSLOT", (slot_text, count_text):
                 slot, count = parse_integer(slot_text), parse_integer(count_text)
                 if slot is None or count is None or not 0 <= slot < SLOT_COUNT or count < 0:
                     return _INVALID_SLOT_OR_COUNT
-                return tuple(self._keys_in_slot(slot)[:count])
+                keys = self._keys_in_slot(slot)
+                return errors.LOADING if keys is None else tuple(keys[:count])
         return help_or_error(request)
 
-    def _keys_in_slot(self, slot: int | None) -> list[bytes]:
-        """Return the keys of a hash slot. As in Redis, only this node's own data is searched.
-
-        Keys count as expired according to `stamp_ms`, the time of the last applied log entry.
-        """
-        store = self._topology.status.store
-        keys = () if store is None else store.read((b"KEYS", b"*"), store.stamp_ms)
+    def _keys_in_slot(self, slot: int) -> list[bytes] | None:
+        """Return this node's keys of a hash slot, or None while it is loading them."""
+        status = self._topology.status
+        if status.store is None:
+            return []
+        data = status.store.data
+        if data is None or status.member is None:
+            return None
+        keys = data.read((b"KEYS", b"*"), status.store.stamp_ms)
         assert isinstance(keys, tuple), "the reply to KEYS must be an array"
         return [key for key in keys if isinstance(key, bytes) and slot_of(key) == slot]
 

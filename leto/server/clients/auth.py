@@ -112,7 +112,7 @@ class AccessControl:
         self._connected = connected
         self._runtime_config = runtime_config
         self.requirepass_hash = hash_password(password.encode()) if password else b""
-        # A copy, by name, because `_user_source` is empty while a snapshot is being restored.
+        # The users in force, by name. A change is compared with them, to find whom it affects.
         self.users = self._load_users()
         self.acl_log: list[AclLogEntry] = []  # newest first
         self._next_entry_id = 0

@@ -9,6 +9,9 @@ order, because this node's data may be too stale to tell which of them is the fi
 
 A client that already waits in XREAD needs no attempt; see `stream_readers`.
 
+Nothing is offered while a snapshot is being restored. The restore marks all keys as changed, so
+they are offered at its end. Clients that arrive meanwhile first look at their keys then.
+
 Each node queues only its own clients, so there is no global order, and the leader's attempts would
 always win. For fairness, a node that has popped from a key counts the other nodes' attempts that
 found it empty. It then delays that many of its own next attempts, so that those nodes can win.
@@ -30,6 +33,7 @@ import attrs
 
 from leto.control_commands import DATABASE
 from leto.kv import BlockingCommand, KeyValueMachine, in_database
+from leto.kv.data import Data
 from leto.kv.memory_guard import needs_trial
 from leto.kv.requests.command_levels import required_level_with_envelope
 from leto.kv.sharding.slots import slot_of_request
@@ -211,6 +215,8 @@ class BlockedClients:
     )
     # The changed keys that `_find_stream_reads` has taken from the machine, until they are offered.
     _ready_keys: dict[tuple[int, bytes], None] = attrs.field(factory=dict, init=False)
+    # The clients that have not looked at their keys yet, because a restore is in progress.
+    _waiting_for_data: dict[BlockedClient, None] = attrs.field(factory=dict, init=False)
     # The pops for disconnected clients, until their entry has been applied.
     _pops_to_undo: list[Pop] = attrs.field(factory=list, init=False)
     # For each key that this node's clients have popped from: how many attempts of other nodes have
@@ -242,18 +248,26 @@ class BlockedClients:
             queues.setdefault(blocked.queue_id, {})[blocked] = None
             self._machine.add_blocking_key(blocked.db_index, key)
         self._stream_readers.count_readers(command.is_read_only)
+        self._make_first_attempt(blocked)
+
+    def _make_first_attempt(self, blocked: BlockedClient) -> None:
+        """Start an attempt if it may succeed or fail, as soon as this node has its keys."""
+        command, data = blocked.command, self._machine.data
+        if data is None:
+            self._waiting_for_data[blocked] = None
+            return
         if command.is_stream_read:
-            self._start_attempt(blocked, command.keys[0])
+            self._start_attempt(data, blocked, command.keys[0])
             return
         for key in command.keys:
-            type_name = self._machine.type_of(blocked.db_index, key)
+            type_name = data.type_of(blocked.db_index, key)
             if type_name == command.type_name:
                 self._offer_key(blocked.db_index, key)  # earlier clients in the queue go first
                 if blocked.is_attempt_pending:
                     return
             elif type_name != _TYPE_NONE:
                 # The attempt produces the WRONGTYPE error.
-                self._start_attempt(blocked, key)
+                self._start_attempt(data, blocked, key)
                 return
 
     def info_fields(self) -> dict[str, int]:
@@ -277,22 +291,38 @@ class BlockedClients:
         """
         while self._pops_to_undo:
             self._put_back.undo(self._pops_to_undo.pop())
-        if self._queues or self._ready_keys:
+        if (self._queues or self._ready_keys) and self._machine.data is not None:
+            if self._waiting_for_data:
+                self._resume_after_restore()
             ready_keys, self._ready_keys = self._ready_keys, {}
             for db_index, key in ready_keys | dict.fromkeys(self._machine.pop_ready_keys()):
                 self._schedule_offer(db_index, key)
 
+    def _resume_after_restore(self) -> None:
+        """Let the clients that have waited for the restore make their first attempts."""
+        waiting, self._waiting_for_data = self._waiting_for_data, {}
+        for blocked in waiting:
+            if not blocked.is_attempt_pending:  # an earlier client may have offered it a key
+                # Only now can XREAD's `$` be replaced by an id.
+                parsed = self._machine.parse_blocking(blocked.db_index, blocked.requests[0])
+                assert not isinstance(parsed, ErrorReply), "`block` has accepted the request"
+                blocked.command = parsed[0]
+                self._make_first_attempt(blocked)
+
     def _find_stream_reads(self) -> list[Steps[None]]:
         """Return the reads of the clients in XREAD whose streams have just changed."""
+        data = self._machine.data
+        if data is None:
+            return []
         readers: dict[BlockedClient, None] = {}
         for ready_key in self._machine.pop_ready_keys():
             self._ready_keys[ready_key] = None
             for blocked in self._queues.get(ready_key, {}).get(_XREAD_QUEUE, ()):
-                if self._may_have_element(blocked, ready_key[1]):
+                if self._may_have_element(data, blocked, ready_key[1]):
                     readers[blocked] = None
-        return [self._read_streams(blocked) for blocked in readers]
+        return [self._read_streams(data, blocked) for blocked in readers]
 
-    def _read_streams(self, blocked: BlockedClient) -> Steps[None]:
+    def _read_streams(self, data: Data, blocked: BlockedClient) -> Steps[None]:
         """Execute a client's XREAD on the present state, if it has made its first attempt.
 
         Only that attempt, which goes through the log, shows that this state is recent enough.
@@ -300,7 +330,7 @@ class BlockedClients:
         if blocked.last_ids and blocked.encoded_reply is None and not blocked.is_attempt_pending:
             blocked.is_attempt_pending, blocked.attempt = True, None
             request = blocked.command.nonblocking_request(blocked.command.keys)
-            result = self._machine.begin_read(in_database(blocked.db_index, request), 0)
+            result = data.begin_read(in_database(blocked.db_index, request), 0)
             reply = (yield from result.steps) if isinstance(result, Incremental) else result
             self._on_attempt_finished(blocked, reply)
 
@@ -339,11 +369,12 @@ class BlockedClients:
         """Finish a client's timeout: try a last pop if a key may have an element, or reply null."""
         if blocked.is_attempt_pending or blocked.encoded_reply is not None:
             return
-        ready_keys = [key for key in blocked.command.keys if self._may_have_element(blocked, key)]
-        if ready_keys:
-            self._start_attempt(blocked, ready_keys[0])
-        else:
-            self.reply_and_unblock(blocked, NULL_ARRAY)
+        data = self._machine.data
+        for key in blocked.command.keys:
+            if data is not None and self._may_have_element(data, blocked, key):
+                self._start_attempt(data, blocked, key)
+                return
+        self.reply_and_unblock(blocked, NULL_ARRAY)
 
     def is_attempt_unsent(self, blocked: BlockedClient) -> bool:
         """Return whether a client's attempt is in the open batch, and so has popped nothing."""
@@ -389,6 +420,7 @@ class BlockedClients:
         # Both refer back to `blocked`, and such a cycle would keep its reply in memory.
         blocked.timeout_timer.close()
         blocked.attempt = None
+        self._waiting_for_data.pop(blocked, None)
         for key in blocked.command.keys:
             queues = self._queues.get((blocked.db_index, key), {})
             queue = queues.get(blocked.queue_id, {})
@@ -415,35 +447,38 @@ class BlockedClients:
         Each queue (one per value type and consumer group) gets only as many attempts as there are
         elements. Attempts that are already in flight use up elements too.
         """
+        data = self._machine.data
+        if data is None:
+            return
         for queue in self._queues.get((db_index, key), {}).values():
-            element_count = self._count_available(next(iter(queue)), key)
+            element_count = self._count_available(data, next(iter(queue)), key)
             for blocked in queue:
                 if element_count <= 0:
                     break
-                if not blocked.is_attempt_pending and self._may_have_element(blocked, key):
-                    self._start_attempt(blocked, key)
+                if not blocked.is_attempt_pending and self._may_have_element(data, blocked, key):
+                    self._start_attempt(data, blocked, key)
                 if blocked.is_attempt_pending and blocked.reserved_key == key:
                     element_count -= blocked.command.takes_at_most
 
-    def _count_available(self, blocked: BlockedClient, key: bytes) -> int:
+    def _count_available(self, data: Data, blocked: BlockedClient, key: bytes) -> int:
         """Return how many elements of `key` the clients in the queue of `blocked` can take."""
-        keyspace = self._machine.keyspace(blocked.db_index)
+        keyspace = data.keyspace(blocked.db_index)
         return blocked.command.count_available(keyspace, key, self._machine.read_bytes_max)
 
-    def _may_have_element(self, blocked: BlockedClient, key: bytes) -> bool:
+    def _may_have_element(self, data: Data, blocked: BlockedClient, key: bytes) -> bool:
         """Return whether an attempt of this client on the key may succeed.
 
         XREAD needs a new last id. A consumer's first attempt may always succeed, because it may ask
         for its pending entries.
         """
         if blocked.command.is_read_only:
-            last_id = self._machine.last_stream_id(blocked.db_index, key)
+            last_id = data.last_stream_id(blocked.db_index, key)
             return last_id is not None and last_id != blocked.last_ids.get(key)
         if blocked.command.is_stream_read and not blocked.last_ids:
             return True
-        return self._count_available(blocked, key) > 0
+        return self._count_available(data, blocked, key) > 0
 
-    def _start_attempt(self, blocked: BlockedClient, reserved_key: bytes) -> None:
+    def _start_attempt(self, data: Data, blocked: BlockedClient, reserved_key: bytes) -> None:
         """Propose the non-blocking form of the client's command.
 
         The elements that it should take from `reserved_key` are not offered to other clients.
@@ -452,7 +487,7 @@ class BlockedClients:
         """
         blocked.is_attempt_pending, blocked.reserved_key = True, reserved_key
         keys = blocked.command.keys
-        expiries = [(key, self._machine.key_expires_at_ms(blocked.db_index, key)) for key in keys]
+        expiries = [(key, data.key_expires_at_ms(blocked.db_index, key)) for key in keys]
         blocked.expires_at_ms = {
             key: expiry_ms for key, expiry_ms in expiries if expiry_ms is not None
         }
@@ -471,9 +506,9 @@ class BlockedClients:
 
     def _read_locally(self, blocked: BlockedClient, request: Request) -> None:
         """Execute a read-only attempt directly on the state machine, without a log entry."""
-        machine = self._machine
+        data = self._machine.data
         self._on_attempt_finished(
-            blocked, READ_TIMED_OUT if machine.is_restoring else machine.read(request, 0)
+            blocked, READ_TIMED_OUT if data is None else data.read(request, 0)
         )
 
     def _on_attempt_finished(self, blocked: BlockedClient, reply: Reply) -> Reply:
@@ -497,10 +532,10 @@ class BlockedClients:
         if reply is None or reply is NULL_ARRAY:
             for key in blocked.command.keys:
                 self._fairness_debts.pop((blocked.db_index, key), None)  # another node won
-        if blocked.command.is_stream_read:
+        data = self._machine.data  # only a rejection can arrive during a restore
+        if data is not None and blocked.command.is_stream_read:
             blocked.last_ids = {
-                key: self._machine.last_stream_id(blocked.db_index, key)
-                for key in blocked.command.keys
+                key: data.last_stream_id(blocked.db_index, key) for key in blocked.command.keys
             }
         if blocked.encoded_reply is not None:  # the client has disconnected
             self._pops_to_undo.append(blocked.as_pop(reply))
@@ -515,9 +550,9 @@ class BlockedClients:
         may_have_left_elements = (
             len(blocked.command.keys) > 1 and not blocked.command.is_stream_read
         )
-        if may_have_left_elements or isinstance(reply, ErrorReply):
+        if data is not None and (may_have_left_elements or isinstance(reply, ErrorReply)):
             for key in blocked.command.keys:
-                if self._count_available(blocked, key):
+                if self._count_available(data, blocked, key):
                     self._schedule_offer(blocked.db_index, key)
         return reply
 
@@ -547,7 +582,7 @@ class BlockedClients:
         is_waiting = blocked.encoded_reply is None and not blocked.is_attempt_pending
         if is_waiting and blocked.command.group is not None and not blocked.last_ids:
             # A consumer's first attempt does not depend on new entries.
-            self._start_attempt(blocked, blocked.reserved_key)
+            self._make_first_attempt(blocked)
         for key in blocked.command.keys:
             self._offer_key(blocked.db_index, key)
         if blocked.encoded_reply is None:

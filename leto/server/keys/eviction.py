@@ -59,7 +59,7 @@ class Eviction:
         self._machine = machine
         self._status = status
         self._memory_limit = memory_limit
-        self._tracker = UsageTracker(machine, log.log_clock, host.background)
+        self._tracker = UsageTracker(log.log_clock, host.background)
         self._unreported_reads = UnreportedReads()
         self._prng = Prng()
         self._round: PendingWrite | None = None  # the EVICT commands that are in flight
@@ -83,15 +83,16 @@ class Eviction:
         The statistics are updated incrementally, so this reschedules itself until they are
         complete.
         """
-        if self._machine.is_restoring:
+        data = self._machine.data
+        if data is None:
             return  # `on_reconfigured` is called when the restore has ended
         rules = self._machine.eviction_rules
         self.is_enabled = rules is not None
         if rules is None:
             self._log.admission.is_waiting_for_eviction = False
-            self._tracker.discard_statistics()
+            self._tracker.discard_statistics(data)
             return
-        self._tracker.update(rules)
+        self._tracker.update(data, rules)
         self._evict_if_near_limit()
         self._log.admission.is_waiting_for_eviction = self._must_writes_wait()
         if not self._tracker.is_up_to_date:

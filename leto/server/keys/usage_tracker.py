@@ -9,7 +9,7 @@ change or SWAPDB moves the keys, because other keys may then be evictable.
 from collections.abc import Iterator
 from typing import Final
 
-from leto.kv import KeyValueMachine
+from leto.kv.data import Data
 from leto.kv.eviction import EvictionRules, VictimOrder
 from leto.kv.storage.key_usage import KeyUsage, new_usage, usage_after_accesses
 from leto.kv.storage.keyspace import Keyspace
@@ -86,10 +86,7 @@ class TrackedDatabase:
 class UsageTracker:
     """The owner of the statistics of all databases, which exist only while a policy is set."""
 
-    def __init__(
-        self, machine: KeyValueMachine, log_clock: LogClock, background: BackgroundJobs
-    ) -> None:
-        self._machine = machine
+    def __init__(self, log_clock: LogClock, background: BackgroundJobs) -> None:
         self._log_clock = log_clock
         self._background = background
         self._databases: dict[int, TrackedDatabase] = {}  # by database index
@@ -112,14 +109,14 @@ class UsageTracker:
             for database in self._databases.values()
         )
 
-    def update(self, rules: EvictionRules) -> None:
+    def update(self, data: Data, rules: EvictionRules) -> None:
         """Do a bounded amount of work to bring each database's key usage statistics up to date.
 
         Missing or obsolete statistics are recreated, and a change of the eviction `rules` restarts
         the scan that classifies the keys as evictable or not.
         """
         unix_ms = self._log_clock.unix_time_ms()
-        for db_index, keyspace in self._machine.keyspaces():
+        for db_index, keyspace in data.keyspaces():
             usage = keyspace.usage
             if usage is None or usage.is_obsolete:
                 usage = KeyUsage()
@@ -140,10 +137,10 @@ class UsageTracker:
             if database is not None:
                 database.usage.record_reads(key, read_count, unix_ms, self._prng)
 
-    def discard_statistics(self) -> None:
+    def discard_statistics(self, data: Data) -> None:
         """Stop keeping statistics, and free their memory in the background."""
         self._databases = {}
-        for _, keyspace in self._machine.keyspaces():
+        for _, keyspace in data.keyspaces():
             self._replace_usage(keyspace, None)
 
     def _replace_usage(self, keyspace: Keyspace, usage: KeyUsage | None) -> None:

@@ -588,6 +588,14 @@ class WriteBatcher:
                 if pending.received_at <= cutoff:
                     pending.reject(pending.timeout_error)
 
+    def on_install_progress(self) -> None:
+        """Forget the applied term, which keeps writes queued while a snapshot is being installed.
+
+        A batch that is in flight at the end would have an unknown outcome. If the installation is
+        abandoned, the next applied entry sets the term again.
+        """
+        self.applied_term = 0
+
     def on_snapshot_restored(self, term: Term) -> None:
         """Fail all in-flight batches with an unknown outcome: the snapshot may contain them."""
         self.applied_term = term

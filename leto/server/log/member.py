@@ -159,6 +159,7 @@ class LocalMember(LinkListener):
             on_unreadable=lambda text: host.stop(
                 EXIT_BAD_DATA, f"the data directory is damaged: {text}"
             ),
+            on_install_progress=log.batches.on_install_progress,
             on_restored=self._on_restored,
         )
 

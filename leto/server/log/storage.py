@@ -93,6 +93,7 @@ class Storage:
     _on_read_failed: Callable[[Corrupt, int], None]  # called with the id of the core's read
     _on_restore_failed: Callable[[Corrupt], None]  # the snapshot's checksum does not match
     _on_unreadable: Callable[[str], None]  # it matches, but the state machine rejects the content
+    _on_install_progress: Callable[[], None]  # a snapshot is arriving, or its restore begins
     _on_restored: Callable[[EntryId], None]
     writes_in_flight: int = 0
     is_restoring: bool = False
@@ -117,6 +118,8 @@ class Storage:
         The write is durable when its file operations have finished. `log.end` is the log offset up
         to which they sync the log.
         """
+        if write.chunk:
+            self._on_install_progress()
         disk_operations = self.log.operations_for(write)
         self.writes_in_flight += 1
         self._disk_queue.submit(disk_operations, partial(self._on_written, write.seq, self.log.end))
@@ -127,9 +130,8 @@ class Storage:
         self.log.synced(synced_offset)
         self._emit_event(Written(seq))
         if self._disk_space.has_space:
-            is_idle = self.writes_in_flight == 0
             preallocation_steps = self.log.operations_to_preallocate(
-                self._limits.log_ahead_bytes, is_idle=is_idle
+                self._limits.log_ahead_bytes, is_idle=not self.writes_in_flight
             )
             if preallocation_steps:
                 self._disk_queue.submit(preallocation_steps, _ignore_result)
@@ -311,6 +313,7 @@ class Storage:
     def restore_snapshot(self, action: RestoreSnapshot) -> None:
         """Start restoring the state machine in steps. `SnapshotRestored` is emitted at the end."""
         self.is_restoring = True
+        self._on_install_progress()
         snapshot, machine_files = action.snapshot, as_machine_files(self._machine)
         if machine_files is None:
             self._resume_restore(self._restore(snapshot))

@@ -159,7 +159,7 @@ class ShardInfo:
         elif self._fence.error is not None:
             text = f"{self._status.settings.name} is asking the other shards for its slots"
             yield Condition("loading", Severity.NOT_SERVING, text)
-        if shard_map is None or self._status.is_loading:
+        if shard_map is None:
             return
         if (held := self._machine.stored_shard_map.held_slots) is not None:
             yield self._held_condition(held)

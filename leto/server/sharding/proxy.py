@@ -33,7 +33,6 @@ from leto.kv import (
 )
 from leto.kv.acl import DEFAULT_USER, User
 from leto.kv.sharding.shard_map import is_moved
-from leto.kv.storage.databases import SCRIPTS_DB
 from leto.levels import SESSION_OWNERS_LEVEL
 from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request, decode_reply, encode_reply
 from leto.server.clients.client_modes import REDIRECTABLE_MODES, ClientMode
@@ -434,7 +433,7 @@ class ShardProxy:
         unchanged if the script is not cached here, or if the user may not run EVAL.
         """
         eval_name = _EVALSHA_TO_EVAL.get(command[0].upper())
-        source = self._machine.keyspace(SCRIPTS_DB).get(command[1].lower()) if eval_name else None
+        source = self._machine.cached_script(command[1]) if eval_name else None
         if eval_name is None or not isinstance(source, bytes):
             return command
         expanded = (eval_name, source, *command[2:])

@@ -426,8 +426,7 @@ class SharedChanges:
         counts = [reply for reply in results if isinstance(reply, int)]
         error = next((reply for reply in results if isinstance(reply, ErrorReply)), None)
         if error is not None and self._may_be_repetition(command):
-            is_usable = self._log.admission.is_state_usable  # a restore may have begun meanwhile
-            own_state = self._machine.stored_shared_state.load() if is_usable else None
+            own_state = self._machine.stored_shared_state.load()
             return self._reply_to_repetition(command, error, own_state)
         return error or max(counts, default=results[0])
 

@@ -12,6 +12,7 @@ from leto.kv.storage.paged_string import (
     STRING_TYPES,
 )
 from leto.resp import MapReply, Reply
+from leto.server.log.errors import LOADING
 from leto.steps import ELEMENTS_PER_STEP, Steps
 
 _SAMPLE_KEYS: Final = 50_000  # per database
@@ -25,10 +26,15 @@ def find_split_point(machine: KeyValueMachine, slots: range) -> Steps[Reply]:
     Return the reply to RAFT WEIGH: the first slot of the upper half, and the size of each half.
     """
     bytes_by_slot: dict[int, int] = {}
-    for _, keyspace in list(machine.keyspaces()):
+    data = machine.data
+    if data is None:
+        return LOADING
+    for _, keyspace in list(data.keyspaces()):
         sampled_bytes: dict[int, int] = {}
         cursor, sampled_count = 0, 0
         while sampled_count < _SAMPLE_KEYS:
+            if machine.data is None:  # a restore has begun since the last step
+                return LOADING
             cursor, keys = keyspace.scan(cursor, ELEMENTS_PER_STEP)
             for key in keys:
                 value, slot = keyspace.get(key), slot_of(key)

@@ -250,12 +250,20 @@ class Machine:
     def tell(self, event):
         self.world.queue.append((self, self.server, event))
 
-    def handle(self, event):
+    def receive_together(self, data_by_client):
+        """Take in the bytes of several clients in one turn, before any event that is queued."""
+        self.handle(
+            *(BytesReceived(each.connection, data) for each, data in data_by_client.items())
+        )
+
+    def handle(self, *events):
         if self.server is None or self.is_frozen:
             return
         world = self.world
         before = self._commands_applied()
-        for order in self.server.handle(event, world.now_us, world.unix_ms + self.clock_ahead_ms):
+        for order in self.server.handle_all(
+            list(events), world.now_us, world.unix_ms + self.clock_ahead_ms
+        ):
             self.orders.append(order)
             self._perform(order)
         self.largest_slice = max(self.largest_slice, self._commands_applied() - before)

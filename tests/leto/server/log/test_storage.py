@@ -225,14 +225,16 @@ def test_a_node_that_loads_a_snapshot_calls_no_command_too_new(world, line):
     follower.cut_off()
     assert [OK, OK] == [operator.execute("SET a y"), operator.execute("SNAPSHOT")]
     follower.unreachable, follower.holds_disk = False, True
-    while not follower.is_loading_snapshot() or follower.node.status.machine.command_level > 1:
+    while not follower.is_loading_snapshot():
         world.run(10)
         if follower.jobs:
             follower.do_one_job()
 
     client.send(line)  # no release before 0.3 knows that
+    follower.release_disk()
+    world.run(100)
 
-    assert [ErrorReply("LOADING Leto is loading the dataset in memory")] == client.received()
+    assert [OK] == client.received()
 
 
 def test_reads_that_are_held_back_when_a_snapshot_comes_wait_for_all_of_it(world):
@@ -333,6 +335,7 @@ class Alone:
             on_read_failed=lambda damage, _read_id: self.corrupt.append(str(damage)),
             on_restore_failed=lambda damage: self.corrupt.append(str(damage)),
             on_unreadable=self.corrupt.append,
+            on_install_progress=lambda: None,
             on_restored=lambda _: None,
         )
 
