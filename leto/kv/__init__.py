@@ -2,11 +2,12 @@
 
 It does not depend on the log, the network or a clock. Reading order:
 
-- `machine`: the state machine, which executes requests.
+- `machine`: the state machine, which executes requests, and `abstract_machine`: its interface.
 - `state`: its data, time and snapshots.
 - `data`: the interface through which a server looks at keys.
 - `control`, `transactions`: execute control commands and transactions.
 - `commands`: the command table, and the metadata that is derived from it.
+- `builtin_commands`: imports every module that declares commands.
 - `types`: a module for each value type, with its commands.
 - `generic`: commands on keys of any type.
 - `storage`: keyspaces, databases and the snapshot format.
@@ -27,16 +28,19 @@ Importing this package loads neither the commands nor Lua, because a node that i
 program needs only the command table.
 """
 
+from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 from leto.kv.commands.introspection import command_reply
-from leto.kv.commands.key_specs import keys_with_flags
+from leto.kv.commands.request_keys import keys_with_flags
 from leto.kv.commands.table import (
     REDIS_VERSION,
     Command,
     CommandGroup,
     Kind,
     command_for,
+    declare_on_demand,
     find_command,
     help_or_error,
     subcommand_for,
@@ -58,7 +62,7 @@ from leto.kv.storage.keyspace import DirtyKeys
 from leto.lazy_imports import lazy_attributes
 
 if TYPE_CHECKING:
-    from leto.kv.commands.builtin import COMMANDS
+    from leto.kv.builtin_commands import COMMANDS
     from leto.kv.machine import KeyValueMachine, deny_growth
     from leto.kv.machine import deny_growth as lean
     from leto.kv.requests.blocking import BlockingCommand, may_block, undo_with_expiry
@@ -69,7 +73,7 @@ if TYPE_CHECKING:
 else:
     __getattr__ = lazy_attributes(
         globals(),
-        COMMANDS="leto.kv.commands.builtin:COMMANDS",
+        COMMANDS="leto.kv.builtin_commands:COMMANDS",
         KeyValueMachine="leto.kv.machine:KeyValueMachine",
         deny_growth="leto.kv.machine:deny_growth",
         BlockingCommand="leto.kv.requests.blocking:BlockingCommand",
@@ -82,6 +86,9 @@ else:
         lean="leto.kv.machine:deny_growth",
         level_of="leto.kv.requests.command_levels:required_command_level",
     )
+
+# An embedded node has no key-value machine. It needs these commands only if a client names one.
+declare_on_demand(partial(import_module, "leto.kv.builtin_commands"))
 
 __all__ = [
     "AS_USER",

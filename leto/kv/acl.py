@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from leto.kv.commands.categories import CATEGORIES, categories_of
-from leto.kv.commands.key_specs import keys_with_access
 from leto.kv.commands.options import option_arg_counts
+from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.commands.table import FORMER_NAMES, Command, command_for, find_command
 from leto.kv.generic.glob import Glob, compile_glob
 from leto.kv.requests.classify import session_inner_request

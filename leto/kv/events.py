@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from leto.control_commands import CLOCK
-from leto.kv.commands.key_specs import keys_with_flags
+from leto.kv.commands.request_keys import keys_with_flags
 from leto.kv.commands.table import Command, command_for
 from leto.kv.event_classes import ALL_EVENT_CLASSES
 from leto.kv.requests.envelope import split_database
@@ -28,7 +28,7 @@ from leto.steps import Incremental
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from leto.kv.machine import KeyValueMachine
+    from leto.kv.abstract_machine import AbstractMachine
     from leto.kv.storage.collection import Value
     from leto.kv.storage.keyspace import Keyspace
     from leto.resp import Reply, Request
@@ -169,7 +169,7 @@ class KeyspaceEvents:
 
     def __init__(
         self,
-        machine: KeyValueMachine,
+        machine: AbstractMachine,
         execute: Callable[[int, Request], Reply | Incremental[Reply]],
         classes: str,
     ) -> None:

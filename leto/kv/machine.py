@@ -23,15 +23,14 @@ from functools import partial
 from typing import Final
 
 from leto.control_commands import DATABASE
-from leto.kv import errors
+from leto.kv import builtin_commands, errors  # noqa: F401 - the former declares the commands
+from leto.kv.abstract_machine import AbstractMachine
 from leto.kv.acl import DEFAULT_USER, User, Users
 from leto.kv.commands.table import (
     Command,
-    CommandGroup,
     Kind,
     command_for,
     find_command,
-    load_builtin_commands,
 )
 from leto.kv.control import CONTROL_HANDLERS
 from leto.kv.data import Data
@@ -69,14 +68,13 @@ from leto.kv.requests.transactions import (
 from leto.kv.script_effects import ScriptEffects
 from leto.kv.script_recording import ScriptRecorder, apply_script_effects
 from leto.kv.sharding.shard_map import CROSS_SLOT, ShardMap
-from leto.kv.state import KeyValueState, Publish
+from leto.kv.state import Publish
 from leto.kv.storage.databases import (
     DATABASE_COUNT,
     SCRIPTS_DB,
     Databases,
     DenialHook,
     FlushHook,
-    ScriptRecord,
 )
 from leto.kv.storage.meter import ResourceMeter, session_reply_bytes
 from leto.kv.storage.prng import Prng
@@ -104,22 +102,8 @@ _NON_LOCAL_KEY: Final = ErrorReply(
 )
 _PUBLISH_COMMANDS: Final = frozenset({b"PUBLISH", b"SPUBLISH"})
 
-command = CommandGroup("pubsub")
-command(
-    "PUBLISH channel message",
-    "write pubsub fast; 2.0.0",
-    "Post a message to a channel",
-    differs="Reaches the subscribers on all nodes, but the answer counts only those on this node. A node that receives a snapshot may have missed messages, so it closes the connections of its subscribers.",
-)
-command(
-    "SPUBLISH shardchannel message",
-    "write pubsub fast; 7.0.0",
-    "Post a message to a shard channel",
-    differs="Like PUBLISH, for clients that have sent SSUBSCRIBE.",
-)
 
-
-class KeyValueMachine(KeyValueState):
+class KeyValueMachine(AbstractMachine):
     """The state machine that executes Redis commands on the databases of `KeyValueState`."""
 
     # The properties that `leto.server.log.machine` requires.
@@ -138,7 +122,6 @@ class KeyValueMachine(KeyValueState):
     ) -> None:
         """Create an empty machine, or one that uses the given databases, users and Lua sandbox."""
         super().__init__(databases, users)
-        load_builtin_commands()
         self.sandbox = sandbox or Sandbox()
         self.on_publish: Callable[[Request], None] | None = None  # relays messages to other shards
         self._scripts = Scripts(self._databases, self.sandbox)
@@ -391,12 +374,6 @@ class KeyValueMachine(KeyValueState):
         fork.shard_map, fork.eviction_rules = self.shard_map, self.eviction_rules
         fork._read_prng = self._read_prng
         return fork
-
-    @property
-    def script_record(self) -> ScriptRecord:
-        """The record of the current script's writes. Only a fork has one."""
-        assert self._databases.script_record is not None, "only a fork records scripts"
-        return self._databases.script_record
 
     def _replay_write(self, request: Request) -> Reply | Incremental[Reply]:
         """Start one recorded write of a script, in the database that its prefix names."""

@@ -11,7 +11,7 @@ Invariant: only the leader reads a limit or a memory estimate, and only before i
 
 from typing import Final
 
-from leto.kv.commands.key_specs import keys_with_flags
+from leto.kv.commands.request_keys import keys_with_flags
 from leto.kv.commands.table import Command, Kind, command_for
 from leto.kv.errors import call_or_error_reply
 from leto.kv.requests.classify import may_grow, session_inner_request

@@ -60,7 +60,7 @@ from leto.steps import Incremental, Steps, run_steps
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from leto.kv.machine import KeyValueMachine
+    from leto.kv.abstract_machine import AbstractMachine
 
 _OUTCOME_PREFIX: Final = control_command(OUTCOME)
 _IN_SCRIPT_CACHE: Final = (DATABASE, b"%d" % SCRIPTS_DB)
@@ -82,7 +82,7 @@ def has_script(request: Request) -> bool:
 class _Checkpoint:
     """A fork that has applied only the first `request_count` accepted requests of the entry."""
 
-    def __init__(self, parent: KeyValueMachine, request_count: int) -> None:
+    def __init__(self, parent: AbstractMachine, request_count: int) -> None:
         self.machine = parent.fork()
         self.request_count = request_count
 
@@ -97,7 +97,7 @@ class ScriptEffects:
         bytes_max: The number of bytes that script effects may add to the entry.
     """
 
-    def __init__(self, machine: KeyValueMachine, stamp_ms: int, bytes_max: int) -> None:
+    def __init__(self, machine: AbstractMachine, stamp_ms: int, bytes_max: int) -> None:
         self._machine = machine
         self._stamp_ms = stamp_ms
         self._bytes_max = self._entry_bytes_left = bytes_max
@@ -428,7 +428,7 @@ class ScriptEffects:
         yield from self._apply(self._fork, request)
         self._applied_requests.append(request)
 
-    def _apply(self, machine: KeyValueMachine, request: Request) -> Steps[None]:
+    def _apply(self, machine: AbstractMachine, request: Request) -> Steps[None]:
         """Apply a request to the fork or a checkpoint, and yield if enough work has been done."""
         reply = machine.begin(request, self._stamp_ms)
         if isinstance(reply, Incremental):

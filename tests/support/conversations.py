@@ -18,7 +18,7 @@ import attrs
 import leto.kv
 from leto.control_commands import LEVEL, control_command
 from leto.kv import COMMANDS, Command, KeyValueMachine, command_for, may_block
-from leto.kv.commands.key_specs import keys_with_access
+from leto.kv.commands.request_keys import keys_with_access
 from leto.levels import COMMAND_LEVEL
 from leto.resp import RESP2, ErrorReply, Simple, decode_reply, encode_reply
 from leto_sim.systems.layers.kv import transcripts

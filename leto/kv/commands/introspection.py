@@ -8,7 +8,7 @@ from functools import cache
 
 from leto.kv import errors
 from leto.kv.commands.categories import categories_of, commands_in_category
-from leto.kv.commands.key_specs import keys_with_flags
+from leto.kv.commands.request_keys import keys_with_flags
 from leto.kv.commands.syntax import Argument
 from leto.kv.commands.table import (
     Command,

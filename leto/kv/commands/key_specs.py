@@ -6,7 +6,6 @@ and COMMAND INFO reports them, so that cluster clients can route requests.
 
 from __future__ import annotations
 
-from functools import cache
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -17,11 +16,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from leto.kv.commands.syntax import Argument
-    from leto.kv.commands.table import Command
 
-_READ_ACCESS: Final = "RO access"
+READ_ACCESS: Final = "RO access"
 _UPDATE_ACCESS: Final = "RW access update"  # the default for writes
-_OVERWRITE_ACCESS: Final = "OW update"
+OVERWRITE_ACCESS: Final = "OW update"
 
 
 @attrs.frozen(kw_only=True)
@@ -81,7 +79,7 @@ class KeySpec:
         range_spec = {b"lastkey": self.last, b"keystep": self.step, b"limit": self.limit}
         return MapReply.of(
             {
-                b"flags": _access_flags_reply(self.access),
+                b"flags": access_flags_reply(self.access),
                 b"begin_search": _typed_spec_reply(b"keyword", keyword_spec)
                 if self.keyword
                 else _typed_spec_reply(b"index", {b"index": self.first}),
@@ -109,10 +107,10 @@ def build_key_specs(
     """
     named_specs = list(_iter_key_specs(command_name, arguments))
     has_destination = any(argument_name == "destination" for argument_name, _ in named_specs)
-    default_access = _UPDATE_ACCESS if is_write and not has_destination else _READ_ACCESS
+    default_access = _UPDATE_ACCESS if is_write and not has_destination else READ_ACCESS
     specs: list[KeySpec] = []
     for index, (argument_name, spec) in enumerate(named_specs):
-        access = _OVERWRITE_ACCESS if argument_name == "destination" else default_access
+        access = OVERWRITE_ACCESS if argument_name == "destination" else default_access
         if declared_access:
             access = declared_access[min(index, len(declared_access) - 1)]
             access = f"RW {access}" if access[0].islower() else access
@@ -157,50 +155,7 @@ def _iter_key_specs(
         position += argument.min_arg_count
 
 
-def keys_with_flags(command: Command, request: Request) -> list[tuple[bytes, Reply]] | None:
-    """Return each key of a request with its flags as a reply, or None if numkeys is invalid."""
-    keys = keys_with_access(command, request)
-    return None if keys is None else [(key, _access_flags_reply(access)) for key, access in keys]
-
-
-def keys_with_access(command: Command, request: Request) -> list[tuple[bytes, str]] | None:
-    """Return each key of a request with its access flags, such as `RW access update`.
-
-    Return None if the request's numkeys exceeds its arguments.
-    """
-    command = command.subcommand_of(request)
-    option_lengths = _option_lengths(command)
-    result: list[tuple[bytes, str]] = []
-    for spec in command.key_specs:
-        keys = spec.find_keys(request, option_lengths)
-        if keys is None:
-            return None
-        access = _access_of(command, request, spec.access)
-        result += [(key, access) for key in keys]
-    return result
-
-
-@cache
-def _option_lengths(command: Command) -> dict[bytes, int]:
-    """Return the number of arguments in each option of a command, including its keyword."""
-    return {
-        argument.token.encode(): argument.arg_count_if_given
-        for option in command.arguments
-        for argument in (option, *option.parts)
-        if argument.token
-    }
-
-
-def _access_of(command: Command, request: Request, access: str) -> str:
-    """Return a key's access flags, narrowed for SET without GET and for a read-only BITFIELD."""
-    if command.name == "set" and b"GET" not in map(bytes.upper, request[3:]):
-        return _OVERWRITE_ACCESS
-    if command.name == "bitfield" and {b"SET", b"INCRBY"}.isdisjoint(map(bytes.upper, request)):
-        return _READ_ACCESS
-    return access
-
-
-def _access_flags_reply(access: str) -> Reply:
+def access_flags_reply(access: str) -> Reply:
     """Convert space-separated access flags into a set reply."""
     return SetReply(tuple(Simple(flag) for flag in access.split()))
 

@@ -21,8 +21,7 @@ has up to three fields, as in `write fast; insert; 1.0.0`:
 3. The version of Redis, or of Leto, that introduced the command.
 
 Commands about connections and the node are declared in `leto.server`, which serves them.
-The store's own commands are imported when a lookup first needs them, so an embedded node loads them
-only if a client asks for one.
+The table imports none of the modules that declare commands.
 """
 
 from __future__ import annotations
@@ -30,7 +29,6 @@ from __future__ import annotations
 import enum
 import re
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import attrs
@@ -209,14 +207,22 @@ DECLARED_COMMANDS: Final[ValuesView[Command]] = _BY_NAME.values()
 """The commands of the modules that have been imported so far, without their subcommands."""
 
 
-def load_builtin_commands() -> None:
-    """Complete the table with the store's commands, if that has not happened yet."""
-    import_module("leto.kv.commands.builtin")
+_DEFERRED_DECLARATIONS: Final[list[Callable[[], object]]] = []
+
+
+def declare_on_demand(declare: Callable[[], object]) -> None:
+    """Register an idempotent function that declares more commands, for lookups that need them."""
+    _DEFERRED_DECLARATIONS.append(declare)
+
+
+def _complete_table() -> None:
+    for declare in _DEFERRED_DECLARATIONS:
+        declare()
 
 
 def commands_sorted_by_name() -> list[Command]:
     """Return all commands sorted by name, without their subcommands."""
-    load_builtin_commands()
+    _complete_table()
     return sorted(DECLARED_COMMANDS, key=lambda command: command.name)
 
 
@@ -424,7 +430,7 @@ def find_command(name: bytes) -> Command | None:
 
 
 def _load_and_find(name: bytes) -> Command | None:
-    load_builtin_commands()
+    _complete_table()
     return _BY_SPELLING.get(name.upper())
 
 

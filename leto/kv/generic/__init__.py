@@ -6,6 +6,7 @@
 - `sorting`: SORT.
 - `objects`: OBJECT and MEMORY.
 - `dumps`: DUMP and RESTORE.
+- `publish`: the declarations of PUBLISH and SPUBLISH.
 - `glob`: glob-style patterns.
 
 The tests are in `tests/leto/kv`. `tests/properties/test_redis_lists.py` compares SORT with a real

@@ -10,7 +10,7 @@ from binascii import crc_hqx
 from collections.abc import Iterable
 from typing import Final
 
-from leto.kv.commands.key_specs import keys_with_access
+from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.commands.table import Command, command_for
 from leto.kv.requests.classify import session_inner_request, session_routing_key
 from leto.kv.requests.envelope import WATCH, unwrap_envelope

@@ -19,7 +19,7 @@ from leto.kv import (
     split_database,
     unwrap_envelope,
 )
-from leto.kv.commands.key_specs import keys_with_access
+from leto.kv.commands.request_keys import keys_with_access
 from leto.resp import Request
 from leto.server.clients.connections import ClientConnection
 from leto.server.log.pending import PendingReply

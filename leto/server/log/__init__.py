@@ -9,10 +9,10 @@ Suggested reading order:
 - Reads and time: `reads` (read barriers), and `log_clock`, which puts time into the log using
   `peer_clocks` and `leader_clock`.
 - Failures and metrics: `admission` (rejects requests that cannot be served now), `preconditions`
-  (what must still hold when they are proposed), `errors` (the error replies), `deadlines`
-  (timeouts) and `latency_histogram`.
+  (what must still hold when they are proposed) with `precondition_checker`, `errors` (the error
+  replies), `deadlines` (timeouts) and `latency_histogram`.
 - Flow control: `overload` limits the writes that a node takes on, and `slow_reads` the reads.
-- Upgrades: `upgrade` decides when the command level is raised.
+- Upgrades: `upgrade` decides when the command level is raised, and `compat` supports old peers.
 - Damage: `repair` replaces or rewrites damaged files. `forced_history` begins the history that
   follows a forced recovery.
 - Assembly: `log` bundles the parts above. `member` connects them to the parts that exist after

@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from leto.raft.actions import RoleName
-from leto.server.compat.unticketed_batches import all_support_tickets
 from leto.server.log import errors
+from leto.server.log.compat.unticketed_batches import all_support_tickets
 from leto.wire import NO_CLUSTER, BatchRejected, ForwardedBatch, RejectionCode
 
 if TYPE_CHECKING:

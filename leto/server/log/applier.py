@@ -27,8 +27,8 @@ from leto.resp import (
     reply_size_bytes,
 )
 from leto.ropes import LONG_BYTES
-from leto.server.compat.unticketed_batches import UnticketedBatches
 from leto.server.log.batches import Batch, WriteBatcher
+from leto.server.log.compat.unticketed_batches import UnticketedBatches
 from leto.server.log.entries import PARSE_CHUNK_BYTES, batch_spans, decode_requests, decode_stamp
 from leto.server.log.machine import CannotApply, Execute, LoggedMachine
 from leto.server.log.overload import OverloadControl

@@ -60,6 +60,7 @@ CLIENT_MEMORY_EXCEEDED: Final = ErrorReply(
     "OOM large requests and unread replies of all clients exceed 'maxmemory-clients', not applied:"
     " try again"
 )
+NOTHING_TO_REPLACE: Final = ErrorReply("ERR neither id is a member; nothing was changed")
 NOT_A_MEMBER: Final = ErrorReply(
     "CLUSTERDOWN this node is not a member of its cluster any more, not applied"
 )
@@ -158,3 +159,11 @@ def parse_leader_address(error: ErrorReply) -> str | None:
     """Return the address in a `not leader` error, or None for any other error."""
     address = error.message.removeprefix(_NOT_LEADER_PREFIX)
     return address if address != error.message else None
+
+
+def name_taken_error(name: str) -> ErrorReply:
+    """Return the reply to a JOIN with the name of another member. Joiners recognize its text."""
+    return ErrorReply(
+        f"ERR the name '{name}' belongs to a member with a different data directory; send LEAVE"
+        f" {name} first"
+    )

@@ -22,10 +22,10 @@ from typing import TYPE_CHECKING, Final
 
 from leto.checksums import Checksummed
 from leto.resp import ErrorReply
-from leto.server.compat.level_switch import add_level_switch
-from leto.server.compat.takeover import LeadershipRequester
 from leto.server.host.timers import Timer
 from leto.server.log import errors
+from leto.server.log.compat.level_switch import add_level_switch
+from leto.server.log.compat.takeover import LeadershipRequester
 from leto.server.log.preconditions import ANY_LEVEL
 from leto.wire import BatchRejected, ForwardedBatch, RejectionCode
 

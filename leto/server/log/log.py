@@ -14,7 +14,7 @@ from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.log.log_clock import LogClock
 from leto.server.log.overload import OverloadControl
-from leto.server.log.preconditions import PreconditionChecker
+from leto.server.log.precondition_checker import PreconditionChecker
 from leto.server.log.reads import ReadBatcher
 from leto.server.log.repair.state import RepairState
 from leto.server.log.upgrade import Upgrade

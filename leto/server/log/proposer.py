@@ -31,12 +31,12 @@ from leto.raft.actions import Committed, Outcome, Refusal, Refused
 from leto.raft.types import Micros, NodeId, Term
 from leto.resp import ErrorReply
 from leto.ropes import Body, Rope
-from leto.server.compat.unticketed_batches import all_support_tickets
 from leto.server.host.host import Host
 from leto.server.host.links import Links
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.batches import APPEND_TIMEOUT_MS, Batch
+from leto.server.log.compat.unticketed_batches import all_support_tickets
 from leto.server.log.entries import decode_requests, encode_entry, replace_requests
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.machine import Preparation

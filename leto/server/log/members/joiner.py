@@ -30,8 +30,8 @@ from leto.server.host.randomness import with_jitter
 from leto.server.host.secret import SECRET_REMEDY
 from leto.server.host.timers import Timer
 from leto.server.log import errors
+from leto.server.log.errors import NOTHING_TO_REPLACE, name_taken_error
 from leto.server.log.members.bootstrap import Bootstrap
-from leto.server.log.members.membership import NOTHING_TO_REPLACE, name_taken_error
 from leto.server.log.members.probe import (
     RESPONSE_TIMEOUT_US,
     Probe,

@@ -61,7 +61,6 @@ It is sent True if its change was committed. Otherwise another change was in pro
 configuration may now be different.
 """
 
-NOTHING_TO_REPLACE: Final = ErrorReply("ERR neither id is a member; nothing was changed")
 _NO_MAJORITY: Final = ErrorReply(
     "CLUSTERDOWN the leader cannot reach a majority; nothing was changed"
 )
@@ -290,7 +289,7 @@ class Membership:
             if not status.is_ready or configuration != status.committed_configuration:
                 yield None
             elif old_member is None:
-                return NOTHING_TO_REPLACE
+                return errors.NOTHING_TO_REPLACE
             elif (obstacle := self._find_replacement_obstacle(old_member)) is not None:
                 return ErrorReply(f"BUSY {obstacle}; nothing was changed")
             else:
@@ -449,14 +448,6 @@ def _retry_until_committed(change: ConfigurationChange) -> ChangeSteps:
     return OK
 
 
-def name_taken_error(name: str) -> ErrorReply:
-    """Return the reply to a JOIN with the name of another member. Joiners recognize its text."""
-    return ErrorReply(
-        f"ERR the name '{name}' belongs to a member with a different data directory; send LEAVE"
-        f" {name} first"
-    )
-
-
 def _no_such_member(name: str) -> ErrorReply:
     return ErrorReply(f"ERR no such member '{name}'")
 
@@ -488,7 +479,7 @@ def _check_joiner(configuration: Configuration, joiner: Member) -> ErrorReply | 
         if member.node_id == joiner.node_id:
             continue
         if member.name == joiner.name:
-            return name_taken_error(joiner.name)
+            return errors.name_taken_error(joiner.name)
         if member.address == joiner.address:
             return ErrorReply(
                 f"ERR the address {joiner.address} belongs to '{member.name}'; send LEAVE"

@@ -18,7 +18,7 @@ from leto.server.host.randomness import with_jitter
 from leto.server.host.secret import SECRET_REMEDY
 from leto.server.host.timers import Timer
 from leto.server.log import errors
-from leto.server.log.members.membership import NOTHING_TO_REPLACE
+from leto.server.log.errors import NOTHING_TO_REPLACE
 from leto.server.log.members.probe import Probe, ProbeResult, parse_probe_result
 from leto.server.log.repair.state import RepairRecord, RepairState
 from leto.wire import NO_CLUSTER, ClusterId

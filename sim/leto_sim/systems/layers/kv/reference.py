@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 from leto.control_commands import level_command
 from leto.kv import KeyValueMachine, in_database
-from leto.kv.commands.key_specs import keys_with_access
+from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.script_effects import has_script
 from leto.levels import COMMAND_LEVEL
 from leto.resp import (

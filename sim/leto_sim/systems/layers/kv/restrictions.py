@@ -13,7 +13,7 @@ import attrs
 from leto.control_commands import control_command
 from leto.kv import Kind, deny_growth
 from leto.kv.commands.categories import categories_of
-from leto.kv.commands.key_specs import keys_with_access
+from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.requests.envelope import CHANGE_USERS
 from leto.kv.storage.meter import NEEDS_TOO_MUCH_MEMORY, Headroom
 from leto.resp import ErrorReply, Reply, Request

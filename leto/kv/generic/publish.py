@@ -1,0 +1,17 @@
+"""The declarations of PUBLISH and SPUBLISH, which the state machine executes itself."""
+
+from leto.kv.commands.table import CommandGroup
+
+command = CommandGroup("pubsub")
+command(
+    "PUBLISH channel message",
+    "write pubsub fast; 2.0.0",
+    "Post a message to a channel",
+    differs="Reaches the subscribers on all nodes, but the answer counts only those on this node. A node that receives a snapshot may have missed messages, so it closes the connections of its subscribers.",
+)
+command(
+    "SPUBLISH shardchannel message",
+    "write pubsub fast; 7.0.0",
+    "Post a message to a shard channel",
+    differs="Like PUBLISH, for clients that have sent SSUBSCRIBE.",
+)
