@@ -15,6 +15,10 @@
 #   done
 #   kubectl exec leto-0-maintenance -- leto restore /backups/leto.backup -raftdir /var/lib/leto -id leto-0
 #   kubectl delete pod -l app=leto-maintenance && kubectl scale statefulset leto --replicas 3
+# To keep one node stopped, as `leto recover` may ask, let its pod wait in the init container:
+#   kubectl create configmap leto-stopped --from-literal leto-1=yes && kubectl delete pod leto-1
+#   kubectl exec leto-1 -c stopped -- leto recover --set-aside /var/lib/leto   # or other commands
+#   kubectl delete configmap leto-stopped && kubectl delete pod leto-1         # start it again
 apiVersion: v1
 kind: Service
 metadata: {name: leto}
@@ -59,17 +63,22 @@ spec:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: leto}}}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {app: leto}}
       containers:
         - name: leto
           # Build examples/deploy/Dockerfile, push the image to your registry, and name it here.
-          image: registry.example.com/leto:0.4.0
+          image: &image registry.example.com/leto:0.4.0
           imagePullPolicy: IfNotPresent
-          securityContext:
+          securityContext: &restrictions
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          resources: {requests: {cpu: "1", memory: 2Gi}, limits: {memory: 2Gi}}
-          env:
+          resources: &resources {requests: {cpu: "1", memory: 2Gi}, limits: {memory: 2Gi}}
+          env: &settings
             - {name: LETO_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: LETO_ADVERTISE, value: $(LETO_ID).leto-nodes}
             - {name: LETO_JOIN, value: "leto-0.leto-nodes,leto-1.leto-nodes,leto-2.leto-nodes"}
@@ -84,11 +93,23 @@ spec:
           # A node is ready while it stores and serves. With a full disk, it stays ready for deletions.
           readinessProbe: {httpGet: {path: /readyz, port: 9379}, periodSeconds: 5}
           startupProbe: {httpGet: {path: /healthz, port: 9379}, failureThreshold: 100}
-          volumeMounts:
+          # /healthz fails only if the process hangs, and not when the cluster has no leader.
+          livenessProbe: {httpGet: {path: /healthz, port: 9379}, timeoutSeconds: 5, failureThreshold: 12}
+          volumeMounts: &mounts
             - {name: data, mountPath: /var/lib/leto}
             - {name: backups, mountPath: /backups}
             - {name: files, mountPath: /etc/leto, readOnly: true}
+            - {name: stopped, mountPath: /etc/leto-stopped, readOnly: true}
+      initContainers:
+        - name: stopped
+          image: *image
+          command: [sh, -c, 'trap "exit 1" TERM; while [ -e "/etc/leto-stopped/$LETO_ID" ]; do sleep 1; done']
+          securityContext: *restrictions
+          resources: *resources
+          env: *settings
+          volumeMounts: *mounts
       volumes:
+        - {name: stopped, configMap: {name: leto-stopped, optional: true}}
         - {name: files, secret: {secretName: leto, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata: {name: data}

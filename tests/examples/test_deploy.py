@@ -116,6 +116,24 @@ def test_the_unit_starts_a_node_with_a_file_that_protects_it():
     assert "10.0.0.1,10.0.0.2,10.0.0.3" == options.values["join"]
 
 
+def test_the_settings_have_what_the_alerts_and_a_recovery_need():
+    values = read_options([f"-config={HERE / 'settings.toml'}"], {}).values
+
+    assert f'10.0.0.1{values["http"]}"' in (HERE / "../monitoring/prometheus.yaml").read_text()
+    assert f"\nReadWritePaths=-{values['archive']}\n" in (HERE / "leto.service").read_text("utf-8")
+
+
+def test_only_a_pod_that_is_named_as_stopped_waits(tmp_path):
+    *_, stateful_set = yaml.safe_load_all((HERE / "statefulset.yaml").read_text("utf-8"))
+    (container,) = stateful_set["spec"]["template"]["spec"]["initContainers"]
+    command = [word.replace("/etc/leto-stopped", str(tmp_path)) for word in container["command"]]
+    (tmp_path / "leto-1").touch()
+
+    subprocess.run(command, env={"LETO_ID": "leto-0"}, check=True, timeout=60)
+    with pytest.raises(subprocess.TimeoutExpired):
+        subprocess.run(command, env={"LETO_ID": "leto-1"}, check=True, timeout=0.3)
+
+
 def test_systemd_understands_all_of_the_unit(tmp_path):
     program = shutil.which("systemd-analyze")
     if program is None:

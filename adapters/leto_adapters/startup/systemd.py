@@ -17,6 +17,7 @@ STATUS_POLL_S: Final = 5.0
 # long. Otherwise an operator could not start the nodes one after the other.
 PEER_WAIT_US: Final = 10_000_000
 
+_TIMEOUT_EXTENSION_US: Final = 120_000_000  # renewed at each poll until the node has started
 _CATCHING_UP: Final = frozenset({"loading", "behind"})  # conditions that end without help
 
 
@@ -61,7 +62,9 @@ class SystemdNotifier:
         message = f"STATUS={conditions[0].text if conditions else 'serving'}"
         if self._has_started:
             message += "\nREADY=1"
-        if message != self._last_message:
+        else:
+            message += f"\nEXTEND_TIMEOUT_USEC={_TIMEOUT_EXTENSION_US}"
+        if message != self._last_message or not self._has_started:
             with suppress(OSError):
                 self._socket.sendto(message.encode("utf-8", "replace"), self._address)
                 self._last_message = message
