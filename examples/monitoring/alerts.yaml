@@ -168,6 +168,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its archive, so point-in-time recovery is missing the latest writes."
           remedy: "`leto status` shows the reason. Check the disk of `-archive`, or lower `-archive-keep`."
+      - alert: LetoArchiveHasOtherCluster
+        expr: leto_health_condition{condition="archive_unrelated"}
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} may have started empty beside the archive of its lost data."
+          remedy: "`leto status` names the folder. Run `leto recover`, or move the folder out of the archive."
       - alert: LetoClockIsOff
         expr: abs(leto_clock_off_seconds) > 1
         for: 5m

@@ -9,6 +9,7 @@ The package does no I/O; `leto_adapters.archive` reads and writes the files.
     - `log_files`: the format of the files with entries.
     - `folder_record`: the format of the file that describes one node's folder.
     - `catalog`: when a backup is due, which files have expired, and which are needed for a replay.
+    - `retention_clock`: the time by which files expire.
     - `periods`: the moments that a set of files can restore.
     - `replay`: applying entries to a backup, up to a time or an index.
 """

@@ -3,6 +3,7 @@
 Invariants:
     1. No file expires that is needed to restore a moment within the retention period.
     2. The newest backup never expires, and neither does the newest intact one.
+    3. Indexes order the files. Their times come from a clock that may have jumped either way.
 """
 
 from collections.abc import Container
@@ -13,6 +14,7 @@ import attrs
 from leto.raft.types import Index
 
 BACKUP_INTERVAL_MS: Final = 24 * 3_600_000
+CLOCK_TOLERANCE_MS: Final = 60_000  # a time further in the future comes from a wrong clock
 
 # A backup is also due after much log, which bounds the time of a replay. The factor keeps such
 # backups below a fifth of the archive.
@@ -60,6 +62,10 @@ class Catalog:
         earlier_file_count = sum([log.first_index <= index + 1 for log in self.logs])
         return self.logs[max(earlier_file_count - 1, 0) :]
 
+    def backups_until(self, unix_ms: int) -> list[ArchivedBackup]:
+        """Return the backups whose time does not lie in the future."""
+        return [each for each in self.backups if each.unix_ms <= unix_ms + CLOCK_TOLERANCE_MS]
+
     def is_backup_due(self, *, gap_end_index: Index, unix_ms: int, retention_ms: int) -> bool:
         """Return whether a new backup is needed at the time `unix_ms`.
 
@@ -67,9 +73,10 @@ class Catalog:
         if that backup precedes `gap_end_index`, the last entry that the log files lack, because it
         then cannot be replayed up to the present.
         """
-        if not self.backups or self.backups[-1].index < gap_end_index:
+        backups = self.backups_until(unix_ms)
+        if not backups or backups[-1].index < gap_end_index:
             return True
-        newest = self.backups[-1]
+        newest = backups[-1]
         log_bytes = sum([log.size_bytes for log in self.logs if log.first_index > newest.index])
         log_bytes_max = max(
             _LOG_BYTES_PER_BACKUP_MIN, _LOG_BYTES_PER_BACKUP_BYTE * newest.size_bytes
@@ -78,21 +85,25 @@ class Catalog:
         return log_bytes >= log_bytes_max or age_ms >= min(BACKUP_INTERVAL_MS, retention_ms)
 
     def expired_file_names(
-        self, oldest_needed_ms: int, damaged_names: Container[str] = ()
+        self, oldest_needed_ms: int, damaged_names: Container[str] = (), *, unix_ms: int
     ) -> list[str]:
         """Return the files that no restore to the time `oldest_needed_ms` or later would read.
 
-        The newest intact backup before that time is kept, with the log files that follow it.
+        The newest intact backup before that time is kept, with the log files that follow it. A
+        backup does not count as that one if its time is evidently wrong: later than the present
+        time `unix_ms`, or earlier than that of a previous backup.
         """
-        old_backups = [backup for backup in self.backups if backup.unix_ms < oldest_needed_ms]
-        while old_backups and old_backups[-1].file_name in damaged_names:
-            old_backups.pop()
-        if not old_backups:
+        oldest_kept, latest_ms = None, 0
+        for backup in self.backups_until(unix_ms):
+            is_old = latest_ms <= backup.unix_ms < oldest_needed_ms
+            if is_old and backup.file_name not in damaged_names:
+                oldest_kept = backup
+            latest_ms = max(latest_ms, backup.unix_ms)
+        if oldest_kept is None:
             return []
-        oldest_kept = old_backups[-1]
         expired_log_count = len(self.logs) - len(self.logs_after(oldest_kept.index))
         return [
-            *[backup.file_name for backup in old_backups[:-1]],
+            *[backup.file_name for backup in self.backups[: self.backups.index(oldest_kept)]],
             *[log.file_name for log in self.logs[:expired_log_count]],
         ]
 

@@ -6,7 +6,7 @@ import pytest
 
 from leto.archive.folder_record import FolderRecord
 from leto_adapters.archive.folders import Folder, find_folders
-from leto_adapters.archive.retention import delete_former_folders
+from leto_adapters.archive.retention import delete_former_folders, find_other_folders
 from leto_adapters.archive.settings import archive_settings_from
 from leto_adapters.startup.option_values import WrongOption, parse_duration_us
 from leto_adapters.startup.options import read_options
@@ -68,12 +68,26 @@ def make_folder(archive, name, cluster_id, record, node_id=1):
     return folder
 
 
+def delete_expired(own, unix_ms, retention_ms, *, has_predecessors=True):
+    others = find_other_folders(own, (), has_predecessors=has_predecessors)
+    return delete_former_folders(own, others.former, unix_ms, retention_ms)
+
+
+def test_unrelated_and_diverged_folders_never_expire(tmp_path):
+    make_folder(tmp_path, "a", 1, FolderRecord(retention_ms=HOUR_MS))
+    make_folder(tmp_path, "a", 2, FolderRecord(retention_ms=HOUR_MS))
+    # The data directory still names its last folder, although the cluster has begun empty.
+    own = make_folder(tmp_path, "a", 2, FolderRecord(retention_ms=1, predecessor_id=1), node_id=2)
+
+    assert [] == delete_expired(own, 999 * HOUR_MS, HOUR_MS, has_predecessors=False)
+
+
 def test_a_folder_is_kept_for_its_own_retention_period(tmp_path):
-    staging = make_folder(tmp_path, "a", 1, FolderRecord(retention_ms=HOUR_MS))
+    staging = make_folder(tmp_path, "a", 1, FolderRecord(retention_ms=HOUR_MS, predecessor_id=2))
     production = make_folder(tmp_path, "a", 2, FolderRecord(retention_ms=720 * HOUR_MS))
 
-    assert [] == delete_former_folders(staging, 720 * HOUR_MS, HOUR_MS)
-    assert [production] == delete_former_folders(staging, 721 * HOUR_MS, HOUR_MS)
+    assert [] == delete_expired(staging, 720 * HOUR_MS, HOUR_MS)
+    assert [production] == delete_expired(staging, 721 * HOUR_MS, HOUR_MS)
     assert [staging] == find_folders(tmp_path)
 
 
@@ -83,14 +97,14 @@ def test_a_folder_without_a_record_is_deleted_only_by_its_own_cluster_or_a_succe
     replaced = make_folder(tmp_path, "a", 3, None, node_id=2)
     other_node = make_folder(tmp_path, "b", 3, FolderRecord(retention_ms=HOUR_MS))
 
-    assert [] == delete_former_folders(own, HOUR_MS, HOUR_MS)
-    assert [restored, replaced] == delete_former_folders(own, 2 * HOUR_MS, HOUR_MS)
+    assert [] == delete_expired(own, HOUR_MS, HOUR_MS)
+    assert [restored, replaced] == delete_expired(own, 2 * HOUR_MS, HOUR_MS)
     assert [unrelated, own, other_node] == find_folders(tmp_path)
 
 
 def test_a_node_without_a_backup_deletes_no_folder(tmp_path):
     make_folder(tmp_path, "a", 1, FolderRecord(retention_ms=HOUR_MS))
-    own = Folder.for_node(tmp_path, "a", 2, 1)
+    own = Folder.for_node(tmp_path, "a", 1, 1 << 40)
     own.create()
 
-    assert [] == delete_former_folders(own, 2 * HOUR_MS, HOUR_MS)
+    assert [] == delete_expired(own, 2 * HOUR_MS, HOUR_MS)

@@ -5,6 +5,7 @@ import errno
 import os
 import random
 import shutil
+import threading
 from contextlib import asynccontextmanager, closing
 
 import pytest
@@ -21,11 +22,12 @@ from leto_adapters.archive import entries as entries_module
 from leto_adapters.archive.archiver import Archiver
 from leto_adapters.archive.folders import find_folders
 from leto_adapters.archive.log_writer import LogWriter
-from leto_adapters.archive.settings import ArchiveSettings
+from leto_adapters.archive.settings import ArchiveSettings, archive_settings_from
 from leto_adapters.commands import restore
 from leto_adapters.commands.check import check_directory
 from leto_adapters.network.listening import listen
 from leto_adapters.restoring.sources import survey
+from leto_adapters.runtime import clock
 from leto_adapters.runtime.directory import DataDirectory
 from leto_adapters.runtime.driver import Runtime
 
@@ -243,3 +245,88 @@ async def test_a_restored_node_records_its_predecessor(node, tmp_path):
     (new,) = set(find_folders(tmp_path / "archive")) - {old}
     assert old.cluster_id == new.read_record().predecessor_id
     assert [str(new.path)] == [each.path for each in survey([tmp_path / "archive"])]
+
+
+def condition_names(status):
+    return [condition.name for condition in find_conditions(status)]
+
+
+def contents(folder):
+    return {path.name: path.read_bytes() for path in folder.path.iterdir()}
+
+
+@pytest.mark.parametrize("unarchived_count", [0, 5])  # with 5, the log is longer than the folder
+async def test_a_node_on_an_old_copy_continues_in_a_new_folder(node, tmp_path, unarchived_count):
+    async with node() as (client, status):
+        await until(lambda: status.last_backup_at_ms)
+    shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    async with node() as (client, status):
+        for number in range(3):
+            await client.set(f"undone-{number}", 1)
+    [old] = find_folders(tmp_path / "archive")
+    old_contents = contents(old)
+    shutil.rmtree(tmp_path / "data")
+    (tmp_path / "copy").rename(tmp_path / "data")
+    async with node(is_archiving=False) as (client, status):
+        for _ in range(unarchived_count):
+            await client.set("new-0", 1)
+
+    for number in range(2):
+        async with node() as (client, status):
+            await until(lambda: status.last_backup_at_ms)
+            end_index = await write(client, status, f"new-{number}")
+            assert "archive_diverged" in condition_names(status)
+
+    assert [old, old.successor] == find_folders(tmp_path / "archive")
+    assert old_contents == contents(old)
+    shutil.rmtree(old.path)
+    assert 2 == restored_keys(tmp_path, end_index)
+
+
+async def test_a_cluster_that_starts_empty_beside_its_archive_reports_that(node, tmp_path):
+    async with node() as (_, status):
+        await until(lambda: status.last_backup_at_ms)
+        assert "archive_unrelated" not in condition_names(status)
+    shutil.rmtree(tmp_path / "data")
+
+    async with node(seed=2) as (_, status):
+        await until(lambda: status.last_backup_at_ms)
+        assert "archive_unrelated" in condition_names(status)
+
+
+@pytest.mark.plain
+async def test_nothing_expires_while_the_clock_is_far_ahead(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(backups_module, "CATALOG_CHECK_INTERVAL_S", 0.01)
+    true_ms, year_ms = clock.unix_ms, 365 * 86_400_000
+
+    async with node() as (client, status):
+        for years in range(3):
+            monkeypatch.setattr(clock, "unix_ms", lambda years=years: true_ms() + years * year_ms)
+            await until(lambda: status.last_backup_at_ms > clock.unix_ms() - year_ms // 2)
+            await client.set("key", years)
+
+        assert 3 == len(backup_indexes(tmp_path))
+
+
+async def test_a_node_starts_and_warns_while_its_archive_hangs(node, tmp_path, monkeypatch):
+    is_back = threading.Event()
+
+    def hanging(function):
+        def call(path, *arguments, **keywords):
+            if str(path).startswith(str(tmp_path / "archive")) and not is_back.is_set():
+                assert threading.current_thread() is not threading.main_thread()
+                is_back.wait()
+            return function(path, *arguments, **keywords)
+
+        return call
+
+    monkeypatch.setattr(disk_module, "STALL_S", 0.05)
+    for name in ("stat", "lstat", "mkdir", "scandir", "open"):
+        monkeypatch.setattr(os, name, hanging(getattr(os, name)))
+
+    archive_settings_from({"archive": f"{tmp_path}/archive", "archive-keep": "1d", "raftdir": "."})
+    async with node() as (client, status):
+        assert await client.set("key", 1)
+        await until(lambda: "archive_fails" in condition_names(status))
+        is_back.set()
+        await until(lambda: status.last_backup_at_ms)

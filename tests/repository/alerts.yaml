@@ -8,6 +8,7 @@ tests:
       - {series: 'leto_last_backup_timestamp_seconds{job="leto-a", instance="a1"}', values: -93000x70}
       - {series: 'leto_last_backup_timestamp_seconds{job="leto-b", instance="b1"}', values: -3600x5 -999999x65}
       - {series: 'leto_health_condition{job="leto-b", instance="b1", condition="archive_fails"}', values: 1x70}
+      - {series: 'leto_health_condition{job="leto-b", instance="b1", condition="archive_unrelated"}', values: 1x70}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="LetoBackupIsOld", alertstate="firing"}', eval_time: 65m, exp_samples: []}
       - expr: count by (alertname, job) (ALERTS{alertstate="firing", alertname=~".*(Backup|Archive).*"})
@@ -15,6 +16,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="LetoBackupIsOld", job="leto-a"}', value: 1}
           - {labels: '{alertname="LetoArchiveFails", job="leto-b"}', value: 1}
+          - {labels: '{alertname="LetoArchiveHasOtherCluster", job="leto-b"}', value: 1}
 
   - name: One node waits for its repair, which ends after five minutes
     interval: 10s

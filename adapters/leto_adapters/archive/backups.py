@@ -1,6 +1,7 @@
 """The tasks that take a node's archived backups, delete expired files, and verify the others.
 
-Times are those of the cluster, so that one wrong clock cannot make files expire.
+Times are those of the cluster, so that one wrong clock cannot make files expire. If all clocks
+jump, `RetentionClock` delays the effect.
 
 Invariants:
     1. After a gap or damage that keeps the latest state from being restored, a backup is taken as
@@ -15,12 +16,17 @@ from concurrent.futures import Future, wait
 from functools import partial
 from typing import Final
 
-from leto.raft.status import Status
+from leto.archive.retention_clock import RetentionClock
+from leto.lineage import decode_lineage, related_cluster_ids
 from leto.raft.types import Index
 from leto.server.admin.backups import describe_backup
+from leto.server.admin.status import ServerStatus
+from leto.server.log.machine_files import as_machine_files
+from leto.server.program.session_machine import SessionMachine
 from leto.server.world import LogLevel, LogLine
 from leto_adapters import logs
 from leto_adapters.archive import retention
+from leto_adapters.archive.continuity import FolderEnd
 from leto_adapters.archive.disk import STALL_S, ArchiveDisk, run_in_thread
 from leto_adapters.archive.entries import EntryArchiver
 from leto_adapters.archive.folders import RECORD_FILE, Damage, Folder, format_time
@@ -47,6 +53,7 @@ class BackupArchiver:
         self._needs_backup_after_damage = False
         self._backup_chunks: Iterator[bytes] | None = None  # the frozen state during a backup
         self._backup_progress_at_s = 0.0
+        self._retention_clock: RetentionClock | None = None
 
     async def run_backups(self) -> None:
         """Delete expired files and take backups: periodically, and at once when one is needed.
@@ -59,9 +66,11 @@ class BackupArchiver:
         next_check_at_s = 0.0
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            folder, raft = disk.current_folder(), disk.status().raft
-            if folder is None or raft is None or not self._is_up_to_date(raft):
+            end, raft = self._entries.checked_end(), disk.status().raft
+            # Until the node has replayed its log, a backup would be old, but look new.
+            if not (end and raft and raft.leader and raft.last_applied >= max(1, end.last_index)):
                 continue
+            folder = end.folder
             gap_end_index, slots = self._entries.find_gap_end(folder), self._own_slots()
             has_new_slots = last_checked is not None and last_checked[2] != slots
             is_urgent = self._needs_backup_after_damage or last_checked != (
@@ -74,7 +83,7 @@ class BackupArchiver:
             started_at_s = loop.time()
             try:
                 await self._check_catalog(
-                    folder, raft.last_applied if has_new_slots else gap_end_index
+                    end, raft.last_applied if has_new_slots else gap_end_index
                 )
             except (OSError, Failed) as error:
                 reason = error.strerror if isinstance(error, OSError) else None
@@ -90,9 +99,9 @@ class BackupArchiver:
         """Verify the node's folder when the node starts, and then once a day."""
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            folder = self._disk.current_folder()
-            if folder is None:
+            if (end := self._entries.checked_end()) is None:
                 continue
+            folder = end.folder
             try:
                 report = await run_in_thread(partial(_verify_slowly, folder))
             except OSError as error:
@@ -117,29 +126,30 @@ class BackupArchiver:
         self._damage = damage
         self._disk.status().archive_damage = str(damage[0]) if damage else None
 
-    def _is_up_to_date(self, raft: Status) -> bool:
-        """Return whether the node has a leader, and has replayed its log after a restart.
-
-        Otherwise a backup would be old, but look new.
-        """
-        log_end = self._entries.log_end
-        archived_index = 1 if log_end is None else log_end.last_index
-        return raft.leader is not None and raft.last_applied >= archived_index
+    def _trusted_time_ms(self, end: FolderEnd, unix_ms: int) -> int:
+        """Return the time by which files expire, given the cluster's present time."""
+        monotonic_ms = self._disk.status().turn.now // 1000
+        if self._retention_clock is None:
+            self._retention_clock = RetentionClock(self._disk.settings.retention_ms)
+            # A start with a wrong clock looks like a long downtime, so both count as a jump.
+            self._retention_clock.observe(end.complete_until_ms or unix_ms, monotonic_ms)
+        return self._retention_clock.observe(unix_ms, monotonic_ms)
 
     def _own_slots(self) -> range | None:
         """Return the hash slots of the node's shard, or None if the cluster has only one."""
         store = self._disk.status().store
         return None if store is None or store.shard_map is None else store.shard_map.own_slots
 
-    async def _check_catalog(self, folder: Folder, gap_end_index: Index) -> None:
+    async def _check_catalog(self, end: FolderEnd, gap_end_index: Index) -> None:
         """Delete the expired files, and take a backup if one is due."""
         status, retention_ms = self._disk.status(), self._disk.settings.retention_ms
-        unix_ms = self._disk.unix_ms()
+        folder, unix_ms = end.folder, self._disk.unix_ms()
+        trusted_ms = self._trusted_time_ms(end, unix_ms)
         await run_in_thread(lambda: self._disk.create_folder(folder))
-        await self._delete_expired(folder, unix_ms)
+        await self._delete_expired(folder, unix_ms, trusted_ms)
         catalog = await run_in_thread(folder.read_catalog)
-        if catalog.backups:
-            status.record_backup(catalog.backups[-1].unix_ms)
+        if backups := catalog.backups_until(unix_ms):
+            status.record_backup(backups[-1].unix_ms)
         if not self._needs_backup_after_damage and not catalog.is_backup_due(
             gap_end_index=gap_end_index, unix_ms=unix_ms, retention_ms=retention_ms
         ):
@@ -149,24 +159,50 @@ class BackupArchiver:
         except OSError as error:
             if error.errno not in _DISK_FULL_ERRNOS:
                 raise
-            if not await self._replace_old_log_by_backup(folder, unix_ms - retention_ms):
+            if not await self._replace_old_log_by_backup(folder, trusted_ms - retention_ms):
                 raise
 
-    async def _delete_expired(self, folder: Folder, unix_ms: int) -> None:
+    async def _delete_expired(self, folder: Folder, unix_ms: int, trusted_ms: int) -> None:
         """Delete and log the expired files and folders, and forget the damage in deleted files."""
         retention_ms, damage = self._disk.settings.retention_ms, self._damage
         damaged_names = {each.path.name for each in damage}
         file_names = await run_in_thread(
-            lambda: retention.delete_expired_files(folder, unix_ms - retention_ms, damaged_names)
+            lambda: retention.delete_expired_files(
+                folder, trusted_ms - retention_ms, damaged_names, unix_ms
+            )
         )
         self._log_deletion("expired files deleted from the archive", folder, file_names)
+        others = await self._report_other_folders(folder, unix_ms)
         for former in await run_in_thread(
-            lambda: retention.delete_former_folders(folder, unix_ms, retention_ms)
+            lambda: retention.delete_former_folders(folder, others.former, trusted_ms, retention_ms)
         ):
             fields = (("folder", str(former.path)),)
             logs.write(LogLine(LogLevel.INFO, "expired folder deleted from the archive", fields))
         deleted = await run_in_thread(lambda: [each for each in damage if not each.path.exists()])
         self._set_damage([each for each in self._damage if each not in deleted])
+
+    async def _report_other_folders(self, folder: Folder, unix_ms: int) -> retention.OtherFolders:
+        """Find the other folders with the node's name, and report those that may have lost data."""
+        status = self._disk.status()
+        view, machine = status.cluster_view, status.machine
+        assert view is not None, "a node with a folder has booted"
+        lineage = decode_lineage(view.raft.configuration.lineage)
+        related_ids = {*related_cluster_ids(lineage), *view.identity.known_shard_ids}
+        if status.store is not None:
+            may_be_restored = status.store.is_recovered
+        else:  # a machine without sessions has no epochs
+            may_be_restored = not isinstance(machine, SessionMachine) or machine.epoch > 0
+        others = await run_in_thread(
+            lambda: retention.find_other_folders(
+                folder, related_ids, has_predecessors=may_be_restored or bool(related_ids)
+            )
+        )
+        # A folder that was written since this node started belongs to a cluster that still runs.
+        started_at_ms = unix_ms - status.uptime_us // 1000
+        ended = [each for each, end_ms in others.unrelated.items() if end_ms < started_at_ms]
+        status.unrelated_archive_folders = [str(each.path) for each in ended]
+        status.diverged_archive_folders = [str(each.path) for each in others.diverged]
+        return others
 
     async def _replace_old_log_by_backup(self, folder: Folder, oldest_needed_ms: int) -> bool:
         """Free a full disk for a backup, if the whole log is too old to keep; return if it was."""
@@ -178,7 +214,7 @@ class BackupArchiver:
         )
         if not file_names:
             return False
-        with self._entries.replaced_by_backup():
+        async with self._entries.replaced_by_backup():
             await run_in_thread(
                 lambda: retention.delete_files([folder.path / name for name in file_names])
             )
@@ -199,7 +235,7 @@ class BackupArchiver:
 
     async def _take_backup(self, folder: Folder) -> None:
         """Freeze the state between two entries, and write it to a backup file in `folder`."""
-        while (status := self._disk.status()).is_loading or status.applier.is_mid_entry:  # noqa: ASYNC110
+        while not _can_freeze(status := self._disk.status()):  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         if folder is not self._disk.current_folder():
             return
@@ -264,6 +300,14 @@ class BackupArchiver:
             if chunk is None:
                 return
             yield 0, chunk
+
+
+def _can_freeze(status: ServerStatus) -> bool:
+    """Return whether a copy of the state machine would be exactly that of the applied index."""
+    if status.member is None or status.is_loading or status.applier.is_mid_entry:
+        return False
+    files = as_machine_files(status.machine)  # it commits several entries together
+    return files is None or files.applied.index >= status.member.raft_driver.applied_index
 
 
 def _verify_slowly(folder: Folder) -> FolderReport:

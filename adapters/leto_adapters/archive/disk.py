@@ -54,6 +54,20 @@ class ArchiveDisk:
             self._folders[ids] = Folder.for_node(self.settings.directory, log.identity.name, *ids)
         return self._folders[ids]
 
+    def replace_folder(self, old: Folder, new: Folder) -> None:
+        """Make `current_folder` return `new` where it has returned `old`."""
+        self._folders = {ids: new if each is old else each for ids, each in self._folders.items()}
+
+    async def run_watched(self, task_name: str, function: Callable[[], ResultT]) -> ResultT:
+        """Call `function` in a thread. After `STALL_S`, report an error and keep waiting."""
+        future = run_in_thread(function)
+        try:
+            if not (await asyncio.wait([future], timeout=STALL_S))[0]:
+                self.set_error(task_name, "the disk does not respond")
+            return await future
+        finally:
+            future.cancel()
+
     def correction_ms(self) -> int:
         """Return the offset from the timestamps of entries to Unix time.
 

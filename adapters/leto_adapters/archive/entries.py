@@ -7,12 +7,14 @@ says that it is complete up to the time of the request.
 Invariants:
     1. The node never waits for the archive, and does not stop because of it. While the archive
        fails, entries wait in memory. Beyond `PENDING_BYTES_MAX` they are dropped, which is a gap.
+    2. Nothing is added to a folder that the node's log contradicts; see `continuity`.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import asynccontextmanager
+from functools import partial
 from itertools import takewhile
 from typing import Final
 
@@ -23,8 +25,11 @@ from leto.archive.log_files import Batch, LogEnd
 from leto.raft.actions import Outcome, Readable
 from leto.raft.entries import Entry, Noop
 from leto.raft.types import Index
+from leto.server.world import LogLevel
+from leto_adapters import logs
 from leto_adapters.archive import origin
-from leto_adapters.archive.disk import STALL_S, ArchiveDisk, run_in_thread
+from leto_adapters.archive.continuity import FolderEnd, read_folder_end
+from leto_adapters.archive.disk import ArchiveDisk
 from leto_adapters.archive.folders import Folder
 from leto_adapters.archive.log_writer import LogWriter
 
@@ -51,10 +56,11 @@ class EntryArchiver:
         self._pending: deque[tuple[Folder, Batch]] = deque()
         self._pending_bytes = 0
         self._writer: LogWriter | None = None
+        self._found_end: FolderEnd | None = None  # of the folder that is being written
         self._needs_new_file = False
         self._barrier: _Barrier | None = None  # the latest one, until the record has it
         self._next_barrier_at_s = 0.0
-        self._is_paused = False
+        self._write_lock = asyncio.Lock()
         self._superseded_index: Index = 0  # pending entries up to here need not be written
         self._is_stopping = False
 
@@ -62,6 +68,13 @@ class EntryArchiver:
     def log_end(self) -> LogEnd | None:
         """The extent of the latest run in the log files, or None if it is unknown or empty."""
         return None if self._writer is None else self._writer.end
+
+    def checked_end(self) -> FolderEnd | None:
+        """Return where the current folder ended, if the log is known to agree with it so far."""
+        end = self._found_end
+        if end is None or end.folder is not self._disk.current_folder():
+            return None
+        return None if self._has_diverged(end, end.folder) else end
 
     def on_applied(self, entries: tuple[Entry, ...]) -> None:
         """Queue entries that the node has just applied, or drop them if the queue is full.
@@ -97,21 +110,16 @@ class EntryArchiver:
             return raft.last_applied  # a snapshot was restored, or entries were dropped
         return 0 if log_end is None else log_end.run_first_index - 1
 
-    @contextmanager
-    def replaced_by_backup(self) -> Iterator[None]:
+    @asynccontextmanager
+    async def replaced_by_backup(self) -> AsyncGenerator[None, None]:
         """Leave the free space to a backup in the block, and then drop the entries before it.
 
         Use this when the log files were deleted, so that no replay could reach those entries.
         """
-        last_index, self._is_paused = (
-            self._pending[-1][1].entries[-1].id.index if self._pending else 0,
-            True,
-        )
-        try:
+        async with self._write_lock:
+            last_index = self._pending[-1][1].entries[-1].id.index if self._pending else 0
             yield
             self._superseded_index = last_index
-        finally:
-            self._is_paused = False
 
     def stop(self) -> None:
         """Make `run` return once it has written the pending entries, or has failed to."""
@@ -125,12 +133,13 @@ class EntryArchiver:
             self._request_barrier_if_due()
             self._drop_superseded()
             folder = self._pending[0][0] if self._pending else disk.current_folder()
-            if folder is None or self._is_paused:
+            if folder is None or self._write_lock.locked():
                 continue
             if not self._pending and self._barrier is None and self._is_writing_to(folder):
                 continue
             try:
-                await self._write_pending(folder)
+                async with self._write_lock:
+                    await self._write_pending(await self._choose_folder(folder))
             except OSError as error:
                 self._writer = None
                 disk.set_error(_TASK_NAME, error.strerror or str(error))
@@ -161,13 +170,46 @@ class EntryArchiver:
 
         member.raft_driver.request_read(on_outcome)
 
-    async def _write_pending(self, folder: Folder) -> None:
-        """Append the pending batches that belong into `folder`, and remove them from the queue.
+    def _pending_for(self, folder: Folder) -> Iterator[Batch]:
+        return (batch for _, batch in takewhile(lambda item: item[0] is folder, self._pending))
 
-        The write runs in a thread. If it takes longer than `STALL_S`, report an error and keep
-        waiting.
-        """
-        batches = [batch for _, batch in takewhile(lambda item: item[0] is folder, self._pending)]
+    async def _choose_folder(self, folder: Folder) -> Folder:
+        """Return the folder that the entries which are queued for `folder` really belong into."""
+        disk, end = self._disk, self._found_end
+        if end is None or end.folder is not folder:
+            end = await disk.run_watched(_TASK_NAME, partial(self._read_end, folder))
+        if self._has_diverged(end, folder):
+            if (raft := disk.status().raft) is None or raft.leader is None:
+                # This may be a copy of a running node, whose folders it must leave alone.
+                raise OSError(f"{end.folder.path} has entries that the data directory lacks")
+            logs.log(
+                LogLevel.ERROR,
+                "the archive has entries that the data directory lacks; it continues in a new folder",
+                old_folder=str(end.folder.path),
+            )
+            end = FolderEnd(end.folder.successor, complete_until_ms=end.complete_until_ms)
+        self._found_end = end
+        if end.folder is not folder:
+            disk.replace_folder(folder, end.folder)
+            self._pending = deque(
+                (end.folder if each is folder else each, batch) for each, batch in self._pending
+            )
+        return end.folder
+
+    def _has_diverged(self, end: FolderEnd, folder: Folder) -> bool:
+        """Return whether the node's log, as queued for `folder`, does not continue from `end`."""
+        cluster_view, barrier = self._disk.status().cluster_view, self._barrier
+        assert cluster_view is not None, "a node with a folder has booted"
+        return (
+            end.is_of_other_copy
+            or cluster_view.boot_last_index < end.last_index
+            or (barrier is not None and barrier.folder is folder and barrier.index < end.last_index)
+            or end.differs_from(self._pending_for(folder))
+        )
+
+    async def _write_pending(self, folder: Folder) -> None:
+        """Append the pending batches that belong into `folder`, and remove them from the queue."""
+        batches = list(self._pending_for(folder))
         writer = self._writer if self._is_writing_to(folder) else None
         if writer is None:
             del batches[1:]  # do not encode the whole queue at each attempt while the disk fails
@@ -187,17 +229,16 @@ class EntryArchiver:
                 self._record_barrier(open_writer, barrier)
             return open_writer
 
-        append_future = run_in_thread(append)
-        try:
-            if not (await asyncio.wait([append_future], timeout=STALL_S))[0]:
-                self._disk.set_error(_TASK_NAME, "the disk does not respond")
-            self._writer = await append_future
-        finally:
-            append_future.cancel()
+        self._writer = await self._disk.run_watched(_TASK_NAME, append)
         for _ in batches:
             self._pending_bytes -= self._pending.popleft()[1].size_bytes
 
     # --- blocking methods, for threads -----------------------------------------------
+
+    def _read_end(self, folder: Folder) -> FolderEnd:
+        end = read_folder_end(folder, self._disk.data_directory)
+        self._disk.create_folder(end.folder)  # raises if it only seems empty, being unmounted
+        return end
 
     def _open_writer(self, folder: Folder) -> LogWriter:
         """Create the folder if necessary, make its record current, and return a new writer."""

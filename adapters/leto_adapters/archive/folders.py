@@ -6,7 +6,9 @@
         record                                see `leto.archive.folder_record`
 
 A folder holds what one node has applied in one cluster, so its history never branches: a restored
-cluster, a new shard and a replaced node each begin a new folder. Nodes can share a directory.
+cluster, a new shard and a replaced node each begin a new folder. So does a node whose data
+directory has returned to an older copy; it adds 1 to the node id in the name. Nodes can share a
+directory.
 """
 
 import errno
@@ -40,6 +42,8 @@ _BACKUP_NAME: Final = re.compile(r"(\d{4}-\d\d-\d\dT\d{6}\.\d{3}Z)-(\d+)\.backup
 _LOG_NAME: Final = re.compile(r"entries-(\d{20})\.log")
 _UNFINISHED_BACKUPS_GLOB: Final = "*.backup.*.partial"
 _RECORD_READ_ATTEMPTS: Final = 3  # a read that overlaps the node's write can see a mixture
+_ID_COUNT: Final = 1 << 64
+_SUCCESSORS_MAX: Final = 1 << 16  # the random ids of two nodes are never this close
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 
@@ -110,6 +114,19 @@ class Folder:
     def cluster_id(self) -> int:
         """The id of the cluster or shard."""
         return int(self.path.name.rsplit("-", 2)[1], 16)
+
+    @property
+    def successor(self) -> "Folder":
+        """The folder in which the node continues if its log does not continue this one."""
+        prefix, _, hex_id = self.path.name.rpartition("-")
+        return Folder(self.path.with_name(f"{prefix}-{(int(hex_id, 16) + 1) % _ID_COUNT:016x}"))
+
+    def follows(self, other: "Folder") -> bool:
+        """Return whether this folder is a direct or indirect `successor` of `other`."""
+        prefix, _, hex_id = self.path.name.rpartition("-")
+        other_prefix, _, other_hex_id = other.path.name.rpartition("-")
+        distance = (int(hex_id, 16) - int(other_hex_id, 16)) % _ID_COUNT
+        return prefix == other_prefix and 0 < distance < _SUCCESSORS_MAX
 
     def create(self) -> None:
         """Create the folder and the archive directory, unless they exist."""

@@ -205,6 +205,26 @@ def _check_archive(server: ServerStatus) -> Iterator[Condition]:
         )
 
 
+def _check_archived_histories(server: ServerStatus) -> Iterator[Condition]:
+    """Check that the archive has no data of this node that the cluster seems to have lost."""
+    node_name = server.settings.name
+    remedy = "Otherwise move that out of the archive, where it does not expire"
+    if folders := server.diverged_archive_folders:
+        yield Condition(
+            "archive_diverged",
+            Severity.PROBLEM,
+            f"{node_name} was started on an old copy of its data directory, and later writes are in"
+            f" {' and '.join(folders)}. If they are missing, restore them. {remedy}",
+        )
+    if folders := server.unrelated_archive_folders:
+        yield Condition(
+            "archive_unrelated",
+            Severity.WARNING,
+            f"the archive has data of another cluster's {node_name}, in {' and '.join(folders)}. If"
+            f" this cluster has started empty after a loss of its disks, run leto recover. {remedy}",
+        )
+
+
 def _check_clock(server: ServerStatus) -> Iterator[Condition]:
     """Check that this node's wall clock agrees with those of the majority."""
     skew_ms = clock_skew_ms(server)
@@ -262,6 +282,7 @@ _NODE_CHECKS: Final[tuple[Callable[[ServerStatus], Iterator[Condition]], ...]] =
     _check_certificate,
     _check_reload,
     _check_archive,
+    _check_archived_histories,
     _check_clock,
     check_memory,
 )

@@ -3,7 +3,7 @@
 The view holds references to the node's parts, so each value is current when it is read.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, TypeAlias
 
 import attrs
@@ -66,6 +66,9 @@ class ServerStatus:
     last_backup_at_ms: int = 0
     archive_error: str | None = None  # why the archive cannot be written; the archiver sets it
     archive_damage: str | None = None  # the first damaged file that the archiver has found
+    # The folders with this node's name that its log contradicts, and those of other clusters.
+    diverged_archive_folders: Sequence[str] = ()
+    unrelated_archive_folders: Sequence[str] = ()
     data_directory: str = ""  # its path, if the I/O layer has one
     started_at: Micros | None = None
     # The key-value frontend sets the remaining fields.
@@ -133,7 +136,9 @@ class ServerStatus:
 
     def record_backup(self, unix_ms: int) -> None:
         """Record that a backup of the state at this time is complete."""
-        self.last_backup_at_ms = max(self.last_backup_at_ms, unix_ms)
+        # A time in the future comes from a wrong clock, and would hide that backups have stopped.
+        if not unix_ms <= self.last_backup_at_ms <= self.turn.unix_ms:
+            self.last_backup_at_ms = unix_ms
 
     def reset_stats(self) -> None:
         """Reset the statistics in INFO, for CONFIG RESETSTAT."""

@@ -1,5 +1,6 @@
 """When a backup is due, and which files expire."""
 
+import attrs
 import pytest
 
 from leto.archive.catalog import BACKUP_INTERVAL_MS, ArchivedBackup, ArchivedLog, Catalog
@@ -30,7 +31,7 @@ def catalog(log_bytes=1):
     ],
 )
 def test_the_last_backup_before_the_retention_period_and_its_log_stay(oldest_needed_ms, expired):
-    assert expired == catalog().expired_file_names(oldest_needed_ms)
+    assert expired == catalog().expired_file_names(oldest_needed_ms, unix_ms=WEEK_MS)
 
 
 def test_a_backup_is_due_at_first_after_a_gap_after_a_day_and_after_much_log():
@@ -45,7 +46,9 @@ def test_a_backup_is_due_at_first_after_a_gap_after_a_day_and_after_much_log():
 
 
 def test_a_damaged_backup_does_not_make_the_one_before_it_expire():
-    assert ["b10", "l5"] == catalog().expired_file_names(WEEK_MS, damaged_names={"b30"})
+    assert ["b10", "l5"] == catalog().expired_file_names(
+        WEEK_MS, damaged_names={"b30"}, unix_ms=WEEK_MS
+    )
 
 
 @pytest.mark.parametrize(
@@ -62,3 +65,19 @@ def test_the_log_gives_way_to_a_backup_only_if_it_is_old_and_the_backup_then_fit
     )
 
     assert names == Catalog((backup,), logs).logs_to_replace_by_backup(oldest_needed_ms, 10)
+
+
+def with_times(*times):
+    backups = zip(catalog().backups, times, strict=True)
+    return Catalog(tuple(attrs.evolve(each, unix_ms=ms) for each, ms in backups), catalog().logs)
+
+
+def test_a_backup_with_a_wrong_time_neither_causes_nor_prevents_an_expiry():
+    assert [] == with_times(100, 300, 1).expired_file_names(200, unix_ms=400)
+    assert ["b10", "b20"] == with_times(100, WEEK_MS, 300).expired_file_names(301, unix_ms=400)[:2]
+
+
+def test_a_backup_from_the_future_does_not_postpone_the_next():
+    catalog = with_times(100, 200, WEEK_MS)
+
+    assert catalog.is_backup_due(gap_end_index=0, unix_ms=400, retention_ms=200)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
+from leto.lineage import decode_lineage
 from leto.raft.configuration import Configuration
 from leto.raft.status import Status
 from leto.raft.types import NodeId
@@ -119,7 +120,11 @@ class OwnMembership:
 
     def is_excluded(self, node_id: NodeId) -> bool:
         """Return whether the configurations show that a forced recovery has left a node out."""
-        return node_id in self._excluded_ids or self._status.configuration.is_forced
+        configuration = self._status.configuration
+        if any(node_id in branch.excluded_ids for branch in decode_lineage(configuration.lineage)):
+            return True
+        # Older command levels have no such record.
+        return node_id in self._excluded_ids or configuration.is_forced
 
     def on_configuration_change(self, configuration: Configuration) -> None:
         """Finish or restart joining when a possibly uncommitted configuration takes effect.
