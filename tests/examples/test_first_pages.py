@@ -61,6 +61,8 @@ class Terminals:
                 env=self._environment,
                 stdout=screen,
                 stderr=screen,
+                # A shell's background jobs ignore Ctrl-C, and their children inherit that.
+                preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
             )
         return path
 
