@@ -6,6 +6,7 @@ Hypothesis explores anew on a desk, and repeats itself exactly where CI is set.
 import gc
 import os
 import shutil
+from importlib import import_module
 
 import hypothesis
 import pytest
@@ -40,6 +41,9 @@ def pytest_collection_modifyitems(items):
     for item in items:
         if item.get_closest_marker("xdist_group") is None:
             item.add_marker(pytest.mark.xdist_group(item.path.stem))
+    if any("pytester" in item.fixturenames for item in items):
+        # pytester unloads what a session has imported, so some classes would exist twice.
+        import_module("leto_sim.programs.simulated_world")
 
 
 def pytest_collection_finish():

@@ -75,6 +75,8 @@ class Kill(EndsProcess):
     A bare Raft core has no operating system, so there it is the same as `CutPower`.
     """
 
+    stored_name = "Crash"
+
 
 class Pause(OnNodeForAWhile):
     """A suspension of the node's process."""
@@ -91,6 +93,8 @@ class Freeze:
 @attrs.frozen
 class IsolateLeaderAndRestart:
     """An isolation of the leader, while other nodes restart and lose their volatile state."""
+
+    stored_name = "Revolt"
 
     left: int
     for_us: Micros
@@ -238,6 +242,8 @@ class RemoveNode(OnNode):
 class IsolateLeaderWithJoiner(ForAWhile):
     """The addition of a node that is cut off together with the leader before its promotion."""
 
+    stored_name = "Secede"
+
 
 class TransferLeadership(OnNode):
     """A leadership transfer to the victim; with `LEADER`, the leader chooses the target."""
@@ -253,6 +259,8 @@ class LoseQuorum:
 
 class AttemptNeedlessRecovery(OnNode):
     """A forced recovery requested from a node that knows a leader or leads. It must refuse."""
+
+    stored_name = "ForceInVain"
 
 
 # --- Node level: faults that wait for a trigger -------------------------------------------
@@ -285,15 +293,21 @@ class TakeSnapshotWhileBusy(OnNode):
 class IsolateDuringTransfer(ForAWhile):
     """A leadership transfer whose leader is cut off as it sends TimeoutNow. Clients reach it."""
 
+    stored_name = "Oust"
+
 
 class PauseTransferTarget(ForAWhile):
     """A leadership transfer whose target is paused when TimeoutNow is sent, and resumes later."""
+
+    stored_name = "AskInVain"
 
 
 @accepts_old_fields
 @attrs.frozen
 class CrashNewLeaders:
     """A crash of each of the next `leaders` leaders, `delay_us` after its election (figure 3.7)."""
+
+    stored_name = "Ambush"
 
     leaders: int
     delay_us: Micros
@@ -306,6 +320,8 @@ class CrashNewLeaders:
 class ReadFromLeaders:
     """A series of `times` reads on every node that believes itself to be the leader."""
 
+    stored_name = "AskLeaders"
+
     every_us: Micros
     times: int
     elections: int  # 0: start now; otherwise start after each of the next N elections
@@ -314,6 +330,8 @@ class ReadFromLeaders:
 
 class AddSlowVoter(ForAWhile):
     """The addition of a voter with a slow disk, which the only remaining quorum needs at once."""
+
+    stored_name = "BareQuorum"
 
 
 # --- Node level: immediate faults ---------------------------------------------------------
@@ -333,10 +351,14 @@ class StopClock(OnNodeForAWhile):
 class IsolateWithStoppedClock(ForAWhile):
     """An isolation of the leader with its clock stopped, so that it never steps down."""
 
+    stored_name = "Strand"
+
 
 @attrs.frozen
 class DegradeNetwork:
     """A period in which messages are lost, duplicated and delayed."""
+
+    stored_name = "Storm"
 
     loss: float
     duplication: float
@@ -352,6 +374,8 @@ class StallMachine(OnNodeForAWhile):
 class CorruptChunks(OnNode):
     """A corruption of the next `chunks` snapshot chunks that the node reads from its disk."""
 
+    stored_name = "SpoilChunks"
+
     chunks: int
 
 
@@ -362,6 +386,8 @@ class CorruptDisk(OnNode):
 @attrs.frozen
 class ChangeMembers:
     """A joint change that adds, removes, moves, promotes and demotes several members at once."""
+
+    stored_name = "Reshape"
 
     joining: int
     learning: int  # the number of nodes that join as learners
@@ -385,6 +411,8 @@ class InvalidChange(Enum):
 @attrs.frozen
 class RequestInvalidChange:
     """An invalid configuration change, which the leader must refuse. No seed generates it."""
+
+    stored_name = "Blunder"
 
     impossible: InvalidChange
 
@@ -452,6 +480,8 @@ class ThrottleLinks(OnLinks):
 class ResetConnections(OnNode):
     """A reset of all connections of the machine."""
 
+    stored_name = "ResetStreams"
+
 
 @attrs.frozen
 class JumpClock(OnNode):
@@ -462,6 +492,8 @@ class JumpClock(OnNode):
 
 class CorruptKey(OnNode):
     """A silent change of one key's value on this node only, as after a memory error."""
+
+    stored_name = "ChangeKey"
 
 
 class CorruptResults(OnNode):
@@ -480,12 +512,16 @@ class SlowMachine(OnNode):
 class AdvanceAllClocks:
     """A jump of all wall clocks to `by_ms` past the log's time; the leader stops gracefully."""
 
+    stored_name = "PassHours"
+
     by_ms: int
 
 
 @attrs.frozen
 class SendCommand:
     """A command that an operator sends to one server after another, until one accepts it."""
+
+    stored_name = "TypeCommand"
 
     words: tuple[str, ...]
 
@@ -569,6 +605,24 @@ DelayingFault: TypeAlias = (
     | ThrottleLinks
 )
 """The faults that can hold up messages between running servers."""
+BasicNodeFault: TypeAlias = (
+    Kill
+    | CutPower
+    | CutPowerWhileSaving
+    | Pause
+    | SlowDown
+    | JumpClock
+    | StallDisk
+    | SlowDisk
+    | FailDisk
+    | FillDisk
+    | Isolate
+    | ResetConnections
+)
+BasicFault: TypeAlias = BasicNodeFault | LinkFault | ThrottleLinks | Freeze | CutAllPower
+"""The faults that need no Raft, which `nemesis.interpreter` implements for every system."""
+HostFault: TypeAlias = BasicFault | DegradeNetwork
+"""All faults of simulated hosts."""
 AnyFault: TypeAlias = Fault | ServerFault
 """Every fault. Each kind of system supports some of them, and rejects the others."""
 
@@ -640,7 +694,7 @@ def _describe_field(name: str, value: object) -> str:
             return f"{name}={value}"
 
 
-# Names from earlier releases. Scenario files store the faults under these names.
+# Names from earlier releases.
 Ambush = CrashNewLeaders
 AskInVain = PauseTransferTarget
 AskLeaders = ReadFromLeaders
@@ -663,6 +717,6 @@ TypeCommand = SendCommand
 
 
 def stored_fault_name(fault_class: type) -> str:
-    """Return the name that a fault has in scenario files: its alias above, if it has one."""
-    names = [name for name, value in globals().items() if value is fault_class]
-    return names[-1]
+    """Return the name that a fault has in scenario files: its `stored_name`, if it has one."""
+    name: str = vars(fault_class).get("stored_name", fault_class.__name__)
+    return name

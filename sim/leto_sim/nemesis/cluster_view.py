@@ -6,7 +6,7 @@ advances virtual time; the run or `simulated_cluster` does that.
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from leto.machine import StateMachine
 from leto.raft.actions import RoleName
@@ -15,11 +15,11 @@ from leto.raft.status import Status
 from leto.raft.types import Index, Micros, Term
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.faults import JumpClock
+from leto_sim.nemesis.interpreter import Link
 from leto_sim.nemesis.operator import OperatedCluster, OperatedMachine, Operator
 from leto_sim.workloads.classes import unwrap_machine
 
 MachineT = TypeVar("MachineT")
-Link: TypeAlias = tuple[str, str]  # a directed link: (source name, target name)
 
 
 class NodeDown(Exception):

@@ -4,35 +4,43 @@ A run has a fault phase, in which the nemesis injects faults, and then heals the
 victim is a node's index, or a role such as `LEADER` that is resolved when the fault is injected.
 
 The nemesis injects the faults of a scenario's plan, and those that a user's test requests. This
-module implements the faults that both levels have; each level's own `nemesis` module adds the rest.
+module adds to `interpreter` the faults that need Raft; each level's own `nemesis` adds the rest.
 """
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
-from itertools import product
 from random import Random
-from typing import Any, Final, Generic, TypeVarTuple, assert_never
+from typing import Any, Final, Generic, TypeAlias, assert_never
 
 import attrs
 
 from leto.raft.types import Micros
 from leto_sim import faults as f
 from leto_sim.checkers.coverage import CoveragePoint
-from leto_sim.nemesis.cluster_view import ClusterView, Link, NodeView
+from leto_sim.nemesis.cluster_view import ClusterView, NodeView
+from leto_sim.nemesis.interpreter import (
+    Arguments,
+    FaultInterpreter,
+    Link,
+    links_of,
+    select_by_mask,
+    with_reverse_links,
+)
 from leto_sim.nemesis.operator import MachineT, OperatedCluster, Operator
-from leto_sim.world.randomness import Draws, exponential_us
+from leto_sim.world.randomness import Draws
 from leto_sim.world.time import MS, TRUE_RATE
 
-Arguments = TypeVarTuple("Arguments")
+_RaftNodeFault: TypeAlias = (
+    f.DriftClock | f.TakeSnapshotNow | f.FailReads | f.LoseDisk | f.MemberFault
+)
 _IMMEDIATE_US: Final = 1
-_RETRY_INTERVAL_US: Final = 20 * MS
 _JOIN_POLL_INTERVAL_US: Final = 5 * MS  # shorter than a promotion, which takes two heartbeats
 _STARVED_LEADER_PROBABILITY: Final = 0.3  # probability; see `Nemesis.heal_quorum`
 _FULL_LEADER_PROBABILITY: Final = 0.5  # probability that an unhealed leader gets a full disk
 
 
-class Nemesis(ClusterView, ABC, Generic[MachineT]):
+class Nemesis(ClusterView, FaultInterpreter, Generic[MachineT]):
     """The base class for injecting faults into a simulated cluster and healing them."""
 
     cluster: OperatedCluster
@@ -71,41 +79,22 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 node_names[field] = f"leader {victim}" if value == f.LEADER else victim
             elif field in {"left", "right"}:
                 names = self.endpoint_names if isinstance(fault, f.OnLinks) else self._node_names
-                node_names[field] = f"{{{', '.join(_select_by_mask(names, value))}}}"
+                node_names[field] = f"{{{', '.join(select_by_mask(names, value))}}}"
         return f.describe_fault(fault, node_names)
 
-    def _inject_common(self, fault: f.CommonFault | f.CutPower | f.CutAllPower) -> None:
-        """Inject a fault that both simulation levels support.
-
-        A `node_mask` selects nodes by their index. The victim 0 in `Pause` is a placeholder,
-        because `_inject_on_node` is given the node's name.
-        """
+    def _inject_common(self, fault: f.CommonFault | f.BasicFault) -> None:
+        """Inject a fault that is not specific to one simulation level."""
+        if isinstance(fault, f.BasicFault):
+            self.interpret(fault)
+            return
         match fault:
-            case (
-                f.CutLinks()
-                | f.CutRing()
-                | f.FlapLinks()
-                | f.Swizzle()
-                | f.ClogLinks()
-                | f.SlowLinks()
-            ):
-                self._inject_on_links(fault)
-            case f.Freeze(node_mask, for_us):
-                for name in _select_by_mask(self._node_names, node_mask):
-                    self._inject_on_node(f.Pause(0, for_us), name)
             case f.IsolateLeaderAndRestart(node_mask, for_us):
                 leader = self.resolve_victim(f.LEADER)
                 if leader is not None:
                     self._partition_for([leader], for_us)
-                    for name in _select_by_mask(self._node_names, node_mask):
+                    for name in select_by_mask(self._node_names, node_mask):
                         if name != leader:
                             self._crash_and_restart(name, _IMMEDIATE_US)
-            case f.CutPower(victim, down_us):
-                cut_power = partial(self._crash_and_restart, down_us=down_us, with_power=True)
-                self._with_victim(victim, cut_power)
-            case f.CutAllPower(down_us):
-                for name in self._node_names:
-                    self._crash_and_restart(name, down_us, with_power=True)
             case f.AddNode():
                 self.add_node()
             case f.IsolateLeaderWithJoiner(for_us):
@@ -119,79 +108,12 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             case _:
                 self._with_victim(fault.victim, partial(self._inject_on_node, fault))
 
-    def _inject_on_links(self, fault: f.LinkFault) -> None:
-        """Inject a network fault, and schedule its end.
-
-        A mask selects endpoints by their index. `CutRing` leaves each node connected only to its
-        two neighbors. `Swizzle` isolates one victim every `step_us`, and then reconnects them at
-        the same pace in `healing_order`. `ClogLinks` holds traffic back for a random time.
-        """
-        match fault:
-            case f.CutLinks(source_mask, target_mask, one_way, for_us):
-                links = self._links_between(source_mask, target_mask)
-                self._cut_links_for(links if one_way else _with_reverse_links(links), for_us)
-            case f.CutRing(for_us):
-                names = self._node_names
-                non_adjacent_distances = range(2, len(names) - 1)
-                non_adjacent_pairs = [
-                    (source, (position + distance) % len(names))
-                    for position, source in enumerate(names)
-                    for distance in non_adjacent_distances
-                ]
-                self._cut_links_for(
-                    [(name, names[index]) for name, index in non_adjacent_pairs], for_us
-                )
-            case f.FlapLinks(source_mask, target_mask, one_way, period_us, times):
-                cut = f.CutLinks(source_mask, target_mask, one_way, period_us)
-                for index in range(times):
-                    self.after(2 * index * period_us, self._inject_on_links, cut)
-            case f.Swizzle(victims, healing_order, step_us):
-                for index, victim in enumerate(victims):
-                    isolated_steps = (
-                        len(victims) - index + [*healing_order, victim].index(victim) % len(victims)
-                    )
-                    isolate = f.Isolate(victim, f.Direction.BOTH, isolated_steps * step_us)
-                    self.after(index * step_us, self._inject_common, isolate)
-            case f.ClogLinks(source_mask, target_mask, mean_us):
-                draws = Draws(self.cluster.scenario.seed, "clog", self.now_us)
-                for index, link in enumerate(
-                    _with_reverse_links(self._links_between(source_mask, target_mask))
-                ):
-                    self.clog(*link, exponential_us(mean_us, draws.roll(index)[0]))
-            case f.SlowLinks(source_mask, target_mask, factor, for_us):
-                links = self._links_between(source_mask, target_mask)
-                restore_speed = self.slow_links(links, factor)
-                self.after(for_us, restore_speed)
-            case _:
-                assert_never(fault)
-
-    def _with_victim(self, victim: f.Victim, inject: Callable[[str], None]) -> None:
-        """Call `inject` with the name of the node that `victim` refers to.
-
-        If no node is a snapshot's `RECEIVER` or `SENDER` yet, retry later. If the victim is
-        `LEADER` and there is no leader, do nothing.
-        """
-        name = self.resolve_victim(victim)
-        if name is not None:
-            inject(name)
-        elif victim != f.LEADER:
-            self.after(_RETRY_INTERVAL_US, self._with_victim, victim, inject)
-
-    def _inject_on_node(self, fault: f.NodeFault, name: str) -> None:
+    def _inject_on_node(self, fault: _RaftNodeFault, name: str) -> None:
         """Inject a fault into the named node, and schedule its end if it is temporary.
 
         The caller has already resolved the fault's first field, its victim, to `name`.
         """
         match fault:
-            case f.Kill(_, down_us):
-                self._crash_and_restart(name, down_us)
-            case f.Pause(_, for_us):
-                self.pause(name)
-                self._schedule_on_node(for_us, self.resume, name)
-            case f.SlowDown(_, time_per_event_us, for_us):
-                self.slow_down(name, time_per_event_us)
-                restore_speed = partial(self.slow_down, event_us=0)
-                self._schedule_on_node(for_us, restore_speed, name)
             case f.DriftClock(_, rate, for_us):
                 if self._reserve_clock_fault_if_safe(rate):
                     self.set_clock_rate(name, rate)
@@ -200,14 +122,6 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                     )
             case f.TakeSnapshotNow():
                 self.take_snapshot(name)
-            case f.StallDisk(_, for_us):
-                self.stall_disk(name, for_us)
-            case f.FailDisk(_, down_us):
-                self.fail_disk(name)
-                self._restart_after_disk_failure(name, down_us)
-            case f.FillDisk(_, for_us, including_reserve):
-                self.fill_disk(name, including_reserve=including_reserve)
-                self._schedule_on_node(for_us, partial(self.fill_disk, is_full=False), name)
             case f.FailReads(_, failing_startup_count):
                 self.fail_reads(name, failing_startup_count)
             case f.LoseDisk(_, in_one_membership_change):
@@ -218,9 +132,6 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
                 self.transfer_leadership(None if victim == f.LEADER else name)
             case f.AttemptNeedlessRecovery():
                 self.attempt_needless_recovery(name)
-            case f.Isolate(_, direction, for_us):
-                peers = [peer for peer in self._node_names if peer != name]
-                self._cut_links_for(_links_of(name, peers, direction), for_us)
             case _:
                 assert_never(fault)
 
@@ -232,12 +143,6 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         elif self.is_changing:  # a membership change is in progress
             self.after(_JOIN_POLL_INTERVAL_US, self._partition_leader_with_joiners, for_us)
 
-    def _restart_after_disk_failure(self, name: str, down_us: Micros) -> None:
-        """Restart a node once its failed disk has stopped it.
-
-        The default does nothing, for levels at which the operator restarts nodes.
-        """
-
     def _reserve_clock_fault_if_safe(self, rate: int) -> bool:
         """Return whether a clock may run at `rate` now without breaking the lease assumptions."""
         raise NotImplementedError
@@ -248,15 +153,10 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         """Return the name of the node that `victim` refers to now, or None if there is none."""
         if victim == f.LEADER:
             return None if self.leader is None else self.leader.name
-        return self.machines[victim % len(self.machines)].name
+        return super().resolve_victim(victim)
 
-    def _links_between(self, source_mask: int, target_mask: int) -> Sequence[Link]:
-        """Return the links from each endpoint in one bit mask to each endpoint in the other."""
-        pairs = product(
-            _select_by_mask(self.endpoint_names, source_mask),
-            _select_by_mask(self.endpoint_names, target_mask),
-        )
-        return [(source, target) for source, target in pairs if source != target]
+    def _draws_for(self, purpose: str) -> Draws:
+        return Draws(self.cluster.scenario.seed, purpose, self.now_us)
 
     def after(
         self, after_us: Micros, callback: Callable[[*Arguments], None], *arguments: *Arguments
@@ -269,17 +169,6 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
 
         self.cluster.scheduler.after(after_us, call_unless_healed)
 
-    def _schedule_on_node(
-        self, after_us: Micros, callback: Callable[[str], None], name: str
-    ) -> None:
-        """Call `callback` with the node's name after `after_us`, if the node still exists."""
-        self.after(after_us, self._call_if_present, callback, name)
-
-    def _call_if_present(self, callback: Callable[[str], None], name: str) -> None:
-        """Call `callback` with the node's name, unless the node has been removed meanwhile."""
-        if name in self._node_names:
-            callback(name)
-
     def _crash_and_restart(self, name: str, down_us: Micros, *, with_power: bool = False) -> None:
         """Crash a node, and restart it after `down_us` even if the fault phase has ended.
 
@@ -288,11 +177,6 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         if self.process(name) is not None:  # otherwise a restart is already scheduled
             self.crash(name, with_power=with_power)
             self.cluster.scheduler.after(down_us, self._call_if_present, self.start, name)
-
-    def _cut_links_for(self, links: Iterable[Link], for_us: Micros) -> None:
-        """Cut the links now, and restore them after `for_us`."""
-        restore_links = self.sever(links)
-        self.after(for_us, restore_links)
 
     def _partition_for(self, side: Collection[str], for_us: Micros) -> None:
         """Cut all links between the nodes in `side` and the other nodes for `for_us`."""
@@ -304,7 +188,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             for outside in names
             if outside not in side
         ]
-        self._cut_links_for(_with_reverse_links(links), for_us)
+        self._cut_links_for(with_reverse_links(links), for_us)
 
     # --- Ending the fault phase ---
 
@@ -343,7 +227,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
             for name in unhealed:
                 self.heal_node(name)
                 self.fill_disk(name, is_full=name != leader)
-            self.sever(_links_of(leader, list(quorum)[1:], f.Direction.BOTH))
+            self.sever(links_of(leader, list(quorum)[1:], f.Direction.BOTH))
         else:
             for name in unhealed:
                 self._leave_broken(name, list(quorum), rng)
@@ -369,7 +253,7 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         self.cluster.log_event(f"{name} stays {failure_mode}")
         match failure_mode:
             case f.Direction():
-                self.sever(_links_of(name, quorum, failure_mode))
+                self.sever(links_of(name, quorum, failure_mode))
             case "down":
                 self.crash(name, with_power=False)
             case "paused":
@@ -388,11 +272,6 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
     @property
     def _node_names(self) -> Sequence[str]:
         return [machine.name for machine in self.machines]
-
-    @property
-    def endpoint_names(self) -> Sequence[str]:
-        """The names of all link endpoints: the nodes, and any clients that have their own links."""
-        return self._node_names
 
     def machine(self, name: str) -> MachineT:
         """Return the machine of the named node, or raise `KeyError`."""
@@ -414,26 +293,5 @@ class Nemesis(ClusterView, ABC, Generic[MachineT]):
         return [(self._endpoint(source), self._endpoint(target)) for source, target in links]
 
     @abstractmethod
-    def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
-        """Fill or free the named node's disk; see `ClusterView.fill_disk`."""
-
-    @abstractmethod
     def _endpoint(self, name: str) -> object:
         """Return the key by which this level's network identifies the named node or client."""
-
-
-def _select_by_mask(names: Iterable[str], mask: int) -> Sequence[str]:
-    """Return the names whose position is a set bit in `mask`."""
-    return [name for index, name in enumerate(names) if mask >> index & 1]
-
-
-def _with_reverse_links(links: Iterable[Link]) -> Sequence[Link]:
-    return [link for source, target in links for link in ((source, target), (target, source))]
-
-
-def _links_of(name: str, peers: Iterable[str], direction: f.Direction) -> Sequence[Link]:
-    """Return the links between the named node and `peers` that run in `direction`."""
-    incoming = [(peer, name) for peer in peers]
-    outgoing = [(target, source) for source, target in incoming]
-    one_way = {f.Direction.TO_IT: incoming, f.Direction.FROM_IT: outgoing}
-    return one_way.get(direction, incoming + outgoing)

@@ -175,13 +175,10 @@ class CoreNemesis(nemesis.Nemesis[CoreHost]):
         self._crash_and_restart(name, down_us)
 
     def _pause_transfer_target(self, leader: CoreProcess, for_us: Micros) -> None:
-        """Pause the node to which `leader` is transferring its leadership, if there is one.
-
-        The victim 0 in `Pause` is a placeholder, because the node is passed by name.
-        """
+        """Pause the node to which `leader` is transferring its leadership, if there is one."""
         target = leader.status.transfer_target
         if target is not None and self.cluster.process_of(target) is not None:
-            self._inject_on_node(f.Pause(0, for_us), self.cluster.name_of(target))
+            self._pause_for(self.cluster.name_of(target), for_us)
 
     def _read_from_leaders(self, fault: f.ReadFromLeaders) -> None:
         """Schedule repeated reads at every node that believes that it is the leader."""
@@ -209,7 +206,7 @@ class CoreNemesis(nemesis.Nemesis[CoreHost]):
         heartbeat_us = self.cluster.scenario.config.heartbeat_interval_us
         outgoing_cut_us = for_us + _EXTRA_OUTGOING_CUT_HEARTBEATS * heartbeat_us
         self._partition_for([leader.name], for_us)
-        self._inject_on_node(f.Isolate(0, f.Direction.FROM_IT, outgoing_cut_us), leader.name)
+        self._interpret_on_node(f.Isolate(0, f.Direction.FROM_IT, outgoing_cut_us), leader.name)
         if not self._trusts_clocks:
             self._inject_on_process(f.StopClock(0, outgoing_cut_us), leader)
 
@@ -241,6 +238,10 @@ class CoreNemesis(nemesis.Nemesis[CoreHost]):
                 self.stall_disk(process.name, for_us)
         elif self.is_changing:
             self.after(_POLL_INTERVAL_US, self._partition_to_minimal_quorum, for_us)
+
+    def _fail_disk_for(self, name: str, down_us: Micros) -> None:
+        self.fail_disk(name)
+        self._restart_after_disk_failure(name, down_us)
 
     def _restart_after_disk_failure(self, name: str, down_us: Micros) -> None:
         """Poll until the failed disk has stopped the node at its next sync, then restart it."""

@@ -77,6 +77,7 @@ class ServerMachine:
     incarnation_count: int = 0
     command_level: int = COMMAND_LEVEL  # the level that its latest incarnation advertises
     may_stop: bool = False  # an exit is expected: a stop was requested, or the disk failed
+    down_us: int = 0  # how long it stays down after that exit; 0 for a short, random time
     lost_id: NodeId | None = None  # the node that ran here before the disk was wiped
     is_gone: bool = False  # destroyed in a quorum loss or a forced recovery; it stays down
     awaits_old_member_removal: bool = False  # the node `lost_id` is still a member
@@ -404,7 +405,7 @@ class ServerCluster:
             and machine.incarnation_count == 1
         )
         machine.command_level = self._older_level if runs_old_release else COMMAND_LEVEL
-        machine.may_stop = machine.failing_startup_count > 0
+        machine.may_stop, machine.down_us = machine.failing_startup_count > 0, 0
         user_state_machine = None
         if self._system is not None:
             user_state_machine = UserStateMachine(machine.name, self._system, self.journal)

@@ -3,9 +3,9 @@
 See `leto_sim.nemesis`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, assert_never
+from typing import Final, TypeAlias, assert_never
 
 from leto.kv import KeyValueMachine
 from leto.raft.leases import DRIFT_TOLERANCE
@@ -14,7 +14,8 @@ from leto.resp import Reply
 from leto.server import ReadMode
 from leto.server.world import StopRequested
 from leto_sim import faults as f
-from leto_sim.faults import MachineFault, ServerFault
+from leto_sim.faults import ServerFault
+from leto_sim.nemesis.interpreter import Link, Undo
 from leto_sim.nemesis.nemesis import Nemesis
 from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
 from leto_sim.systems.servers.disk import DiskQueue, DiskTiming, FreeSpace
@@ -23,6 +24,9 @@ from leto_sim.systems.servers.operator import ServerOperator, is_acknowledged, i
 from leto_sim.systems.servers.process import MachineClock, SansIoProcess
 from leto_sim.world.time import MS, TRUE_RATE
 
+_ServerOnlyFault: TypeAlias = (
+    f.StopServer | f.MoveServer | f.DamageDisk | f.CorruptKey | f.CorruptResults | f.SlowMachine
+)
 CORRUPTED_KEY: Final = b"changed"
 """The key that the `CorruptKey` fault corrupts on one node."""
 _SEVERAL_CHUNKS: Final = 3  # the last chunk may be torn, and the first is always sent
@@ -59,24 +63,17 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     clock = machine.clock
                     clock.unix_offset_ms += unix_ms + by_ms - clock.unix_ms(self.now_us)
                 self.inject(f.StopServer(f.LEADER, 0))
-            case f.ThrottleLinks(left, right, bytes_per_second, for_us):
-                hosts = [
-                    (self._endpoint(source), self._endpoint(target))
-                    for source, target in self._links_between(left, right)
-                ]
-                self.cluster.network.throttle(hosts, bytes_per_second)
-                self.after(for_us, self.cluster.network.throttle, hosts, 0)
             case f.RemoveNode(victim):  # the machine rejoins as a new node
                 self._with_victim(
                     victim, lambda name: self.operator.replace_node(self.machine(name))
                 )
             case _:
-                if isinstance(fault, MachineFault):
+                if isinstance(fault, _ServerOnlyFault):
                     self._with_victim(fault.victim, partial(self._inject_on_machine, fault))
                 else:
                     self._inject_common(fault)
 
-    def _inject_on_machine(self, fault: MachineFault, name: str) -> None:
+    def _inject_on_machine(self, fault: _ServerOnlyFault, name: str) -> None:
         """Inject a server-level fault into the named machine.
 
         Setting `may_stop` marks the server's exit as expected. `MoveServer` restarts it with a new
@@ -84,13 +81,8 @@ class ServerNemesis(Nemesis[ServerMachine]):
         """
         machine = self.machine(name)
         match fault:
-            case f.CutPowerWhileSaving(_, down_us):
-                if disk_queue := machine.disk_queue:
-                    disk_queue.on_rename_or_delete = partial(
-                        self._crash_and_restart, name, down_us, with_power=True
-                    )
-            case f.StopServer():
-                machine.may_stop = True
+            case f.StopServer(_, down_us):
+                machine.may_stop, machine.down_us = True, down_us
                 if machine.process is not None:
                     machine.process.deliver(StopRequested("the operator wants it"))
             case f.MoveServer(_, down_us):
@@ -101,9 +93,6 @@ class ServerNemesis(Nemesis[ServerMachine]):
                     self.after(20 * MS, self.inject, fault)
                 elif also_crashes:
                     self._crash_and_restart(name, 0)
-            case f.ResetConnections():
-                for endpoint_name in self.endpoint_names:
-                    self.cluster.network.reset(machine.host, self._endpoint(endpoint_name))
             case f.CorruptKey():
                 corrupt_key = partial(self._corrupt_key, name)
                 args = (b"HSETNX", CORRUPTED_KEY, b"field", b"right")
@@ -117,14 +106,33 @@ class ServerNemesis(Nemesis[ServerMachine]):
             case f.SlowMachine(_, entry_us, for_us):
                 machine.entry_us = entry_us
                 self.after(for_us, setattr, machine, "entry_us", 0)
-            case f.SlowDisk(_, delay_us, for_us):
-                if disk_queue := machine.disk_queue:
-                    disk_queue.sync_delay_us = delay_us
-                    self.after(for_us, setattr, disk_queue, "sync_delay_us", 0)
-            case f.JumpClock(_, by_ms):
-                machine.clock.unix_offset_ms += by_ms
             case _:
                 assert_never(fault)
+
+    def _throttle_links(self, links: Sequence[Link], bytes_per_second: int) -> Undo:
+        hosts = [(self._endpoint(source), self._endpoint(target)) for source, target in links]
+        self.cluster.network.throttle(hosts, bytes_per_second)
+        return partial(self.cluster.network.throttle, hosts, 0)
+
+    def _reset_connections(self, name: str) -> None:
+        for peer in self.endpoint_names:
+            self.cluster.network.reset(self.machine(name).host, self._endpoint(peer))
+
+    def _jump_wall_clock(self, name: str, by_ms: int) -> None:
+        self.machine(name).clock.unix_offset_ms += by_ms
+
+    def _slow_disk_for(self, name: str, delay_us: Micros, for_us: Micros) -> None:
+        if disk_queue := self.machine(name).disk_queue:
+            disk_queue.sync_delay_us = delay_us
+            self.after(for_us, setattr, disk_queue, "sync_delay_us", 0)
+
+    def _fail_disk_for(self, name: str, down_us: Micros) -> None:
+        self.fail_disk(name)
+        self.machine(name).down_us = down_us
+
+    def _when_saving(self, name: str, action: Callable[[], None]) -> None:
+        if disk_queue := self.machine(name).disk_queue:
+            disk_queue.on_rename_or_delete = action
 
     def _corrupt_key(self, name: str, reply: Reply) -> None:
         """Change `CORRUPTED_KEY` in one node's memory, bypassing the log, once the node has it.
@@ -241,7 +249,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
     def heal_node(self, name: str) -> None:
         """Undo all faults of the named node, and start it if it is down."""
         machine = self.machine(name)
-        machine.failing_startup_count = machine.entry_us = 0
+        machine.failing_startup_count = machine.entry_us = machine.down_us = 0
         if machine.disk_queue:
             machine.disk_queue.cannot_read, machine.disk_queue.on_rename_or_delete = False, None
             machine.disk_queue.sync_delay_us = 0

@@ -358,7 +358,7 @@ class ServerOperator(Operator[ServerMachine]):
                 message = f"{machine.name} exits {stop.exit_code}: {stop.message}"
                 raise PropertyViolated(NO_UNEXPECTED_EXIT, message, node=machine.name)
             delay_us = int(self._rng.expovariate(1.0) * RESTART_US)
-            self._cluster.scheduler.after(delay_us, self._cluster.start, machine)
+            self._cluster.scheduler.after(machine.down_us or delay_us, self._cluster.start, machine)
 
     def _check_unrepairable(self, machine: ServerMachine, stop: Stop) -> None:
         """Fail the run if a server exits because of damage that it should have repaired.
