@@ -29,6 +29,7 @@ from typing import Any, Final, Self, TypeVar, cast
 from leto_adapters.database.blob import Blob
 from leto_adapters.database.errors import Conflict
 from leto_adapters.database.file import DatabaseFile, Intent
+from leto_adapters.database.forks import MAY_FORK_UNNOTICED, notice_fork
 from leto_adapters.database.vfs import calls, is_in_callback
 
 ResultT = TypeVar("ResultT")
@@ -98,6 +99,8 @@ class Connection(sqlite3.Connection):
 
         The caller must hold the connection's lock.
         """
+        if MAY_FORK_UNNOTICED:
+            notice_fork()
         file = self._leto_file
         outer_intent, outer_error = file.intent, calls.error  # a SQL function may have called
         file.intent = intent

@@ -219,7 +219,7 @@ class DatabaseFile:
         return page
 
     def _resume_snapshot(self) -> None:
-        """Begin the snapshot again after a commit or a fork has ended it."""
+        """Begin the snapshot again after a commit has ended it."""
         if self._begin_snapshot().version_id != self._base.version_id:
             self.snapshot.end()
             raise Conflict("the database has changed while this transaction or blob was open")
@@ -292,8 +292,9 @@ class DatabaseFile:
     # --- the end -------------------------------------------------------------------------
 
     def on_forked(self) -> None:
-        """Give up, in the child, what belongs to the parent: the socket and an open transaction."""
+        """Give up, in the child, what belongs to the parent: the socket, store and transaction."""
         self._link.close()
+        self.snapshot.close()
         self.has_passed_barrier = False
         if self._lock_level:
             self._failure = sqlite3.ProgrammingError(

@@ -1,21 +1,23 @@
-"""What happens to the node and the connections when their process forks.
+"""What happens to the connections, and to a node in a thread, when their process forks.
 
-A child inherits SQLite's record of the locks on the store, but not the locks. It would also keep
-the node's port and the directory's lock. So before a fork, this process stops its nodes and closes
-its stores. Afterwards, both processes open them again when they need them.
+A child inherits SQLite's record of the locks on the store, but not the locks. So it closes all of
+its readers of the store, and its sockets to the node, and opens them again when it needs them. The
+parent's transactions and cursors continue.
 
-`subprocess` does not run these functions, unless it is given a `preexec_fn`.
+`subprocess` does not run these functions, unless it is given a `preexec_fn`. Nor does uWSGI, so
+under that server each use of the database first checks whether the process is still the same.
 """
 
 import os
+import sys
 import threading
 from contextlib import ExitStack
-from typing import Final
+from typing import Any, Final
 
 from leto_adapters.database.node.hosting import Host, Hosts, current_hosts
 from leto_adapters.database.vfs import open_files
 
-_RESTART_DELAY_S: Final = 1.0  # a server forks its workers one after the other
+MAY_FORK_UNNOTICED: Final = "uwsgi" in sys.modules
 
 
 class _Fork(threading.local):
@@ -25,34 +27,71 @@ class _Fork(threading.local):
 
     def __init__(self) -> None:
         self.locks = ExitStack()
-        self.stopped_hosts: list[Host] = []
+        self.paused_hosts: list[Host] = []
+
+
+class _Owner:
+    """The process to which the hosts and the open files belong, under uWSGI."""
+
+    lock = threading.RLock()
+    pid: int
+    hosts: Hosts
 
 
 _fork: Final = _Fork()
 
 
 def _prepare() -> None:
+    notice_fork()
     _fork.hosts = current_hosts()
     _fork.locks.enter_context(_fork.hosts.lock)  # no connection can be opened either
-    _fork.stopped_hosts = _fork.hosts.started()
-    for host in _fork.stopped_hosts:
-        host.stop()
+    _fork.paused_hosts = _fork.hosts.started()
+    for host in _fork.paused_hosts:
+        host.node.before_fork()
     for file in list(open_files.values()):
         _fork.locks.enter_context(file.snapshot.lock)
-        file.snapshot.close()
+        file.snapshot.end_native_reads()  # they do not take that lock
 
 
 def _resume_parent() -> None:
     with _fork.locks:
-        for host in _fork.stopped_hosts:
-            host.start(delay_s=_RESTART_DELAY_S)
+        for host in _fork.paused_hosts:
+            host.node.after_fork()
 
 
 def _resume_child() -> None:
     with _fork.locks:
-        _fork.hosts.adopt()
-        for file in list(open_files.values()):
-            file.on_forked()
+        # uWSGI can be configured to call this function, but not `_prepare`.
+        _take_over(_Owner.hosts if MAY_FORK_UNNOTICED else _fork.hosts)
+
+
+def _take_over(hosts: Hosts) -> None:
+    hosts.adopt()
+    for file in list(open_files.values()):
+        file.on_forked()
+    _Owner.pid = os.getpid()
+
+
+def notice_fork() -> None:
+    """Give up what belongs to the parent, if uWSGI has forked this process since the last call."""
+    if MAY_FORK_UNNOTICED and _Owner.pid != os.getpid():
+        with _Owner.lock:
+            if _Owner.pid != os.getpid():
+                _take_over(_Owner.hosts)
+
+
+def _register_with_uwsgi(uwsgi: Any) -> None:  # noqa: ANN401 - a module that only that server has
+    """Let even idle workers log the node's records, for which the master can have no thread."""
+    other_hook = getattr(uwsgi, "post_fork_hook", lambda: None)
+
+    def after_fork() -> None:
+        notice_fork()
+        for host in _Owner.hosts.started():
+            host.start()
+        other_hook()
+
+    _Owner.pid, _Owner.hosts = os.getpid(), current_hosts()
+    uwsgi.post_fork_hook = after_fork
 
 
 def register_fork_handlers() -> None:
@@ -60,3 +99,5 @@ def register_fork_handlers() -> None:
     os.register_at_fork(
         before=_prepare, after_in_parent=_resume_parent, after_in_child=_resume_child
     )
+    if MAY_FORK_UNNOTICED:
+        _register_with_uwsgi(sys.modules["uwsgi"])

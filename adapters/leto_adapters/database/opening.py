@@ -9,7 +9,7 @@ from typing import Any, Final, Unpack
 from leto.server.settings import InvalidSettings
 from leto_adapters.database.connection import Connection, combine
 from leto_adapters.database.file import DatabaseFile
-from leto_adapters.database.forks import register_fork_handlers
+from leto_adapters.database.forks import notice_fork, register_fork_handlers
 from leto_adapters.database.node.hosting import current_hosts, stop_hosts
 from leto_adapters.database.node.link import Link
 from leto_adapters.database.node.settings import NodeArguments, NodeSettings
@@ -34,8 +34,8 @@ def connect(
 ) -> Connection:
     """Open a connection to the replicated database, and start this host's node if none runs.
 
-    All processes on a host that use `directory` share one node. It runs in a thread of one of them,
-    and moves to another when that one exits. This function does not wait for the cluster; the first
+    All processes on a host that use `directory` share one node. It runs in a process of its own,
+    for as long as one of them lives. This function does not wait for the cluster; the first
     statement does.
 
     Args:
@@ -61,6 +61,7 @@ def connect(
     node_arguments: Any = {name: arguments.pop(name) for name in NODE_ARGUMENTS & arguments.keys()}
     settings = NodeSettings.of(directory, **node_arguments)
     arguments |= {"uri": True, "timeout": _BUSY_TIMEOUT_S, "factory": combine(Connection, factory)}
+    notice_fork()
     hosts = current_hosts()
     with hosts.lock:
         uri = uri_for(settings.directory)
@@ -74,7 +75,7 @@ def connect(
 
 
 def start_node(directory: str | os.PathLike[str], **arguments: Unpack[NodeArguments]) -> None:
-    """Run this host's node in the background, or stand by to take it over from another process.
+    """Start this host's node unless it runs, and keep it running while this process lives.
 
     `connect` does this too. Call it when a server starts, so that an idle host has a vote.
 
@@ -89,19 +90,23 @@ def start_node(directory: str | os.PathLike[str], **arguments: Unpack[NodeArgume
             - `secret`: a text that all nodes share, with which they authenticate each other.
             - `initial`: an ordinary database file, with which this node starts a new cluster.
             - `name`: the node's name. By default, it is derived from its first address.
-            - `advertise`, `tls` and `config`: as for `replicate`.
+            - `advertise`, `tls`, `config`, `http`, `archive` and `archive_keep`: as for
+              `replicate`.
 
     Raises:
         InvalidSettings: An argument is invalid.
     """
     if unknown := arguments.keys() - NODE_ARGUMENTS:
         raise TypeError(f"start_node() got an unexpected keyword argument {min(unknown)!r}")
+    notice_fork()
     current_hosts().start(NodeSettings.of(directory, **arguments))
 
 
 def stop_node(directory: str | os.PathLike[str]) -> None:
-    """Stop running the node of a directory in this process, as the process does when it exits.
+    """Stop using the node of a directory, as this process does when it exits.
 
-    A later statement of a connection starts it again.
+    If no other process uses the node, it has stopped when this function returns. A later statement
+    of a connection starts it again.
     """
+    notice_fork()
     stop_hosts(Path(directory).resolve())

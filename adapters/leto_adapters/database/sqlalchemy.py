@@ -3,28 +3,44 @@
     create_engine("sqlite+leto:///data?address=10.0.0.1:7001&peers=10.0.0.2:7001,10.0.0.3:7001")
 
 The path is the node's directory. The query, and `connect_args`, have the other arguments of
-`connect`. The first connection starts the node.
+`connect`. An engine that has `secret` or `tls` starts the node at once. Any other may still get its
+secret from a listener for `do_connect`, so it leaves the start to its first connection.
 """
 
+import inspect
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from sqlalchemy import URL, util
+from sqlalchemy import URL, Engine, util
 from sqlalchemy.dialects.sqlite.aiosqlite import SQLiteDialect_aiosqlite
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.exc import ArgumentError
 
+from leto.server.settings import InvalidSettings
 from leto_adapters.database.errors import DatabaseReplaced
-from leto_adapters.database.opening import connect
+from leto_adapters.database.opening import NODE_ARGUMENTS, connect, start_node
 
 _OPTION_TYPES: Final[dict[str, Any]] = {
     **dict.fromkeys(("address", "peers", "advertise", "name", "secret", "initial"), str),
+    **dict.fromkeys(("http", "archive", "archive_keep"), str),
     **dict.fromkeys(("timeout", "cluster_timeout"), float),
     **dict.fromkeys(("detect_types", "cached_statements"), int),
     **dict.fromkeys(("stale", "check_same_thread"), util.asbool),
     "isolation_level": str,
 }
 _ROWS_PER_FETCH: Final = 64  # as in `aiosqlite.connect`
+
+
+def _connect_arguments(engine: Engine) -> dict[str, Any]:
+    """Return the URL's query with `connect_args`; empty if a program's function connects instead.
+
+    SQLAlchemy shows `connect_args` to a dialect only when it connects.
+    """
+    creator = getattr(engine.pool, "_creator", None)
+    if not inspect.isfunction(creator) or engine.dialect.dispatch.do_connect:
+        return {}
+    return dict(inspect.getclosurevars(creator).nonlocals.get("cparams", {}))
 
 
 class _Replicated(SQLiteDialect_pysqlite):
@@ -44,6 +60,15 @@ class _Replicated(SQLiteDialect_pysqlite):
             except ValueError as error:
                 raise ArgumentError(f"{name} in the URL is invalid: {error}") from None
         return [str(url.database)], options
+
+    @classmethod
+    def engine_created(cls, engine: Engine) -> None:
+        """Start the node if its port will be protected, so that a host without requests votes."""
+        arguments = _connect_arguments(engine)
+        if arguments.get("address") and (arguments.get("secret") or arguments.get("tls")):
+            node_arguments = {name: arguments[name] for name in NODE_ARGUMENTS & arguments.keys()}
+            with suppress(InvalidSettings):  # the first connection raises it
+                start_node(str(engine.url.database), **node_arguments)
 
     def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:  # noqa: ANN401
         """Make the pool replace its connections after a restore."""

@@ -9,6 +9,7 @@ the CA must issue certificates only to this cluster's nodes and clients.
 
 import ssl
 import time
+from collections.abc import Callable
 from enum import Enum
 from pathlib import Path
 from typing import Final, NoReturn
@@ -80,7 +81,8 @@ class Tls:
         """
         self.authority = files.authority  # the CA's certificate, which clients need
         self.is_optional = files.is_optional  # whether unencrypted connections are allowed too
-        self._files = files
+        self.files = files
+        self.on_reload = list[Callable[[], None]]()  # they tell nodes in other processes
         self._changed_at = files.changed_at()
         self.reload()
 
@@ -93,7 +95,7 @@ class Tls:
         Raises:
             TlsUnusable: The files cannot be used. The previous certificates stay in use.
         """
-        files = self._files
+        files = self.files
         _check_pem_file("-tls-cert", files.certificate, b"CERTIFICATE-----", "certificate")
         _check_pem_file("-tls-key", files.key, b"PRIVATE KEY-----", "private key")
         _check_pem_file("-tls-ca", files.authority, b"CERTIFICATE-----", "certificate")
@@ -107,15 +109,17 @@ class Tls:
         self.dial_context = dial_context  # for outgoing connections to peers
         self._accept_contexts = {Port.PEER: peer_context, Port.CLIENT: client_context}
         self.reload_error: str | None = None  # why the last `try_reload` has failed
+        for callback in self.on_reload.copy():
+            callback()
 
     @property
     def has_changed(self) -> bool:
         """True if all files exist and one has been modified since they were last read."""
-        return self._files.changed_at() not in ([], self._changed_at)
+        return self.files.changed_at() not in ([], self._changed_at)
 
     def try_reload(self) -> bool:
         """Reload the files, log the outcome, and return whether the new files are in use."""
-        self._changed_at = self._files.changed_at()
+        self._changed_at = self.files.changed_at()
         try:
             self.reload()
         except TlsUnusable as error:

@@ -1,13 +1,29 @@
-"""Real nodes of the replicated database, each in its own thread of this process."""
+"""Real nodes of the replicated database.
 
+A process takes most of a second to start, so nodes run in threads unless a test needs processes.
+With `DATABASE_NODES=process`, they run in processes unless a test patches them. With that variable
+set to anything, another thread also collects garbage all the time.
+"""
+
+import gc
+import itertools
+import os
+import subprocess
+import sys
+import textwrap
+import threading
 import time
 from contextlib import closing
 
 import pytest
 
 from leto_adapters.database import connect, start_node, stop_node
-from leto_adapters.database.node import service
+from leto_adapters.database.node import hosting
+from leto_adapters.database.node.link import Link
+from leto_adapters.database.node.protocol import RequestType
 from tests.support.real_nodes import free_ports
+
+NODES = os.environ.get("DATABASE_NODES")
 
 
 class Cluster:
@@ -49,6 +65,53 @@ def wait_for(condition):
         time.sleep(0.02)
 
 
+def start_program(code, *arguments, python=sys.executable):
+    imports = "import os, sqlite3, sys\nfrom leto_adapters.database import *\n"
+    command = [python, "-P", "-c", imports + textwrap.dedent(code), *map(str, arguments)]
+    pipe = subprocess.PIPE
+    return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+
+
+def values(db):
+    return [value for (value,) in db.execute("select v from t")]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def default_hosting():
+    def collect():
+        for round_number in itertools.count():
+            gc.collect(1 if round_number % 200 else 2)
+            if is_over.wait(0.001):
+                return
+
+    is_over, collector = threading.Event(), threading.Thread(target=collect)
+    if NODES:
+        collector.start()
+    with pytest.MonkeyPatch.context() as patches:
+        if NODES != "process":
+            patches.setattr(hosting, "needs_thread", lambda: True)
+        yield
+    is_over.set()
+    if NODES:
+        collector.join()
+
+
+@pytest.fixture
+def in_threads(monkeypatch):
+    monkeypatch.setattr(hosting, "needs_thread", lambda: True)
+
+
+@pytest.fixture
+def in_processes(monkeypatch):
+    monkeypatch.setattr(hosting, "needs_thread", lambda: False)
+
+
+@pytest.fixture
+def directory(tmp_path):
+    yield tmp_path / "data"
+    stop_node(tmp_path / "data")
+
+
 @pytest.fixture
 def new_cluster(tmp_path):
     clusters = []
@@ -88,8 +151,10 @@ def cluster(running_cluster):
 @pytest.fixture
 def no_write_lock(monkeypatch):
     """Grant the write lock to everyone at once, as two leaders may during a failover."""
+    request = Link.request
 
-    async def pass_only_the_barrier(session, _owner, timeout_s, _lock_timeout_s):
-        await session._pass_barrier(timeout_s)
+    def pass_only_the_barrier(link, request_type, *_body):
+        is_lock = request_type is RequestType.LOCK
+        return request(link, RequestType.BARRIER if is_lock else request_type)
 
-    monkeypatch.setattr(service._Session, "_lock", pass_only_the_barrier)
+    monkeypatch.setattr(Link, "request", pass_only_the_barrier)

@@ -3,6 +3,7 @@
 import gc
 import sqlite3
 import threading
+import time
 import weakref
 from contextlib import closing, suppress
 
@@ -74,11 +75,11 @@ def test_a_collection_during_a_commit_waits_for_nothing(cluster, monkeypatch, ki
 
 
 def test_a_cursor_that_is_being_collected_hides_no_later_write(cluster):
-    db, is_unreachable, is_querying = cluster.connect(), threading.Event(), threading.Event()
+    db, is_unreachable = cluster.connect(), threading.Event()
     cursor = db.execute("select * from t")
     cluster.connect(1).execute("delete from t")
-    weakref.finalize(cursor, lambda: (is_unreachable.set(), is_querying.wait(0.05)))
-    leave_in_a_cycle(cursor)
+    weakref.finalize(cursor, lambda: (is_unreachable.set(), time.sleep(0.05)))
+    cursor.cycle = cursor
     del cursor
     collector = threading.Thread(target=gc.collect)
 

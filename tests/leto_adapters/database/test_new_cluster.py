@@ -9,11 +9,7 @@ import pytest
 from leto.server.log.members import joiner
 from leto_adapters.commands import backup, restore
 from leto_adapters.database import NotCommitted
-from tests.leto_adapters.database.conftest import wait_for
-
-
-def values(db):
-    return [value for (value,) in db.execute("select v from t")]
+from tests.leto_adapters.database.conftest import values, wait_for
 
 
 def error_of(db, sql="select * from t"):
@@ -56,7 +52,7 @@ def test_a_restored_backup_wins_over_the_initial_file(
     cluster.start()
 
     assert ["restored"] == values(cluster.connect(0)) == values(cluster.connect(1))
-    assert "the initial file is ignored" in caplog.text
+    wait_for(lambda: "the initial file is ignored" in caplog.text)
 
 
 def test_a_restored_backup_is_not_replaced_by_a_cluster_that_still_runs(

@@ -2,9 +2,6 @@
 
 import shutil
 import sqlite3
-import subprocess
-import sys
-import textwrap
 from contextlib import closing
 
 import pytest
@@ -18,34 +15,14 @@ from leto_adapters.database import (
     PageDamaged,
     Unavailable,
     connect,
-    stop_node,
 )
 from leto_adapters.database.node import service
 from leto_adapters.database.storage.store import find_store
 from leto_adapters.replicated import replicate_blocking
 from leto_adapters.replicated.sqlite import Sqlite
-from tests.leto_adapters.database.conftest import wait_for
+from tests.leto_adapters.database.conftest import start_program, values, wait_for
 
 CREATE = "create table t (v); insert into t values ('first')"
-
-
-def values(db):
-    return [value for (value,) in db.execute("select v from t")]
-
-
-def start_program(code, *arguments):
-    source = "import os, sqlite3, sys\nfrom leto_adapters.database import *\n" + textwrap.dedent(
-        code
-    )
-    command = [sys.executable, "-c", source, *map(str, arguments)]
-    pipe = subprocess.PIPE
-    return subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
-
-
-@pytest.fixture
-def directory(tmp_path):
-    yield tmp_path / "data"
-    stop_node(tmp_path / "data")
 
 
 def test_a_directory_is_enough_for_a_cluster_of_one_that_can_grow(new_cluster):
@@ -130,6 +107,7 @@ def test_a_process_without_an_address_does_not_run_a_node_that_has_one(new_clust
 
 DIES_AFTER_COMMIT = """
     from leto_adapters.database.storage.machine import PageMachine
+    sys.frozen = True  # so the node runs in a thread
     db = connect(sys.argv[1], cluster_timeout=60)
     db.executescript("create table t (v)")
     commit = PageMachine.commit
@@ -150,6 +128,7 @@ def test_a_commit_succeeds_once_although_the_hosting_process_dies_before_it_answ
             db.executescript("insert into t values ('once')")
 
             assert (9, ["once"]) == (host.wait(), values(db))
+        assert "runs in a thread" in host.stderr.read()
 
 
 FORKS = """
@@ -157,14 +136,11 @@ FORKS = """
     db.execute("create table t (v)")
     db.execute("begin")
     db.execute("insert into t values ('in the parent')")
-    has_committed, commits = os.pipe()
     child = os.fork()
     try:
         db.commit()
     except sqlite3.ProgrammingError as error:
         print(error, flush=True)
-    # The fork has released the write lock, so an earlier write of the child would be a conflict.
-    os.write(commits, b".") if child else os.read(has_committed, 1)
     for number in range(bool(child), 20, 2):
         db.execute("insert into t values (?)", [number])
     if not child:
@@ -201,9 +177,10 @@ def garble(directory):
     ],
 )
 def test_a_damaged_node_fetches_a_new_copy_under_open_connections(
-    new_cluster, monkeypatch, found_by
+    new_cluster, monkeypatch, request, found_by
 ):
     if found_by == "the daily check":
+        request.getfixturevalue("in_threads")
         monkeypatch.setattr(service, "VERIFY_INTERVAL_S", 0.2)
     cluster = new_cluster().start()
     cluster.connect(0).executescript(CREATE)

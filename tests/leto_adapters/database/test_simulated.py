@@ -21,6 +21,11 @@ CONFIG = Config(snapshot_after_entries=30, trailing_entries=5, snapshot_chunk_by
 CREATE = "create table if not exists chain (position, token, filler default (randomblob(300)))"
 
 
+@pytest.fixture(scope="module")
+def default_hosting():
+    """Leave it to Leto to notice the simulation."""
+
+
 @attrs.define
 class History:
     """The results that the applications have observed. Each transaction appends a row to a chain.

@@ -68,3 +68,28 @@ async def test_an_engine_for_asyncio_has_the_same_url(cluster):
     await engine.dispose()
 
     assert [(2,)] == cluster.connect(0).execute(COUNT.text).fetchall()
+
+
+@pytest.mark.parametrize("create", [sa.create_engine, create_async_engine])
+def test_a_host_whose_engine_has_a_secret_votes_without_a_connection(new_cluster, create):
+    cluster = new_cluster(2).start(1)
+
+    create(
+        f"sqlite+leto:///{cluster.directories[0]}?address={cluster.addresses[0]}",
+        connect_args=cluster.settings,
+    )
+
+    cluster.connect(1).execute("create table t (v)")
+
+
+def test_an_engine_opens_no_port_before_it_knows_its_secret(new_cluster):
+    cluster = new_cluster(2).start(1)
+    query = f"address={cluster.addresses[0]}&cluster_timeout=60"
+
+    engine = sa.create_engine(f"sqlite+leto:///{cluster.directories[0]}?{query}")
+    sa.event.listen(engine, "do_connect", lambda *all_: all_[-1].update(cluster.settings))
+
+    assert not cluster.directories[0].exists()
+    with engine.begin() as connection:
+        connection.execute(sa.text("create table t (v)"))
+    engine.dispose()

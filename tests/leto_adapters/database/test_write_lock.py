@@ -6,6 +6,7 @@ from leto_adapters.database import NotCommitted
 from leto_adapters.database.node.write_lock import LockQueue
 
 
+@pytest.mark.usefixtures("in_threads")
 def test_a_leader_that_does_not_serve_the_lock_yet_keeps_running(new_cluster, monkeypatch, caplog):
     with monkeypatch.context() as patches:
         patches.setattr(LockQueue, "attach", lambda _queue: None)

@@ -62,19 +62,13 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def get_connection_params(self) -> dict[str, Any]:
         parameters: dict[str, Any] = super().get_connection_params()
         self.transaction_mode: str = self.transaction_mode or "IMMEDIATE"
-        if self._is_ordinary:
+        if _is_ordinary(self.settings_dict):
             return {name: value for name, value in parameters.items() if name not in _OWN_OPTIONS}
         return parameters
 
-    @property
-    def _is_ordinary(self) -> bool:
-        """True if this is a database for tests."""
-        name, test_name = self.settings_dict["NAME"], self.settings_dict["TEST"].get("NAME")
-        return bool(self.is_in_memory_db()) or name == test_name
-
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> sqlite3.Connection:
-        if self._is_ordinary:
+        if _is_ordinary(self.settings_dict):
             ordinary: sqlite3.Connection = super().get_new_connection(conn_params)
             return ordinary
         arguments = dict(conn_params)
@@ -105,6 +99,12 @@ class DatabaseWrapper(base.DatabaseWrapper):
             self.connection.share_read_barrier(is_in_request)
 
 
+def _is_ordinary(settings: dict[str, Any]) -> bool:
+    """Return whether these are the settings of a database for tests."""
+    name = settings["NAME"]
+    return bool(DatabaseCreation.is_in_memory_db(name) or name == settings["TEST"].get("NAME"))
+
+
 def _aliases() -> list[str]:
     return [alias for alias, each in connections.settings.items() if each["ENGINE"] == _ENGINE]
 
@@ -127,6 +127,8 @@ def _start_nodes_in_a_server() -> None:
         return
     for alias in _aliases():
         settings = connections.settings[alias]
+        if _is_ordinary(settings):
+            continue
         options = {
             name: settings["OPTIONS"][name] for name in NODE_ARGUMENTS & settings["OPTIONS"].keys()
         }

@@ -1,9 +1,15 @@
-"""The node of a host, which runs in one of the application's processes and serves all of them.
+"""The node of a host, which serves all of the application's processes there.
 
 Modules, in reading order:
 
 - `settings`: the arguments that describe a node
-- `hosting`: the thread that runs the node, or waits to take it over from another process
+- `hosting`: the nodes that a process of the application uses
+- `client`: its side of the node's process, and `launcher`: how it starts that process
+- `users` and `control`: the lock files and the socket between the two
+- `supervisor`: restarts the node's process, and `process`: decides when it ends
+- `foreground`: that process as a command, and `thread`: the substitute for a process
+- `runner`: runs the node in any of them
+- `messages`: the server's messages in the words of the database
 - `protocol`: the requests of a connection to the node
 - `service`: the node's side of those requests
 - `link`: the connection's side

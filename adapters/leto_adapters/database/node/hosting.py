@@ -1,14 +1,9 @@
-"""The thread that runs a host's node, or waits to take it over from another process.
+"""The nodes that this process uses, and the choice between a process and a thread for each."""
 
-Each process that uses a directory has one such thread. The one that gets the directory's lock runs
-the node. The others stay connected to its socket, and try for the lock when that closes.
-"""
-
-import asyncio
 import atexit
 import os
+import sys
 import threading
-from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
@@ -16,122 +11,96 @@ from weakref import WeakValueDictionary
 from leto.server.settings import InvalidSettings
 from leto.server.world import LogLevel
 from leto_adapters import logs
-from leto_adapters.database.node.protocol import SOCKET_NAME
-from leto_adapters.database.node.service import Service
+from leto_adapters.database.node.client import ProcessClient
+from leto_adapters.database.node.launcher import CannotLaunch
+from leto_adapters.database.node.protocol import ReplyType
 from leto_adapters.database.node.settings import NodeSettings
-from leto_adapters.database.storage.machine import PageMachine
-from leto_adapters.replicated.socket_paths import socket_path
-from leto_adapters.runtime.directory import DirectoryInUse
-
-_POLL_INTERVAL_S: Final = 0.05
-_RESTART_DELAY_S: Final = 1.0
-_RESTART_DELAY_MAX_S: Final = 30.0
+from leto_adapters.database.node.thread import NodeThread
 
 
 class Host:
-    """This process's part in running the node of one directory.
+    """This process's part in running the node of one directory."""
 
-    Attributes:
-        failure: Why the node has stopped or could not start, until the next attempt to run it.
-    """
+    settings: NodeSettings
+    node: ProcessClient | NodeThread
 
-    def __init__(self, settings: NodeSettings, lock: "threading.RLock") -> None:
-        self.settings = settings
+    def __init__(self, settings: NodeSettings, hosts: "Hosts") -> None:
         self.directory = settings.directory
-        self.failure: str | None = None
-        self._lock = lock
-        self._thread: threading.Thread | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._is_wanted = False  # true once a connection waits for the node
+        self._hosts = hosts
+        self.configure(settings)
 
-    @property
-    def is_started(self) -> bool:
-        """True if the thread runs."""
-        return self._thread is not None and self._thread.is_alive()
+    def configure(self, settings: NodeSettings) -> None:
+        """Use these settings from the next start on. The host must not be started."""
+        self.settings = settings
+        self.node = (
+            NodeThread(settings) if needs_thread() else ProcessClient(settings, self._restart)
+        )
 
-    def start(self, *, delay_s: float = 0) -> None:
-        """Start the thread unless it runs. It waits `delay_s`, or until the next such call."""
-        self._is_wanted = not delay_s
-        with self._lock:
-            if not self.is_started:
-                loop = asyncio.new_event_loop()
-                self._task = loop.create_task(self._follow_or_host(delay_s))
-                self._thread = threading.Thread(
-                    target=_run_task, args=[self._task], name="leto", daemon=True
+    def start(self) -> None:
+        """Use the node, and start it unless it runs."""
+        with self._hosts.lock:
+            self._hosts.in_use[self.directory] = self
+            try:
+                self.node.start()
+            except CannotLaunch as error:
+                self.node.stop()
+                self.node = NodeThread(self.settings)
+                self.node.start()
+                logs.log(
+                    LogLevel.WARNING,
+                    "the database's node runs in a thread, because it cannot get a process: if this"
+                    " program pauses, computes or forks, so does the node",
+                    reason=str(error),
                 )
-                self._thread.start()
+
+    def _restart(self) -> None:
+        # Whoever holds the lock may be waiting for the calling thread to end.
+        if self._hosts.lock.acquire(blocking=False):
+            try:
+                if self.node.is_started and self.directory.is_dir():
+                    self.start()
+            finally:
+                self._hosts.lock.release()
 
     def stop(self) -> None:
-        """Stop the thread, and the node if it runs here."""
-        with self._lock:
-            if self._thread is not None and self._task is not None and self.is_started:
-                self._task.get_loop().call_soon_threadsafe(self._task.cancel)
-                self._thread.join()
-            self._thread = self._task = None
+        """Stop using the node."""
+        with self._hosts.lock:
+            self.node.stop()
+            self._hosts.in_use.pop(self.directory, None)
 
-    def describe_wait(self) -> str:
-        """Return why no node may be serving the directory."""
-        if not self.settings.can_host:
-            return f"no process runs the node in {self.directory}, and this one has no address="
-        hint = "; a new cluster waits for all of its peers" if self.settings.peers else ""
-        return f"the node in {self.directory} is still starting{hint}"
-
-    async def _follow_or_host(self, delay_s: float) -> None:
-        loop = asyncio.get_running_loop()
-        start_at, restart_delay_s = loop.time() + delay_s, _RESTART_DELAY_S
-        while not self._is_wanted and loop.time() < start_at:  # noqa: ASYNC110 - set by a thread
-            await asyncio.sleep(_POLL_INTERVAL_S)
-        while True:
-            await self._follow()
-            started_at, self.failure = loop.time(), None
-            try:
-                if self.settings.can_host:
-                    await self._host()
-            except DirectoryInUse:
-                pass  # the node is starting in another process
-            except Exception as error:  # noqa: BLE001 - connections report it
-                self.failure = str(error).replace("join=", "peers=") or repr(error)
-                logs.log(LogLevel.ERROR, "the database's node has stopped", reason=self.failure)
-                if loop.time() - started_at > _RESTART_DELAY_MAX_S:
-                    restart_delay_s = _RESTART_DELAY_S
-                await asyncio.sleep(restart_delay_s)
-                restart_delay_s = min(2 * restart_delay_s, _RESTART_DELAY_MAX_S)
-            await asyncio.sleep(_POLL_INTERVAL_S)
-
-    async def _follow(self) -> None:
-        """Return when no other process serves the directory's socket."""
-        with suppress(OSError):
-            with socket_path(self.directory, SOCKET_NAME) as path:
-                reader, writer = await asyncio.open_unix_connection(path)
-            self.failure = None
-            with closing(writer):
-                await reader.read()
-
-    async def _host(self) -> None:
-        machine = PageMachine()
-        self.settings.record()
-        async with self.settings.replicate(machine) as node:
-            await Service(node, machine, self.directory).run()
+    def explain_absence(self) -> tuple[ReplyType, str]:
+        """Return the reply for a request that has found no node."""
+        failure, wait_reason = self.node.diagnose()
+        if failure is not None:
+            return ReplyType.REJECTED, f"this host's node cannot run: {failure}"
+        if wait_reason:
+            reason = f"the node in {self.directory} does not serve yet: {wait_reason}"
+        elif self.settings.can_host:
+            reason = f"the node in {self.directory} is still starting"
+        else:
+            reason = f"no process runs the node in {self.directory}, and this one has no address="
+        return ReplyType.UNAVAILABLE, reason
 
 
-def _run_task(task: asyncio.Task[None]) -> None:
-    """Run a task's event loop until the task is cancelled, and then close the loop."""
-    with closing(task.get_loop()) as loop:
-        with suppress(asyncio.CancelledError):
-            loop.run_until_complete(task)
-        loop.run_until_complete(loop.shutdown_asyncgens())
+def needs_thread() -> bool:
+    """Return whether the caller runs on a simulated host, which has only one process."""
+    simulator = sys.modules.get("leto_sim.hosts.process")
+    return simulator is not None and simulator.current_process() is not None
 
 
 class Hosts:
     """The hosts of one process, by directory.
 
     Attributes:
-        lock: Protects the set of hosts, and the start of their threads. A fork holds it.
+        lock: Protects the set of hosts, and their starts and stops. A fork holds it.
+        in_use: The hosts that have been started, and not been stopped since.
     """
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
-        self._hosts = WeakValueDictionary[Path, Host]()  # its thread and its connections keep one
+        self.in_use: dict[Path, Host] = {}
+        self._hosts = WeakValueDictionary[Path, Host]()  # connections keep a stopped one
+        self._inherited: set[Path] = set()  # the directories that only the parent has asked for
 
     def start(self, settings: NodeSettings) -> Host:
         """Return the host for a directory, and start it unless it runs.
@@ -141,25 +110,37 @@ class Hosts:
         """
         with self.lock:
             host = self._hosts.get(settings.directory)
-            if host is None or not host.is_started:
+            is_inherited = settings.directory in self._inherited
+            if host is None or not host.node.is_started:
                 settings.validate()
-                host = self._hosts.setdefault(settings.directory, Host(settings, self.lock))
-                host.settings, host.failure = settings, None
-                host.start()
-                atexit.unregister(stop_hosts)  # so that it runs only once
-                atexit.register(stop_hosts)
-            elif settings not in (host.settings, NodeSettings(directory=settings.directory)):
+                if host is None:
+                    host = self._hosts.setdefault(settings.directory, Host(settings, self))
+                else:
+                    host.configure(settings)
+            elif settings == host.settings or settings.is_only_directory:
+                if not is_inherited:
+                    return host
+            elif is_inherited:
+                settings.validate()
+                host.stop()
+                host.configure(settings)
+            else:
                 raise InvalidSettings(
                     f"this process already uses {settings.directory} with other settings"
                 )
+            self._inherited.discard(settings.directory)
+            _stop_hosts_at_exit()
+            host.start()
             return host
 
     def started(self) -> list[Host]:
-        """Return the hosts whose threads run."""
-        return [host for host in self._hosts.values() if host.is_started]
+        """Return the hosts whose nodes this process uses."""
+        return [host for host in self.in_use.values() if host.node.is_started]
 
     def adopt(self) -> None:
         """Make these the hosts of the calling process, which is the child of a fork."""
+        self.lock = threading.RLock()
+        self._inherited = set(self.in_use)
         _hosts_by_pid.clear()
         _hosts_by_pid[os.getpid()] = self
 
@@ -179,3 +160,17 @@ def stop_hosts(directory: Path | None = None) -> None:
         for host in hosts.started():
             if directory in (None, host.directory):
                 host.stop()
+
+
+def _stop_hosts_at_exit() -> None:
+    atexit.unregister(stop_hosts)  # so that it runs only once
+    atexit.register(stop_hosts)
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing and multiprocessing.parent_process() and not needs_thread():
+        # Its forked children skip `atexit`.
+        multiprocessing.util.Finalize(None, _stop_hosts_in_last_thread, exitpriority=-1000)
+
+
+def _stop_hosts_in_last_thread() -> None:
+    if all(each.daemon or each is threading.current_thread() for each in threading.enumerate()):
+        stop_hosts()

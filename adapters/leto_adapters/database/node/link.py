@@ -1,7 +1,7 @@
 """A connection's blocking socket to its host's node.
 
-The node may move to another process at any time. The link then reconnects and repeats its request,
-which is safe for all of them.
+The node may restart at any time. The link then reconnects and repeats its request, which is safe
+for all of them.
 """
 
 import os
@@ -102,10 +102,8 @@ class Link:
     ) -> tuple[ReplyType, bytes]:
         """Send a request once, and return its reply, or one that describes what went wrong."""
         if self._socket is None and not self._connect():
-            failure = self._host.failure
-            if failure is None:
-                return ReplyType.UNAVAILABLE, self._host.describe_wait().encode()
-            return ReplyType.REJECTED, f"this host's node cannot run: {failure}".encode()
+            reply_type, reason = self._host.explain_absence()
+            return reply_type, reason.encode(errors="replace")
         assert self._socket is not None, "it has just connected"
         remaining_s = max(deadline - time.monotonic(), _RETRY_S)
         lock_timeout_s = self._lock_timeout_s if request_type is RequestType.LOCK else 0

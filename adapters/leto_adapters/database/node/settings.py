@@ -1,5 +1,6 @@
 """The arguments that describe a host's node, and their translation for `replicate`."""
 
+import hashlib
 import json
 import os
 import re
@@ -8,18 +9,23 @@ import socket
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Final, TypedDict, Unpack
+from typing import Any, Final, TypedDict, Unpack
 
 import attrs
 
 from leto.raft import Config
+from leto.raft.config import with_defaults
 from leto.server.settings import InvalidSettings
+from leto_adapters.database.node.users import UserKey
 from leto_adapters.database.storage.machine import PageMachine
-from leto_adapters.network.certificates import Tls
+from leto_adapters.network.certificates import AuthClients, Tls, TlsFiles
 from leto_adapters.replicated import replicate
+from leto_adapters.replicated.arguments import DISK_RAFT_CONFIG
 from leto_adapters.replicated.disk_node import DiskNode
+from leto_adapters.replicated.startup import ARCHIVE_KEEP
 from leto_adapters.runtime.directory import create_durably, sync_directory
 from leto_adapters.runtime.disk import sync_descriptor
+from leto_adapters.version import running_version
 
 _RECORD_FILE: Final = "node.json"
 
@@ -35,6 +41,9 @@ class NodeArguments(TypedDict, total=False):
     tls: Tls | None
     initial: str | os.PathLike[str] | None
     config: Config | None
+    http: str | None
+    archive: str | os.PathLike[str] | None
+    archive_keep: str | None
 
 
 @attrs.frozen(kw_only=True)
@@ -50,6 +59,9 @@ class NodeSettings:
     tls: Tls | None = attrs.field(default=None, eq=False)
     initial: Path | None = attrs.field(default=None, eq=False)
     config: Config | None = None
+    http: str | None = None
+    archive: Path | None = None
+    archive_keep: str = ARCHIVE_KEEP
 
     @classmethod
     def of(
@@ -63,7 +75,6 @@ class NodeSettings:
         peers = peers.split(",") if isinstance(peers, str) else peers
         if not isinstance(peers, Sequence) or not all(isinstance(peer, str) for peer in peers):
             raise InvalidSettings(f"peers={peers!r:.200}: it must be a list of addresses")
-        initial = arguments.get("initial")
         return cls(
             directory=Path(directory).resolve(),
             address=arguments.get("address") or None,
@@ -72,9 +83,47 @@ class NodeSettings:
             name=arguments.get("name") or None,
             secret=arguments.get("secret") or None,
             tls=arguments.get("tls"),
-            initial=Path(initial).resolve() if initial else None,
+            initial=_optional_path("initial", arguments.get("initial")),
             config=arguments.get("config"),
+            http=arguments.get("http") or None,
+            archive=_optional_path("archive", arguments.get("archive")),
+            archive_keep=arguments.get("archive_keep") or ARCHIVE_KEEP,
         )
+
+    def encode(self) -> str:
+        """Return the settings as JSON, for the node's process."""
+        values = attrs.asdict(self, recurse=False)
+        if self.config is not None:
+            values["config"] = attrs.asdict(with_defaults(self.config, DISK_RAFT_CONFIG))
+        if self.tls is not None:
+            files = self.tls.files
+            values["tls"] = attrs.asdict(files) | {"auth_clients": files.auth_clients.value}
+        return json.dumps(values, default=lambda path: str(Path(path).absolute()))
+
+    @classmethod
+    def decode(cls, text: str) -> "NodeSettings":
+        """Return what `encode` has encoded, with the certificates loaded from their files."""
+        values: dict[str, Any] = json.loads(text)
+        if values["config"] is not None:
+            values["config"] = Config(**values["config"])
+        if (files := values["tls"]) is not None:
+            files |= {name: Path(files[name]) for name in ("certificate", "key", "authority")}
+            files["auth_clients"] = AuthClients(files["auth_clients"])
+            values["tls"] = Tls(TlsFiles(**files))
+        return cls.of(**values)
+
+    def user_key(self) -> UserKey:
+        """Return the key of the processes that have these settings and this release."""
+        # Containers may mount the directory in different places.
+        settings = attrs.evolve(self, directory=Path("/"), peers=tuple(sorted(self.peers)))
+        return UserKey(
+            self.address is not None, _digest(running_version()), _digest(settings.encode())
+        )
+
+    @property
+    def is_only_directory(self) -> bool:
+        """True if these settings leave it to others how the node runs."""
+        return self == NodeSettings(directory=self.directory)
 
     def validate(self) -> None:
         """Raise `InvalidSettings` if a node cannot run with these settings."""
@@ -114,6 +163,9 @@ class NodeSettings:
             initial=self.initial,
             config=self.config,
             patience_s=None,
+            http=self.http,
+            archive=self.archive,
+            archive_keep=self.archive_keep,
         )
 
     def record(self) -> None:
@@ -139,6 +191,18 @@ class NodeSettings:
             return dict(json.loads((self.directory / _RECORD_FILE).read_bytes()))
         except (OSError, ValueError, TypeError):
             return {}
+
+
+def _optional_path(name: str, value: object) -> Path | None:
+    if not value:
+        return None
+    if not isinstance(value, str | os.PathLike):
+        raise InvalidSettings(f"{name}={value!r:.200}: it must be a path")
+    return Path(value).resolve()
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def _name_for(address: str | None) -> str:

@@ -1,0 +1,38 @@
+"""The node as a program of its own, for a service manager or a sidecar container."""
+
+import asyncio
+import time
+from contextlib import closing
+from typing import Final
+
+from leto_adapters.database.node import control, users
+from leto_adapters.database.node.process import NodeProcess, tune_process
+from leto_adapters.database.node.runner import NodeRunner
+from leto_adapters.database.node.settings import NodeSettings
+from leto_adapters.errors import Failed
+
+_RETRY_S: Final = 0.05
+
+
+def run_in_foreground(settings: NodeSettings) -> None:
+    """Run the node until SIGTERM or SIGINT. One that an application has started makes way.
+
+    Raises:
+        Failed: The node cannot run.
+    """
+    directory = settings.directory
+    if not settings.can_host:
+        raise Failed(f"the node in {directory} has an address: pass it with --address")
+    while (command_lock := users.try_lock(directory, users.COMMAND_LOCK)) is None:
+        if users.is_command_running(directory):
+            raise Failed(f"this command is already running for {directory}")
+        time.sleep(_RETRY_S)
+    with closing(command_lock):
+        while (node_lock := users.try_lock(directory, users.NODE_LOCK)) is None:
+            time.sleep(_RETRY_S)
+        with closing(node_lock), control.bind(directory) as listener:
+            tune_process()
+            process = NodeProcess(settings, settings.user_key(), is_command=True)
+            failure = asyncio.run(process.serve(listener, NodeRunner.run_until_failure))
+    if failure is not None:
+        raise Failed(str(failure))

@@ -1,0 +1,95 @@
+"""The task that runs a host's node, in a process or in a thread, and restarts it after an error."""
+
+import asyncio
+from contextlib import closing, suppress
+from typing import Final, NoReturn
+
+from leto.server.world import LogLevel
+from leto_adapters import logs
+from leto_adapters.database.node.messages import describe_outage, reword
+from leto_adapters.database.node.protocol import SOCKET_NAME
+from leto_adapters.database.node.service import Service
+from leto_adapters.database.node.settings import NodeSettings
+from leto_adapters.database.storage.machine import PageMachine
+from leto_adapters.replicated.socket_paths import socket_path
+from leto_adapters.runtime.directory import DirectoryInUse
+
+RESTART_DELAY_S: Final = 1.0
+RESTART_DELAY_MAX_S: Final = 30.0
+_POLL_INTERVAL_S: Final = 0.05
+
+
+class NodeRunner:
+    """The runner of the node with these settings.
+
+    Attributes:
+        failure: Why the node has stopped or could not start, until the next attempt to run it.
+    """
+
+    def __init__(self, settings: NodeSettings, *, has_own_process: bool) -> None:
+        self.failure: str | None = None
+        self._settings = settings
+        self._has_own_process = has_own_process
+        self._machine: PageMachine | None = None
+        self._directory_error = ""
+
+    @property
+    def wait_reason(self) -> str:
+        """Why the node does not serve yet, if that is known. Read it in the node's thread."""
+        if self._machine is None or self._machine.server_status is None:
+            return self._directory_error
+        return describe_outage(self._machine.server_status())
+
+    async def run_forever(self) -> NoReturn:
+        """Run the node until the task is cancelled."""
+        loop, delay_s = asyncio.get_running_loop(), RESTART_DELAY_S
+        while True:
+            started_at = loop.time()
+            failure = await self.run_until_failure()
+            logs.log(LogLevel.ERROR, "the database's node has stopped", reason=failure)
+            if loop.time() - started_at > RESTART_DELAY_MAX_S:
+                delay_s = RESTART_DELAY_S
+            await asyncio.sleep(delay_s)
+            delay_s = min(2 * delay_s, RESTART_DELAY_MAX_S)
+
+    async def run_until_failure(self) -> str:
+        """Wait until the directory is free, run the node, and return why it has stopped."""
+        self.failure = None
+        while True:
+            await self._wait_for_other_node()
+            try:
+                if self._settings.can_host:
+                    await self._run()
+            except DirectoryInUse as error:
+                self._directory_error = reword(str(error))
+            except Exception as error:
+                if (task := asyncio.current_task()) is not None and task.cancelling():
+                    raise asyncio.CancelledError from error  # it has failed while it was stopping
+                self.failure = reword(str(error)) or repr(error)
+                return self.failure
+            await asyncio.sleep(_POLL_INTERVAL_S)
+
+    async def _wait_for_other_node(self) -> None:
+        """Return when no other process serves the directory's socket."""
+        directory = self._settings.directory
+        with suppress(OSError):
+            with socket_path(directory, SOCKET_NAME) as path:
+                reader, writer = await asyncio.open_unix_connection(path)
+            if self._has_own_process:
+                logs.log(
+                    LogLevel.WARNING,
+                    "a thread of another process, such as a worker of an older release, runs the"
+                    " database's node until that process exits",
+                    directory=str(directory),
+                )
+            with closing(writer):
+                await reader.read()
+
+    async def _run(self) -> NoReturn:
+        self._machine, self._directory_error = PageMachine(), ""
+        try:
+            self._settings.record()
+            async with self._settings.replicate(self._machine) as node:
+                await Service(node, self._machine, self._settings.directory).run()
+        finally:
+            self._machine = None

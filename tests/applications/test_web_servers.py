@@ -1,0 +1,285 @@
+"""A Django site on three hosts of the replicated database, under load, in real servers.
+
+`make thorough-web-servers` installs the servers, and runs this file.
+"""
+
+import json
+import os
+import shutil
+import signal
+import sqlite3
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+
+import pytest
+from celery import Celery
+
+from leto_adapters.database import connect, stop_node
+from tests.support.database_processes import (
+    info_of,
+    is_free,
+    node_pid,
+    node_processes,
+    processes_with_file,
+)
+from tests.support.real_nodes import free_ports
+
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(2400)]
+
+SITE = Path(__file__).with_name("database_site")
+ROUNDS = int(os.environ.get("ROUNDS", "20"))
+HANG_S = 90
+RELEASE_WITH_THREAD = "5d3008b6"
+GUNICORN = "gunicorn wsgi -w 2 -b 127.0.0.1:{port} --timeout 200 --graceful-timeout 200"
+SERVERS = {
+    "gunicorn-sync": GUNICORN,
+    "gunicorn-preload": f"{GUNICORN} --preload",
+    "gunicorn-threads": f"{GUNICORN} --threads 4",
+    "gunicorn-gevent": f"{GUNICORN} -k gevent",
+    "uwsgi": (
+        "uwsgi --master --processes 2 --enable-threads --die-on-term --module wsgi -H {prefix}"
+        " --http-socket 127.0.0.1:{port} --worker-reload-mercy 200 --disable-logging"
+    ),
+    "uvicorn": (
+        "uvicorn asgi:application --workers 2 --port {port} --lifespan off --no-access-log"
+        " --timeout-worker-healthcheck 60"
+    ),
+    "celery": "celery -A tasks worker -c 2 --without-mingle --without-gossip --without-heartbeat",
+}
+
+
+def program(name):
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    return shutil.which(name, path=path) or pytest.skip(f"{name} is not installed")
+
+
+def wait_for(condition):
+    deadline = time.monotonic() + HANG_S
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.2)
+
+
+class Host:
+    def __init__(self, folder, server, port, options):
+        self.folder, self.server, self.port, self.options = folder, server, port, options
+        self.directory, self.address = folder / "data", options["address"]
+        self.process = None
+        (folder / "queue").mkdir(parents=True)
+        (folder / "journal").touch()
+
+    def start(self):
+        name, *arguments = SERVERS[self.server].split()
+        release = self.folder / "release"  # if it exists, workers load Leto from there
+        paths = [SITE, release, release / "adapters", os.environ.get("PYTHONPATH", "")]
+        environment = {
+            "PYTHONPATH": os.pathsep.join(map(str, paths)),
+            "DJANGO_SETTINGS_MODULE": "settings",
+            "DATABASE_OPTIONS": json.dumps(self.options),
+            "HOME": str(self.folder),  # for gunicorn's control socket
+        }
+        with (self.folder / "log").open("a") as log:
+            self.process = subprocess.Popen(
+                [program(name), *(a.format(port=self.port, prefix=sys.prefix) for a in arguments)],
+                cwd=self.folder,
+                env=os.environ | environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def outcomes(self):
+        return [json.loads(line) for line in (self.folder / "journal").read_text().split("\n")[:-1]]
+
+    def workers(self):
+        """Return the workers that use the node."""
+        users = processes_with_file(self.directory / "processes" / "user-")
+        return users - node_processes(self.directory) - {self.process.pid}
+
+    def wait_for_commit(self, old_workers=()):
+        count = len(self.outcomes())
+        wait_for(
+            lambda: any(
+                each["query"] == "explicit"
+                and "error" not in each
+                and each["pid"] not in old_workers
+                for each in self.outcomes()[count:]
+            )
+        )
+
+    def wait_for_workers(self, old_workers=frozenset()):
+        self.wait_for_commit(old_workers)
+        wait_for(lambda: len(workers := self.workers()) == 2 and not workers & old_workers)
+        self.wait_for_commit()
+
+    def recycle_worker(self):
+        worker = min(self.workers())
+        os.kill(worker, signal.SIGHUP if self.server == "uwsgi" else signal.SIGTERM)
+        self.wait_for_workers({worker})
+
+    def reload(self):
+        workers = self.workers()
+        self.process.send_signal(signal.SIGHUP)
+        self.wait_for_workers(workers)
+
+    def stop(self):
+        self.process.terminate()
+        self.process.wait(HANG_S)
+        wait_for(lambda: not processes_with_file(self.directory))
+        assert is_free(self.directory, self.address)
+
+    def kill(self):
+        if self.process is not None and self.process.poll() is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+
+    def send_requests(self, is_over):
+        """Send requests. A server that restarts may refuse or drop one, but none may hang."""
+        while not is_over.wait(0.3):
+            connection = HTTPConnection("127.0.0.1", self.port, timeout=HANG_S)
+            with closing(connection), suppress(ConnectionError, HTTPException):
+                connection.request("GET", "/")
+                assert 200 == connection.getresponse().status
+
+    def send_tasks(self, is_over):
+        outbox, queue = self.folder / "outbox", self.folder / "queue"
+        outbox.mkdir()
+        options = dict.fromkeys(("data_folder_in", "data_folder_out"), str(outbox))
+        options["control_folder"] = str(self.folder / "control")
+        with Celery(broker="filesystem://", broker_transport_options=options) as app:
+            while not is_over.wait(0.6):
+                if not any(queue.iterdir()):
+                    for _ in range(2):
+                        app.send_task("run_queries")
+                    for message in outbox.iterdir():  # a worker would read a half-written one
+                        message.rename(queue / message.name)
+
+
+@contextmanager
+def hosts_under_load(root, server):
+    with closing(sqlite3.connect(root / "initial.db")) as db:
+        db.execute("create table chain (position, token)")
+    ports, is_over = free_ports(6), threading.Event()
+    peers = [f"127.0.0.1:{port}" for port in ports[3:]]
+    options = {"peers": peers, "secret": "s3cret", "initial": str(root / "initial.db")}
+    hosts = [
+        Host(root / f"host-{n}", server, ports[n], options | {"address": peers[n]})
+        for n in range(3)
+    ]
+    with ThreadPoolExecutor(3) as threads:
+        send = Host.send_tasks if server == "celery" else Host.send_requests
+        senders = [threads.submit(send, host, is_over) for host in hosts]
+        try:
+            yield hosts
+            is_over.set()
+            for sender in senders:
+                sender.result()
+            check_outcomes(hosts)
+            for host in hosts:
+                host.stop()
+        finally:
+            is_over.set()
+            for host in hosts:
+                host.kill()
+
+
+def failures(hosts):
+    return [each for host in hosts for each in host.outcomes() if "error" in each]
+
+
+def check_outcomes(hosts):
+    writes = [each for host in hosts for each in host.outcomes() if each["query"] != "read"]
+    for host in hosts:
+        with closing(connect(host.directory)) as db:
+            positions = dict(db.execute("select token, position from chain order by rowid"))
+        stop_node(host.directory)
+        assert list(range(1, len(positions) + 1)) == list(positions.values())
+        assert [] == [each for each in writes if ("error" in each) == (each["token"] in positions)]
+        assert "Segmentation" not in (host.folder / "log").read_text()
+    assert [] == [
+        each
+        for each in failures(hosts)
+        if not (each["query"] == "explicit" and each["error"].startswith("Conflict("))
+    ]
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_hosts_are_recycled_reloaded_and_restarted_one_at_a_time(tmp_path, server):
+    def disturbances(host):
+        return info_of(host.address)["term"], node_pid(host.directory), failures(hosts)
+
+    with hosts_under_load(tmp_path, server) as hosts:
+        for host in hosts:
+            host.start()
+        for host in hosts:
+            host.wait_for_workers()
+
+        for number in range(ROUNDS):
+            host = hosts[number % 3]
+            before = disturbances(host)
+            host.recycle_worker()
+            assert before == disturbances(host)
+            host.reload()
+            host.stop()
+            hosts[(number + 1) % 3].wait_for_commit()
+            host.start()
+            host.wait_for_workers()
+
+
+def test_hosts_whose_workers_run_the_node_are_upgraded_and_rolled_back(tmp_path):
+    archive = subprocess.run(
+        ["git", "archive", RELEASE_WITH_THREAD, "leto", "adapters"],
+        cwd=SITE.parents[2],
+        capture_output=True,
+        check=False,
+    )
+    if archive.returncode:
+        pytest.skip("the old release is not in this clone")
+    (tmp_path / "old").mkdir()
+    subprocess.run(["tar", "-xC", tmp_path / "old"], input=archive.stdout, check=True)
+
+    def install_old_release(host):
+        (host.folder / "release").symlink_to(tmp_path / "old")
+
+    def runs_in_own_process(host):
+        return node_pid(host.directory) in node_processes(host.directory)
+
+    def replace_worker(host, pid):
+        known_workers = {each["pid"] for each in host.outcomes()}
+        os.kill(pid, signal.SIGTERM)
+        host.wait_for_commit(known_workers)
+
+    with hosts_under_load(tmp_path, "gunicorn-sync") as hosts:
+        for host in hosts:
+            install_old_release(host)
+            host.start()
+
+        for host in hosts:
+            host.wait_for_commit()
+            hosting_worker = node_pid(host.directory)
+            host.wait_for_commit({hosting_worker})
+            [other_worker] = {each["pid"] for each in host.outcomes()} - {hosting_worker}
+            (host.folder / "release").unlink()
+            replace_worker(host, other_worker)  # a new worker uses an old node
+            assert hosting_worker == node_pid(host.directory)
+            replace_worker(host, hosting_worker)
+            assert runs_in_own_process(host)
+            if host is hosts[0]:
+                host.wait_for_workers()
+                install_old_release(host)
+                first, second = host.workers()
+                replace_worker(host, first)  # an old worker uses a new node
+                assert runs_in_own_process(host)
+                replace_worker(host, second)
+                assert not node_processes(host.directory)
+                (host.folder / "release").unlink()
+                host.reload()
+
+        wait_for(lambda: all(map(runs_in_own_process, hosts)))
