@@ -59,7 +59,7 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 
 # Each part of `thorough` is a target of its own, and takes less than 45 minutes on two processors.
 EXAMPLES := $(addprefix thorough-examples-,core kv redis other)
-THOROUGH := $(addprefix thorough-,tests hosts processes applications dask compiled mutants lower-bounds)
+THOROUGH := $(addprefix thorough-,tests hosts processes applications web-servers dask compiled mutants lower-bounds)
 PYTHONS := $(addprefix thorough-python-,3.11 3.12 3.13 3.14)
 LONG_TESTS := $(PYTEST) --timeout 2400 -m "thorough and not hypothesis"
 .PHONY: list-thorough $(THOROUGH)
@@ -90,7 +90,7 @@ thorough-lower-bounds: $(RELEASE_TOOLS)/stamp ## Tests with the oldest dependenc
 	$(UV) pip install --python $(OLDEST) --requirement $(OLDEST)/bounds.txt --editable ".[test]"
 	HYPOTHESIS_PROFILE=quick $(OLDEST)/bin/python -m pytest -W 'ignore:It looks like `register_random`' $(ON_LOWER_BOUNDS)
 
-thorough-tests: $(VENV)/bench.stamp $(VENV)/check.stamp ## The long tests, except for those of the next four parts
+thorough-tests: $(VENV)/bench.stamp $(VENV)/check.stamp ## The long tests, except for those of the next five parts
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
 	$(LONG_TESTS) tests $(addprefix --ignore tests/,leto_sim/hosts processes benchmarks applications)
 
@@ -103,7 +103,11 @@ thorough-processes: $(VENV)/bench.stamp ## The long tests of real processes
 
 thorough-applications: $(VENV)/bench.stamp ## The long tests of third-party programs
 	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
-	$(LONG_TESTS) tests/applications
+	$(LONG_TESTS) tests/applications --ignore tests/applications/test_web_servers.py
+
+thorough-web-servers: $(VENV)/test.stamp ## The replicated database under gunicorn, uWSGI, uvicorn and Celery
+	$(BIN)/python -m pip install --quiet gevent==26.9.0 gunicorn==27.0.1 uwsgi==2.0.31
+	$(LONG_TESTS) --dist worksteal tests/applications/test_web_servers.py
 
 thorough-dask: $(VENV)/test.stamp ## A campaign on a Dask scheduler with two workers, one of which is killed
 	$(BIN)/python -m pip install --quiet --upgrade --target build/dask distributed==2026.11.0
