@@ -21,6 +21,7 @@ from leto.server.admin.raft_command import RecoverArguments, parse_recover_argum
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
+from leto.server.host.tasks import Task, sleep, start_task, wait_for
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
@@ -52,9 +53,12 @@ class RecoverCommand:
         whether a quorum is alive. After `_QUORUM_WAIT_US` the command continues regardless.
         """
         rejection = self._log.admission.check_read()
-        if rejection is not None:
+        if rejection is None:
+            start_task(self._recover(connection, request))
+        else:
             connection.reply(rejection)
-            return
+
+    def _recover(self, connection: ClientConnection, request: Request) -> Task[None]:
         member, timers = self._status.member, self._host.timers
         arguments = parse_recover_arguments(request)
         assert member is not None, "an admitted command implies that the node has booted"
@@ -62,37 +66,29 @@ class RecoverCommand:
         raft, wait_deadline = member.raft_driver.status, timers.now + _QUORUM_WAIT_US
         pending = PendingAdminReply(connection, request, timers.now, errors.CHANGE_UNKNOWN)
         connection.add_pending(pending)
+        connected, error = self._status.clients.connected, None
+        while connection.id in connected and raft.leader is None:  # with one, the core rejects it
+            if raft.is_without_quorum or timers.now >= wait_deadline:
+                error = yield from wait_for(partial(self._survey, member, arguments))
+                break
+            yield from sleep(timers, _QUORUM_POLL_US)
+        if connection.id not in connected:
+            return  # the operator has given up
+        pending.received_at = timers.now  # the reply deadline starts now
+        self._log.deadlines.add_pending(pending)
+        if error is None:
+            execute_admin_command(member, request, pending.reply)
+        else:
+            pending.reply(error)
 
-        def is_operator_connected() -> bool:
-            return connection.id in self._status.clients.connected
-
-        def try_survey() -> bool:
-            if not is_operator_connected():
-                return True
-            if raft.leader is not None:
-                execute(None)  # the core rejects it
-            elif raft.is_without_quorum or timers.now >= wait_deadline:
-                survey = _Survey(self._host, member, self._status.repair_state, arguments, execute)
-                survey.start(self._leader_commands)
-            else:
-                return False
-            return True
-
-        def execute(error: ErrorReply | None) -> None:
-            if not is_operator_connected():
-                return
-            pending.received_at = timers.now  # the reply deadline starts now
-            self._log.deadlines.add_pending(pending)
-            if error is None:
-                execute_admin_command(member, request, pending.reply)
-            else:
-                pending.reply(error)
-
-        self._repeat_until_true(try_survey)
-
-    def _repeat_until_true(self, attempt: Callable[[], bool]) -> None:
-        if not attempt():
-            self._host.timers.call_in(_QUORUM_POLL_US, partial(self._repeat_until_true, attempt))
+    def _survey(
+        self,
+        member: LocalMember,
+        arguments: RecoverArguments,
+        on_done: Callable[[ErrorReply | None], None],
+    ) -> None:
+        survey = _Survey(self._host, member, self._status.repair_state, arguments, on_done)
+        survey.start(self._leader_commands)
 
 
 class _Survey:
@@ -155,17 +151,16 @@ class _Survey:
                 _LEADER_QUERY,
                 partial(self._on_link_reply, member),
             )
-        self._probes = [
-            Probe(self._host, address, partial(self._on_info, address), self._on_probe_failed)
-            for address in addresses
-        ]
+        self._probes = [Probe(self._host, address) for address in addresses]
+        for probe in self._probes:
+            start_task(probe.next_reply(), partial(self._on_info, probe.address))
 
     def _on_link_reply(self, member: Member, reply: Reply) -> None:
         if not isinstance(reply, ErrorReply) or errors.parse_leader_address(reply) is not None:
             self._names_with_leader.append(member.name)
         self._count_answer()
 
-    def _on_info(self, address: str, reply: Reply) -> None:
+    def _on_info(self, address: str, reply: Reply | str) -> None:
         """Record what a node's reply to `INFO raft` shows about a lost member."""
         result = parse_probe_result(reply)
         if result is not None:
@@ -196,9 +191,6 @@ class _Survey:
             )
         else:
             self._newer_logs.pop(member.name, None)
-
-    def _on_probe_failed(self, _reason: str) -> None:
-        self._count_answer()
 
     def _count_answer(self) -> None:
         self._pending_count -= 1

@@ -8,12 +8,14 @@ contents of the disk are unknown, so no further job is submitted (fail-stop).
 
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
+from functools import partial
 from typing import TypeAlias, TypeVar
 
 from leto.raft.errors import EventOutOfOrder
+from leto.server.host.tasks import Task, drive
 from leto.server.host.turn import Turn
 from leto.server.world import DiskJob
-from leto.wal import DiskOperation
+from leto.wal import DiskOperation, ReadAt
 
 JobCallback: TypeAlias = Callable[[tuple[bytes, ...]], None]
 """A callback that receives the results of a job's read steps."""
@@ -53,22 +55,14 @@ class DiskQueue:
         # that still has bytes to send.
         self._turn.emit_last(DiskJob(self._last_job_id, tuple(steps)))
 
-    def submit_all(
-        self,
-        jobs: DiskJobs[Result],
-        on_done: Callable[[Result], None],
-        data: tuple[bytes, ...] | None = None,
-    ) -> None:
-        """Run the jobs of a generator one by one, then call `on_done` with its return value.
+    def submit_all(self, jobs: DiskJobs[Result], on_done: Callable[[Result], None]) -> None:
+        """Run the jobs of a generator one by one, then call `on_done` with its return value."""
+        drive(jobs, self.submit, on_done)
 
-        `data` holds the read results of the previous job, and is None on the first call.
-        """
-        try:
-            steps = next(jobs) if data is None else jobs.send(data)
-        except StopIteration as stop:
-            on_done(stop.value)
-        else:
-            self.submit(steps, lambda data: self.submit_all(jobs, on_done, data))
+    def read(self, operation: ReadAt) -> Task[bytes]:
+        """Submit one read as a job, and return its data."""
+        results: tuple[bytes, ...] = yield partial(self.submit, (operation,))
+        return results[0]
 
     def on_job_done(self, job_id: int, read_results: tuple[bytes, ...]) -> None:
         """Remove the oldest job, and call its callback with the results of its reads.

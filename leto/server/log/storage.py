@@ -10,9 +10,8 @@ Invariants:
     2. While `is_restoring` is true, the state machine is incomplete and must not be read.
 """
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TypeAlias
 
 import attrs
 
@@ -37,6 +36,7 @@ from leto.raft.events import (
 from leto.raft.types import EntryId, Micros
 from leto.server.host.disk_queue import DiskQueue
 from leto.server.host.disk_space import DiskSpace
+from leto.server.host.tasks import Task, sleep, start_task
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log.machine import LoggedMachine
@@ -45,7 +45,6 @@ from leto.server.settings import Limits
 from leto.wal import (
     Corrupt,
     Position,
-    ReadAt,
     SnapshotReader,
     SnapshotVerifier,
     SnapshotWriter,
@@ -62,10 +61,6 @@ COPY_RETRY_US = 10_000_000  # the pause after a state machine on disk has failed
 # for small collections. Reads wait for the whole restore anyway, but the node must keep responding
 # to its peers.
 RESTORED_BYTES_PER_TURN = 128 << 10
-
-
-RestoreSteps: TypeAlias = Generator[ReadAt | None, bytes, None]
-"""A restore in progress. It yields the next disk read, or None to pause until the next turn."""
 
 
 @attrs.define
@@ -316,7 +311,7 @@ class Storage:
         self._on_install_progress()
         snapshot, machine_files = action.snapshot, as_machine_files(self._machine)
         if machine_files is None:
-            self._resume_restore(self._restore(snapshot))
+            start_task(self._restore(snapshot))
             return
         file = snapshot_name(snapshot.last_included)
         damage = Corrupt(file, 0, "the snapshot is damaged: its checksum does not match")
@@ -327,10 +322,8 @@ class Storage:
             lambda: self._on_restore_failed(damage),
         )
 
-    def _restore(self, metadata: SnapshotMark) -> RestoreSteps:
+    def _restore(self, metadata: SnapshotMark) -> Task[None]:
         """Read a snapshot file into the state machine, verifying its checksum on the way.
-
-        Yield each disk read, which is answered with its data, or None to pause for a turn.
 
         `reader.step` is the next read, or None at the end of the file. If the state machine raises
         an error although the checksum is correct, that is a bug, and the error is re-raised.
@@ -341,13 +334,13 @@ class Storage:
         self._machine.begin_restore()
         try:
             while reader.step is not None:
-                chunk = yield reader.step
+                chunk = yield from self._disk_queue.read(reader.step)
                 corruption = reader.feed(chunk)
                 if corruption is not None:
                     self._on_restore_failed(corruption)
                     return
                 for offset in range(0, len(chunk), RESTORED_BYTES_PER_TURN):
-                    yield None
+                    yield from sleep(self._timers, 0)
                     self._machine.restore_chunk(chunk[offset : offset + RESTORED_BYTES_PER_TURN])
             self._machine.finish_restore()
         except Exception as error:  # noqa: BLE001 - corrupt bytes can make the machine raise anything
@@ -355,7 +348,7 @@ class Storage:
         if failure is not None:
             # Read the rest of the file: its checksum shows whether this is corruption or a bug.
             while corruption is None and reader.step is not None:
-                corruption = reader.feed((yield reader.step))
+                corruption = reader.feed((yield from self._disk_queue.read(reader.step)))
             if corruption is not None:
                 self._on_restore_failed(corruption)
             elif isinstance(failure, SnapshotUnreadable):
@@ -370,20 +363,6 @@ class Storage:
         self.is_restoring = False
         self._on_restored(last_included)
         self._emit_event(SnapshotRestored(last_included))
-
-    def _resume_restore(self, restore_steps: RestoreSteps, chunk: bytes | None = None) -> None:
-        """Advance a restore, with the data of its last read if any, and schedule its next step."""
-        try:
-            next_read = next(restore_steps) if chunk is None else restore_steps.send(chunk)
-        except StopIteration:
-            return
-        if next_read is None:
-            self._timers.call_in(0, lambda: self._resume_restore(restore_steps))
-        else:
-            self._disk_queue.submit(
-                (next_read,),
-                lambda read_results: self._resume_restore(restore_steps, read_results[0]),
-            )
 
 
 def _ignore_result(_data: tuple[bytes, ...]) -> None:

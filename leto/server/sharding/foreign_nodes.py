@@ -9,9 +9,9 @@ from typing import Final
 
 from leto.kv.sharding.shard_map import Shard, ShardNode
 from leto.kv.sharding.slots import format_slot_range
-from leto.resp import Reply
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
+from leto.server.host.tasks import Task, start_task
 from leto.server.log.members.probe import Probe, ProbeResult, parse_probe_result
 
 _PROBE_TIMEOUT_US: Final = 2_000_000
@@ -24,7 +24,7 @@ class ForeignNodes:
         self._host = host
         self._identity = identity
         self._nodes: list[ShardNode] = []
-        self._probes: dict[ShardNode, Probe] = {}  # in flight
+        self._being_probed: set[ShardNode] = set()
 
     def includes(self, node: ShardNode) -> bool:
         """Return whether a foreign node was the last one to answer at this node's address."""
@@ -41,30 +41,24 @@ class ForeignNodes:
         recorded, and is sent RAFT EXPECT so that it stops serving `slots`. The shard's other
         addresses are then probed too.
         """
-        if node in self._probes:
-            return
+        if node not in self._being_probed:
+            start_task(self._probe(shard, slots, node))
 
-        def end_probe(_reason: str = "") -> None:
-            self._probes.pop(node).close()
-
-        def on_response(reply: Reply) -> None:
-            result = parse_probe_result(reply)  # None for the reply to RAFT EXPECT
-            if result is None or not self._is_foreign(result, node):
-                end_probe()
-                return
-            self._identity.learn_host(self._probes[node].local_address)
+    def _probe(self, shard: Shard, slots: range, node: ShardNode) -> Task[None]:
+        self._being_probed.add(node)
+        probe = Probe(self._host, node.inner_address, _PROBE_TIMEOUT_US)
+        result = parse_probe_result((yield from probe.next_reply()))
+        if result is not None and self._is_foreign(result, node):
+            self._identity.learn_host(probe.local_address)
             expect_args = (node.name, format_slot_range(slots), str(self._identity.client_address))
-            self._probes[node].send_request(
-                b"RAFT", b"EXPECT", *[text.encode() for text in expect_args]
-            )
+            probe.send_request(b"RAFT", b"EXPECT", *[text.encode() for text in expect_args])
             if not self.includes(node):
                 self._nodes.append(node)
                 for other_node in shard.nodes:
                     self.investigate(shard, slots, other_node)
-
-        self._probes[node] = Probe(
-            self._host, node.inner_address, on_response, end_probe, _PROBE_TIMEOUT_US
-        )
+            yield from probe.next_reply()
+        probe.close()
+        self._being_probed.remove(node)
 
     def _is_foreign(self, result: ProbeResult, expected: ShardNode) -> bool:
         """Return whether a probed node is not the expected one, and is in none of our shards."""

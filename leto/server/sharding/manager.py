@@ -32,6 +32,7 @@ from leto.server.admin.status import ServerStatus
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection, CommandHandler
 from leto.server.host.host import Host
+from leto.server.host.tasks import start_task
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
@@ -416,7 +417,7 @@ class ShardManager:
                 self._reply_with_split_point(splitter.shard_map.own_slots, on_reply)
             )
         elif subcommand == b"MEET" and args:
-            meet_commands.meet([decode_arg(arg) for arg in args], on_reply)
+            start_task(meet_commands.meet([decode_arg(arg) for arg in args]), on_reply)
         elif subcommand == b"SERVE" and not args:
             meet_commands.serve_alone(on_reply)
         elif subcommand in {b"SPLIT", b"DIVIDE"} and args:

@@ -12,7 +12,7 @@ steps:
    the backup no longer work when the operator sees OK.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -26,6 +26,7 @@ from leto.resp import OK, ErrorReply, Reply
 from leto.server.addresses import parse_partial_address
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
+from leto.server.host.tasks import Operation, Task, sleep, start_task, wait_for, wait_for_all
 from leto.server.log.members.probe import Probe
 from leto.server.settings import CLIENT_PORT
 from leto.server.sharding.connection import ANY_SHARD
@@ -60,10 +61,9 @@ class _MeetRequest:
     address: str
     confirmed_slots: range | None
     confirmed_store_id: str
-    on_reply: ReplyCallback
 
 
-def _parse_meet(args: Sequence[str], on_reply: ReplyCallback) -> _MeetRequest:
+def _parse_meet(args: Sequence[str]) -> _MeetRequest:
     """Parse the arguments of RAFT MEET, or raise `MeetRejected`."""
     address = parse_partial_address(args[0], CLIENT_PORT)
     if address is None or not address.has_specific_host:
@@ -77,7 +77,6 @@ def _parse_meet(args: Sequence[str], on_reply: ReplyCallback) -> _MeetRequest:
         address=str(address),
         confirmed_slots=confirmed_slots,
         confirmed_store_id=store_id_text.lower(),
-        on_reply=on_reply,
     )
 
 
@@ -107,36 +106,63 @@ class MeetCommands:
         rows = plan_serving_alone(self._new_own_row(held_slots.slots), held_slots.slots)
         self._splitter.propose(changes.release_shard_command(own_shard_id, rows), on_reply)
 
-    def meet(self, args: Sequence[str], on_reply: ReplyCallback) -> None:
+    def meet(self, args: Sequence[str]) -> Task[Reply]:
         """Serve RAFT MEET, given the arguments after the subcommand."""
         try:
-            request = _parse_meet(args, on_reply)
+            reply = yield from self._meet(_parse_meet(args))
         except MeetRejected as rejection:
-            on_reply(admin_error(str(rejection)))
-            return
+            reply = admin_error(str(rejection))
+        return reply
 
-        def on_report(report: GossipReport | str) -> None:
-            if isinstance(report, str):
-                on_reply(admin_error(f"cannot meet {request.address}: {report}"))
-            else:
-                self._run_step_or_reject(request, partial(self._compare_sides, request, report))
-
+    def _meet(self, request: _MeetRequest) -> Task[Reply]:
+        """Fetch the other node's shard map, and join it with ours. May raise `MeetRejected`."""
         if not self._identity.client_address.has_specific_host:
-            self._learn_own_host(request.address)
-        fetch_report(self._host, request.address, ANY_SHARD, (), _REPORT_TIMEOUT_US, on_report)
+            start_task(self._learn_own_host(request.address))
+        report = yield from wait_for(self._fetching_report(request.address, ANY_SHARD))
+        if isinstance(report, str):
+            return admin_error(f"cannot meet {request.address}: {report}")
+        if (error := self._splitter.check_can_write_shard_map()) is not None:
+            return error
+        ours = self._own_side
+        theirs = MeetSide(
+            shard_map=ShardMap(report.rows, report.shard_id), store_id=report.store_id
+        )
+        if theirs.shard_map.own_shard is None:
+            raise MeetRejected(
+                f"the shard at {request.address} owns no slots. If it has been restored, send"
+                " RAFT MEET to it instead, with the address of a shard that owns slots"
+            )
+        if ours.shard_map.own_shard is None and self._machine.stored_shard_map.held_slots is None:
+            raise MeetRejected(_SHARD_REPLACED_REASON)
+        if not theirs.shard_map.own_shard.nodes:
+            return _SHARD_STILL_STARTING
+        if ours.knows_nodes_of(theirs) or theirs.knows_nodes_of(ours):
+            # Gossip would do the same if it had the right addresses.
+            return (yield from self._store_rows(report.rows))
+        self._check_same_cluster(request, ours, theirs)
+        if ours.is_alone:
+            return (yield from self._join_as_newcomer(request, theirs))
+        if theirs.is_alone:
+            return (yield from self._admit_newcomer(request, theirs.shard_map))
+        joined_map = ShardMap((*ours.shard_map.rows, *theirs.shard_map.rows), 0)
+        for side in (ours, theirs):
+            check_other_slots_unchanged(side.shard_map, joined_map, range(0))
+        return (yield from self._store_rows(joined_map.rows))
 
-    def _learn_own_host(self, address: str) -> None:
+    def _fetching_report(self, address: str, shard_id: int) -> Operation[GossipReport | str]:
+        return partial(fetch_report, self._host, address, shard_id, (), _REPORT_TIMEOUT_US)
+
+    def _learn_own_host(self, address: str) -> Task[None]:
         """Find this node's host by connecting to `address`, so that other shards can reach it.
 
         A node that listens on all interfaces usually learns it from a peer, but a restored node has
         none yet.
         """
-
-        def on_response(_reply: Reply) -> None:
+        probe = Probe(self._host, address, _REPORT_TIMEOUT_US)
+        reply = yield from probe.next_reply()
+        if not isinstance(reply, str):
             self._identity.learn_host(probe.local_address)
-            probe.close()
-
-        probe = Probe(self._host, address, on_response, lambda _reason: None, _REPORT_TIMEOUT_US)
+        probe.close()
 
     @property
     def _own_side(self) -> MeetSide:
@@ -156,47 +182,6 @@ class MeetCommands:
             shard_id=self._splitter.shard_map.own_shard_id,
             created_at_ms=self._host.turn.unix_ms,
         )
-
-    def _run_step_or_reject(self, request: _MeetRequest, meet_step: Callable[[], None]) -> None:
-        """Run `meet_step` if this node can still write the shard map.
-
-        If it cannot, or if the step raises `MeetRejected`, send the error to the operator.
-        """
-        error = self._splitter.check_can_write_shard_map()
-        try:
-            if error is None:
-                meet_step()
-        except MeetRejected as rejection:
-            error = admin_error(str(rejection))
-        if error is not None:
-            request.on_reply(error)
-
-    def _compare_sides(self, request: _MeetRequest, report: GossipReport) -> None:
-        """Continue RAFT MEET with the other node's `report`, by comparing its shard map with ours.
-
-        If either shard already knows the other's nodes, the maps are simply merged. Otherwise they
-        are joined after further checks. Raise `MeetRejected` if either shard has lost its slots.
-        """
-        ours = self._own_side
-        theirs = MeetSide(
-            shard_map=ShardMap(report.rows, report.shard_id), store_id=report.store_id
-        )
-        if theirs.shard_map.own_shard is None:
-            raise MeetRejected(
-                f"the shard at {request.address} owns no slots. If it has been restored, send"
-                " RAFT MEET to it instead, with the address of a shard that owns slots"
-            )
-        if ours.shard_map.own_shard is None and self._machine.stored_shard_map.held_slots is None:
-            raise MeetRejected(_SHARD_REPLACED_REASON)
-        if not theirs.shard_map.own_shard.nodes:
-            request.on_reply(_SHARD_STILL_STARTING)
-        elif ours.knows_nodes_of(theirs) or theirs.knows_nodes_of(ours):
-            self._propose_rows(
-                request, report.rows
-            )  # what gossip would do with the right addresses
-        else:
-            self._check_same_cluster(request, ours, theirs)
-            self._join_sides(request, ours, theirs)
 
     def _check_same_cluster(self, request: _MeetRequest, ours: MeetSide, theirs: MeetSide) -> None:
         """Raise `MeetRejected` if the two nodes belong to different clusters.
@@ -221,83 +206,51 @@ class MeetCommands:
             )
         raise MeetRejected(reason)
 
-    def _join_sides(self, request: _MeetRequest, ours: MeetSide, theirs: MeetSide) -> None:
-        """Join the shard maps of two nodes that do not know each other's shards.
+    def _survey(self, shard_map: ShardMap) -> Task[Survey | ErrorReply]:
+        """Ask every node in a map which shards are alive, before a newcomer replaces one."""
+        responses = yield from wait_for_all(
+            [
+                self._fetching_report(node.inner_address, shard.shard_id)
+                for shard in shard_map.shards
+                for node in shard.nodes
+            ]
+        )
+        if not responses:
+            return _SHARD_STILL_STARTING
+        reports = [response for response in responses if isinstance(response, GossipReport)]
+        # This node may have lost its leadership meanwhile.
+        return self._splitter.check_can_write_shard_map() or _summarize_reports(shard_map, reports)
 
-        If one side is a restored shard that knows no others (`is_alone`), it may replace a shard of
-        the other side, so that side's nodes are first surveyed to see which shards are alive.
-        """
-        if ours.is_alone:
-            self._survey_nodes(
-                request, theirs, partial(self._join_as_newcomer, request, theirs.store_id)
-            )
-        elif theirs.is_alone:
-            self._survey_nodes(
-                request, ours, partial(self._admit_newcomer, request, theirs.shard_map)
-            )
-        else:
-            joined_map = ShardMap((*ours.shard_map.rows, *theirs.shard_map.rows), 0)
-            for side in (ours, theirs):
-                check_other_slots_unchanged(side.shard_map, joined_map, range(0))
-            self._propose_rows(request, joined_map.rows)
-
-    def _survey_nodes(
-        self, request: _MeetRequest, established: MeetSide, on_survey: Callable[[Survey], None]
-    ) -> None:
-        """Fetch a gossip report from every node in the shard map of `established`.
-
-        `established` is the side that a restored shard wants to join. When all nodes have answered
-        or timed out, `on_survey` receives the summary, which says which shards are alive.
-        """
-        shard_map = established.shard_map
-        targets = [(shard.shard_id, node) for shard in shard_map.shards for node in shard.nodes]
-        responses: list[GossipReport | str] = []
-
-        def on_response(response: GossipReport | str) -> None:
-            responses.append(response)
-            if len(responses) == len(targets):
-                reports = [answer for answer in responses if isinstance(answer, GossipReport)]
-                self._run_step_or_reject(
-                    request, partial(on_survey, _summarize_reports(shard_map, reports))
-                )
-
-        for shard_id, node in targets:
-            fetch_report(
-                self._host, node.inner_address, shard_id, (), _REPORT_TIMEOUT_US, on_response
-            )
-        if not targets:
-            request.on_reply(_SHARD_STILL_STARTING)
-
-    def _join_as_newcomer(self, request: _MeetRequest, store_id: int, survey: Survey) -> None:
-        """Propose a map in which this restored shard has taken its slots in the surveyed map."""
+    def _join_as_newcomer(self, request: _MeetRequest, theirs: MeetSide) -> Task[Reply]:
+        """Store a map in which this restored shard has taken its slots in the other side's map."""
+        survey = yield from self._survey(theirs.shard_map)
+        if isinstance(survey, ErrorReply):
+            return survey
         own_map, held_slots = self._splitter.shard_map, self._machine.stored_shard_map.held_slots
         slots = (
             own_map.own_slots if held_slots is None else choose_slots(held_slots, survey.shard_map)
         )
         own_row = own_map.own_shard or self._new_own_row(slots)
         rows = _join_maps(request, own_row, slots, own_map, survey)
-        self._propose_rows(request, rows, store_id, survey.shard_map.rows)
+        return (yield from self._store_rows(rows, theirs.store_id, survey.shard_map.rows))
 
-    def _admit_newcomer(
-        self, request: _MeetRequest, newcomer_map: ShardMap, survey: Survey
-    ) -> None:
-        """Propose a map in which the restored shard at the other side has taken its slots."""
+    def _admit_newcomer(self, request: _MeetRequest, newcomer_map: ShardMap) -> Task[Reply]:
+        """Store a map in which the restored shard at the other side has taken its slots."""
+        survey = yield from self._survey(self._splitter.shard_map)
+        if isinstance(survey, ErrorReply):
+            return survey
         assert newcomer_map.own_shard is not None, (
             "RAFT MEET must already have rejected a shard without slots"
         )
         rows = _join_maps(
             request, newcomer_map.own_shard, newcomer_map.own_slots, newcomer_map, survey
         )
-        self._propose_rows(request, rows)
+        return (yield from self._store_rows(rows))
 
-    def _propose_rows(
-        self,
-        request: _MeetRequest,
-        rows: Sequence[Shard],
-        store_id: int = 0,
-        former_rows: Sequence[Shard] = (),
-    ) -> None:
-        """Propose to merge `rows` into this shard's map.
+    def _store_rows(
+        self, rows: Sequence[Shard], store_id: int = 0, former_rows: Sequence[Shard] = ()
+    ) -> Task[Reply]:
+        """Merge `rows` into this shard's map, and give the newest users to all shards that answer.
 
         A newcomer also stores the cluster's `store_id`, and its map so far, `former_rows`.
         """
@@ -308,20 +261,14 @@ class MeetCommands:
         is_held = self._machine.stored_shard_map.held_slots is not None
         build_command = changes.release_shard_command if is_held else changes.merge_rows_command
         command = build_command(own_map.own_shard_id, joined_map.rows)
-
-        def on_applied(reply: Reply) -> None:  # called while the entry is being applied
-            self._host.timers.call_in(0, partial(self._reply_after_catch_up, request, reply))
-
-        self._splitter.propose(command, on_applied, store_id=store_id, former_rows=former_rows)
-
-    def _reply_after_catch_up(self, request: _MeetRequest, reply: Reply) -> None:
-        """Send `reply`; if it is OK, first give the newest users to all shards that answer."""
-        if reply != OK or self._machine.shard_map is None:
-            request.on_reply(reply)
-        else:
-            self._shared_state.run(
-                self._shared_state.spread_newest_version(), lambda _: request.on_reply(OK)
-            )
+        reply: Reply = yield from wait_for(
+            partial(self._splitter.propose, command, store_id=store_id, former_rows=former_rows)
+        )
+        yield from sleep(self._host.timers, 0)  # the entry is still being applied
+        if reply == OK and self._machine.shard_map is not None:
+            plan = self._shared_state.spread_newest_version()
+            yield from wait_for(partial(self._shared_state.run, plan))
+        return reply
 
 
 def _summarize_reports(shard_map: ShardMap, reports: Sequence[GossipReport]) -> Survey:

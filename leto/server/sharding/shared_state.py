@@ -42,8 +42,10 @@ from leto.kv.sharding.shared_state import (
     shared_command,
 )
 from leto.levels import LOCAL_CHANGES_LEVEL, SHARED_STATE_LEVEL
+from leto.raft.types import Micros
 from leto.resp import OK, RESP2, ErrorReply, Protocol, Reply, Request, Simple, decode_reply
 from leto.server.clients.connections import ClientConnection
+from leto.server.host.tasks import drive
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
@@ -184,33 +186,37 @@ class SharedStateSync:
         pool = ConnectionPool(self._routes, None, has_deadlines=True)
         plan_deadline = self._turn.now + self._routes.retry_timeout_us
 
-        def advance(resume_plan: Callable[[], Broadcast]) -> None:
-            try:
-                broadcast = resume_plan()
-            except StopIteration as stop:
-                pool.close()
-                on_result(stop.value)
-                return
-            first_slots, deadline = list(broadcast.first_slots), plan_deadline
-            if broadcast.has_short_timeout:
-                deadline = min(deadline, self._turn.now + self._routes.retry_timeout_us // 3)
+        def finish(result: ResultT) -> None:
+            pool.close()
+            on_result(result)
 
-            def on_replies(replies: list[bytes]) -> None:
-                replies_by_slot = dict(zip(first_slots, map(decode_reply, replies), strict=True))
-                advance(partial(plan.send, replies_by_slot))
+        drive(plan, partial(self._broadcast, pool, plan_deadline), finish)
 
-            commands = [*broadcast.preceded_by, broadcast.command]
-            calls = [
+    def _broadcast(
+        self,
+        pool: ConnectionPool,
+        deadline: Micros,
+        broadcast: Broadcast,
+        on_replies: Callable[[dict[int, Reply]], None],
+    ) -> None:
+        """Send one step of a plan, and pass on the replies by first slot."""
+        first_slots = list(broadcast.first_slots)
+        if not first_slots:
+            on_replies({})
+            return
+        if broadcast.has_short_timeout:
+            deadline = min(deadline, self._turn.now + self._routes.retry_timeout_us // 3)
+        commands = [*broadcast.preceded_by, broadcast.command]
+        call_in_parallel(
+            partial(ShardCall, pool, protocol=broadcast.protocol, deadline=deadline),
+            [
                 [ProxyRequest(slot, commands, is_read=broadcast.is_idempotent)]
                 for slot in first_slots
-            ]
-            if calls:
-                new_call = partial(ShardCall, pool, protocol=broadcast.protocol, deadline=deadline)
-                call_in_parallel(new_call, calls, on_replies)
-            else:
-                on_replies([])
-
-        advance(partial(next, plan))
+            ],
+            lambda replies: on_replies(
+                dict(zip(first_slots, map(decode_reply, replies), strict=True))
+            ),
+        )
 
     def spread_newest_version(self) -> Plan[Survey]:
         """Fetch the copies of all shards, and give the newest version to those that lack it."""

@@ -13,12 +13,15 @@ A copied directory of a cluster of one is a second cluster with the same id. Bot
 
 from typing import TYPE_CHECKING, Final
 
-from leto.resp import Reply
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
-from leto.server.host.timers import Timer
+from leto.server.host.tasks import Task, sleep, start_task
 from leto.server.log.machine import LoggedMachine
-from leto.server.log.members.probe import Probe, is_copy_of, is_other_shard, parse_probe_result
+from leto.server.log.members.probe import (
+    fetch_info,
+    is_copy_of,
+    is_other_shard,
+)
 from leto.wal import WriteAheadLog
 from leto.wire import NO_CLUSTER, ClusterId
 
@@ -45,10 +48,6 @@ class ClusterMismatch:
         self._address = ""  # a client address of the other cluster, if one is known
         self._key_count: int | None = None
         self._last_seen_at: Micros = 0
-        self._reason = ""
-        self._is_logged = False  # true once the mismatch has been logged
-        self._probe: Probe | None = None
-        self._timer = Timer(host.timers, self._probe_other_cluster)
 
     def on_detected(self, cluster_id: ClusterId, address: str, reason: str) -> None:
         """Start monitoring a conflicting cluster, and block writes if this node never had peers.
@@ -65,11 +64,10 @@ class ClusterMismatch:
         self._last_seen_at = self._host.turn.now
         if self._cluster_id != NO_CLUSTER:
             return
-        self._cluster_id, self._address, self._reason = cluster_id, address, reason
-        self._key_count, self._is_logged = None, False
+        self._cluster_id, self._address, self._key_count = cluster_id, address, None
         if not self._log.had_peers or self._is_copy:
             self._identity.other_cluster_id = cluster_id
-        self._timer.set_in(0)
+        start_task(self._monitor(reason))
 
     @property
     def _is_copy(self) -> bool:
@@ -102,59 +100,35 @@ class ClusterMismatch:
 
     # --- helpers -----------------------------------------------------------------------------
 
-    def _probe_other_cluster(self) -> None:
-        """Probe the other cluster, if its address is known, to see whether it still exists."""
-        if self._address:
-            self._probe = Probe(
-                self._host,
-                self._address,
-                self._on_response,
-                lambda _: self._log_and_reschedule(),
-                _PROBE_TIMEOUT_US,
-            )
-        else:
-            self._log_and_reschedule()
+    def _monitor(self, reason: str) -> Task[None]:
+        """Report the other cluster, probe it until it is gone, and then accept writes again."""
+        turn, timers, is_logged = self._host.turn, self._host.timers, False
+        yield from sleep(timers, 0)
+        while (yield from self._may_still_exist()):
+            if not is_logged:  # only now is its number of keys known
+                is_logged = True
+                turn.log_error(self.description, reason=reason)
+            # A node that rejects writes never gives up: the other cluster may have the data.
+            rejects_writes = self._identity.other_cluster_id != NO_CLUSTER
+            if turn.now - self._last_seen_at > _GONE_AFTER_US and not rejects_writes:
+                break
+            yield from sleep(timers, _PROBE_INTERVAL_US)
+        turn.log_info("the other cluster is gone", cluster=f"{self._cluster_id:016x}")
+        self._cluster_id = self._identity.other_cluster_id = NO_CLUSTER
 
-    def _on_response(self, info_reply: Reply) -> None:
-        """Update the other cluster's key count, or clear the mismatch if it is gone.
-
-        A blank node belongs to no cluster. A node without an id is still booting, so its reply
-        proves nothing.
-        """
-        result = parse_probe_result(info_reply)
-        assert self._probe is not None, "got a reply although no probe is running"
-        self._probe.close()
-        still_exists = (
-            result is not None
-            and result.cluster_id == self._cluster_id
+    def _may_still_exist(self) -> Task[bool]:
+        """Probe the other cluster, and return False if its address proves that it is gone."""
+        if not self._address:
+            return True
+        result = yield from fetch_info(self._host, self._address, _PROBE_TIMEOUT_US)
+        if result is None:
+            return True
+        if (
+            result.cluster_id == self._cluster_id
             and not result.is_blank
             and (not self._is_copy or is_copy_of(result, self._identity))
-        )
-        if result is not None and still_exists and not is_other_shard(result, self._identity):
+            and not is_other_shard(result, self._identity)
+        ):
             self._last_seen_at, self._key_count = self._host.turn.now, result.key_count
-        elif result is not None and result.node_id is not None:
-            self._clear()  # that node has changed clusters, or is in another shard of ours
-            return
-        self._log_and_reschedule()
-
-    def _log_and_reschedule(self) -> None:
-        """Log the mismatch once; then schedule the next probe, or clear it after a long silence.
-
-        `identity.other_cluster_id` is set while this node rejects writes because of the mismatch.
-        """
-        if not self._is_logged:
-            self._is_logged = True
-            self._host.turn.log_error(self.description, reason=self._reason)
-        silence_us = self._host.turn.now - self._last_seen_at
-        if silence_us > _GONE_AFTER_US and self._identity.other_cluster_id == NO_CLUSTER:
-            self._clear()
-        else:  # a node that rejects writes never gives up: the other cluster may have the data
-            self._timer.set_in(_PROBE_INTERVAL_US)
-
-    def _clear(self) -> None:
-        """Forget the other cluster, and accept writes again.
-
-        Resetting `identity.other_cluster_id` is what makes admission control accept writes.
-        """
-        self._host.turn.log_info("the other cluster is gone", cluster=f"{self._cluster_id:016x}")
-        self._cluster_id = self._identity.other_cluster_id = NO_CLUSTER
+            return True
+        return result.node_id is None  # a node that is still booting proves nothing

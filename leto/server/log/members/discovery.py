@@ -13,11 +13,12 @@ from typing import Final
 
 from leto.raft.status import Status
 from leto.raft.types import Micros
-from leto.resp import ErrorReply, Reply
+from leto.resp import ErrorReply
 from leto.server.addresses import Address, parse_address
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import Links
+from leto.server.host.tasks import Task, start_task
 from leto.server.host.timers import Timer
 from leto.server.log.members.cluster_mismatch import ClusterMismatch
 from leto.server.log.members.own_membership import OwnMembership
@@ -60,7 +61,7 @@ class PeerDiscovery:
         # The addresses of the current round, and whether each has been probed.
         self._probed: dict[str, bool] = {}
         self._probe: Probe | None = None
-        self._timer = Timer(host.timers, self._probe_next)
+        self._timer = Timer(host.timers, lambda: start_task(self._probe_next()))
 
     def on_cluster_change(self) -> None:
         """Restart discovery, if it is needed, after a change of the leader or the configuration."""
@@ -71,7 +72,7 @@ class PeerDiscovery:
             pause_us = 0 if self._own_membership.is_alone else self._interval_us
             self._timer.set_if_earlier(self._host.turn.now + pause_us)
 
-    def _probe_next(self) -> None:
+    def _probe_next(self) -> Task[None]:
         """Probe the next address, and start a new round if all addresses have been probed.
 
         A round covers the -join addresses at which no member has responded yet (unconfirmed). If
@@ -93,31 +94,14 @@ class PeerDiscovery:
             self._timer.set_in(self._interval_us)
             return
         self._probed[address] = True
-        self._probe = Probe(
-            self._host,
-            address,
-            self._on_response,
-            lambda _: self._schedule_next_probe(),
-            _PROBE_TIMEOUT_US,
-        )
-
-    def _on_response(self, reply: Reply) -> None:
-        """Process the reply to a probe, then move on to the next address.
-
-        A blank node belongs to no cluster yet, so its reply is ignored. An address that asks for a
-        password counts as confirmed: without a secret, more probes would only add to its count of
-        NOAUTH errors.
-        """
-        assert self._probe is not None, "got a reply although no probe is running"
+        probe = self._probe = Probe(self._host, address, _PROBE_TIMEOUT_US)
+        reply = yield from probe.next_reply()  # `_go_idle` may cancel this
         result = parse_probe_result(reply)
         if result is not None and not result.is_blank:
-            self._handle_probe_result(result)
+            self._handle_probe_result(address, result)
         elif isinstance(reply, ErrorReply) and reply.message.startswith("NOAUTH"):
-            self._mark_confirmed(self._probe.address)
-        self._schedule_next_probe()
-
-    def _schedule_next_probe(self) -> None:
-        """Close the current probe and schedule the next, with a pause if the round is over."""
+            # Without a secret, more probes would only add to that node's count of errors.
+            self._mark_confirmed(address)
         self._close_probe()
         self._timer.set_in(self._interval_us if all(self._probed.values()) else 0)
 
@@ -144,34 +128,33 @@ class PeerDiscovery:
         is_urgent = self._status.leader is None or self._own_membership.is_alone
         return _URGENT_INTERVAL_US if is_urgent else _IDLE_INTERVAL_US
 
-    def _handle_probe_result(self, result: ProbeResult) -> None:
+    def _handle_probe_result(self, address: str, result: ProbeResult) -> None:
         """Act on a probed node: report a foreign cluster, or dial a member that has no link.
 
         A -join address that leads to a linked member, or to another shard of this cluster, is
         confirmed and needs no more probes. The leader that the node names is added to this round.
         """
-        assert self._probe is not None, "got a result although no probe is running"
         if is_other_shard(result, self._identity):
             # A node keeps its -join addresses after a shard split.
-            self._mark_confirmed(self._probe.address)
+            self._mark_confirmed(address)
             return
         if self._own_membership.is_of_other_cluster(result.cluster_id):
             self._cluster_mismatch.on_detected(
-                result.cluster_id, self._probe.address, "it answers at an address in -join"
+                result.cluster_id, address, "it answers at an address in -join"
             )
             return
         if self._own_membership.is_alone and is_copy_of(result, self._identity):
             self._cluster_mismatch.on_detected(
-                result.cluster_id, self._probe.address, "it answers with this node's id"
+                result.cluster_id, address, "it answers with this node's id"
             )
             return
         member = self._status.configuration.member(result.node_id) if result.node_id else None
         if member is not None and not self._links.is_up(member.node_id):
-            self._dial_member(result.peer_address)
+            self._dial_member(address, result.peer_address)
         elif member is not None:
-            self._mark_confirmed(self._probe.address)
+            self._mark_confirmed(address)
         elif self._is_unknown_leader(result):
-            self._dial_member(result.peer_address)  # it tells this node if it was removed
+            self._dial_member(address, result.peer_address)  # it tells this node if it was removed
         if result.leader_address:
             self._probed.setdefault(result.leader_address, False)
 
@@ -190,13 +173,12 @@ class PeerDiscovery:
             [unconfirmed for unconfirmed in self._unconfirmed_addresses if unconfirmed != address]
         )
 
-    def _dial_member(self, reported_address: str) -> None:
+    def _dial_member(self, address: str, reported_address: str) -> None:
         """Dial a member's peer port on the probed host, and fall back to its reported address.
 
         The probed host comes first, because the member may still report its old host.
         """
-        assert self._probe is not None, "got a result although no probe is running"
-        probed, reported = parse_address(self._probe.address), parse_address(reported_address)
+        probed, reported = parse_address(address), parse_address(reported_address)
         if probed is None or reported is None:
             return  # version 0.1 does not report its peer address
         candidate = str(Address(probed.host, reported.port))

@@ -28,6 +28,7 @@ from leto.server.addresses import parse_address, parse_partial_address
 from leto.server.host.host import EXIT_FAILED
 from leto.server.host.randomness import with_jitter
 from leto.server.host.secret import SECRET_REMEDY
+from leto.server.host.tasks import Task, start_task
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.errors import NOTHING_TO_REPLACE, name_taken_error
@@ -185,9 +186,16 @@ class Joiner:
 
     def _probe_target(self) -> None:
         """Connect to the current target and send `INFO raft`."""
-        self._probe = Probe(
-            self._host, self._current_target, self._on_response, self._try_next_target
-        )
+        self._probe = Probe(self._host, self._current_target)
+        start_task(self._handle_replies(self._probe))
+
+    def _handle_replies(self, probe: Probe) -> Task[None]:
+        while not probe.is_closed:
+            reply = yield from probe.next_reply()
+            if isinstance(reply, str):
+                self._try_next_target(reply)
+            else:
+                self._on_response(reply)
 
     def _on_response(self, reply: Reply) -> None:
         """Handle the current target's reply to `INFO raft` or to `JOIN`.

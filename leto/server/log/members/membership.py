@@ -15,6 +15,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import attrs
@@ -32,6 +33,7 @@ from leto.raft.configuration import (
 )
 from leto.resp import OK, ErrorReply, Reply
 from leto.server.addresses import parse_address
+from leto.server.host.tasks import drive
 from leto.server.log import errors
 
 if TYPE_CHECKING:
@@ -50,9 +52,8 @@ _PROMOTION_WAIT_US: Final = 3_000_000  # how long JOIN waits for the new node to
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
-ChangeSteps: TypeAlias = Generator[
-    ConfigurationChange | tuple[RemoveMember, AddMember] | None, bool | None, Reply
-]
+_Step: TypeAlias = ConfigurationChange | tuple[RemoveMember, AddMember] | None
+ChangeSteps: TypeAlias = Generator[_Step, bool, Reply]
 """A generator that yields each change to propose, or None to wait briefly, and returns the reply.
 
 A removal and an addition that it yields together go into one entry.
@@ -158,7 +159,7 @@ class Membership:
         else:
             role = MemberRole.JOINING
             joiner = Member(node_id=hello_or_error.node_id, name=name, address=address, role=role)
-            self._advance(request, self._admit(joiner, request.requested_at))
+            self._run(request, self._admit(joiner, request.requested_at))
             return
         request.finish(ErrorReply(f"ERR {rejection}; nothing was changed"))
 
@@ -222,7 +223,7 @@ class Membership:
             text = f"{errors.CHANGE_UNKNOWN.message}: LEAVE of {name} is not committed"
             return ErrorReply(text + self.describe_unlinked_members())
 
-        self._advance(self._start_request(on_reply, timeout_reply), self._remove(name))
+        self._run(self._start_request(on_reply, timeout_reply), self._remove(name))
 
     def _remove(self, name: str) -> ChangeSteps:
         """Yield the removal of the named member until it is committed; keep the last voter.
@@ -267,7 +268,7 @@ class Membership:
 
         def on_barrier(outcome: Outcome) -> None:
             if isinstance(outcome, Readable):
-                self._advance(request, self._replace(old_id, new_id))
+                self._run(request, self._replace(old_id, new_id))
             elif not request.is_done:
                 request.finish(_NO_MAJORITY)
 
@@ -328,14 +329,14 @@ class Membership:
                     return OK
             return _no_such_member(name)
 
-        self._advance(self._start_request(on_reply, lambda: errors.CHANGE_UNKNOWN), change_steps())
+        self._run(self._start_request(on_reply, lambda: errors.CHANGE_UNKNOWN), change_steps())
 
     def change_lease(self, change: ChangeLease, on_reply: ReplyCallback) -> None:
         """Set how long a voter withholds its vote after acknowledging a leader (§6.4.1).
 
         Leader leases rely on this time. The change is retried until it is committed.
         """
-        self._advance(
+        self._run(
             self._start_request(on_reply, lambda: errors.CHANGE_UNKNOWN),
             _retry_until_committed(change),
         )
@@ -359,35 +360,26 @@ class Membership:
         if not request.is_done:
             request.finish(request.make_timeout_reply() if request.is_proposed else _TIMED_OUT)
 
-    def _advance(
-        self,
-        request: _ChangeRequest,
-        changes: ChangeSteps,
-        *,
-        is_previous_committed: bool | None = None,
+    def _run(self, request: _ChangeRequest, changes: ChangeSteps) -> None:
+        """Propose the changes that a request's generator yields, and send its final reply."""
+        if not request.is_done:
+            drive(changes, partial(self._propose, request), request.finish)
+
+    def _propose(
+        self, request: _ChangeRequest, change: _Step, resume: Callable[[bool], None]
     ) -> None:
-        """Resume a request's generator: propose its next change, wait, or send its final reply.
+        """Propose a change, and tell `resume` whether it was committed, unless the request ends."""
 
-        `is_previous_committed` is None on the first call.
+        def resume_unless_done(*, is_committed: bool) -> None:
+            if not request.is_done:  # otherwise it has timed out
+                resume(is_committed)
 
-        The generator yields None to wait briefly. A change that the Raft core refuses for a
-        transient reason, such as another change in progress, is retried after a delay.
-        """
-        if request.is_done:
-            return
-        try:
-            change = changes.send(is_previous_committed)
-        except StopIteration as stop:
-            request.finish(stop.value)
-            return
-
-        def retry() -> None:
-            self._advance(request, changes, is_previous_committed=False)
+        retry = partial(resume_unless_done, is_committed=False)
 
         def on_outcome(outcome: Outcome) -> None:
             """Continue after a commit, retry after a transient refusal, or fail the request."""
             if isinstance(outcome, Committed):
-                self._advance(request, changes, is_previous_committed=True)
+                resume_unless_done(is_committed=True)
             elif request.is_done:
                 pass
             elif not isinstance(outcome, Refused):

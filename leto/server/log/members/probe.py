@@ -16,6 +16,7 @@ from leto.server.host.connection_table import Endpoint
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.secret import AuthExchange
+from leto.server.host.tasks import Task, wait_for
 from leto.server.host.timers import Timer
 from leto.server.settings import InitialData
 from leto.server.world import ConnectionDialled, ConnectionId
@@ -27,17 +28,14 @@ RESPONSE_TIMEOUT_US: Final = 6_000_000  # a leader replies within four seconds
 class Probe:
     """A connection that sends `INFO raft` to another node, followed by any further requests.
 
-    Args:
-        on_response: Called with each reply, starting with the reply to `INFO raft`.
-        on_failure: Called with the reason if the probe fails. The probe is then closed.
+    A task gets the replies from `next_reply`. If the probe fails, it closes itself, and the task
+    gets the reason as a string instead.
     """
 
     def __init__(
         self,
         host: Host,
         address: str,
-        on_response: Callable[[Reply], None],
-        on_failure: Callable[[str], None],
         response_timeout_us: Micros = RESPONSE_TIMEOUT_US,
     ) -> None:
         """Start connecting to the client port at `address`."""
@@ -45,8 +43,7 @@ class Probe:
         self.local_address = ""  # this node's end of the connection
         self.is_closed = False
         self._host = host
-        self._on_response = on_response
-        self._on_failure = on_failure
+        self._resume: Callable[[Reply | str], None] | None = None  # of the task that waits
         self._response_timeout_us = response_timeout_us
         self._connection: ConnectionId | None = None
         self._parser = ReplyParser()
@@ -56,6 +53,18 @@ class Probe:
             address, self._on_connected, lambda failure: self.fail(failure.reason)
         )
 
+    def next_reply(self) -> Task[Reply | str]:
+        """Wait for the reply to the last request, which at first is `INFO raft`."""
+        return wait_for(self._set_resume)
+
+    def call(self, *arguments: bytes) -> Task[Reply | str]:
+        """Send a request, and wait for its reply."""
+        self.send_request(*arguments)
+        return self.next_reply()
+
+    def _set_resume(self, resume: Callable[[Reply | str], None]) -> None:
+        self._resume = resume
+
     def send_request(self, *arguments: bytes) -> None:
         """Send a request, and restart the response timeout."""
         assert self._connection is not None, "requests are sent only after connecting"
@@ -63,18 +72,19 @@ class Probe:
         self._timer.set_in(self._response_timeout_us)
 
     def close(self) -> None:
-        """Close the connection, or cancel the dial, without calling any callback."""
-        self.is_closed = True
+        """Close the connection, or cancel the dial. A task that waits for a reply is cancelled."""
+        self.is_closed, self._resume = True, None
         self._timer.close()
         self._host.connection_table.cancel_dial(self._dial_id)
         if self._connection is not None:
             self._host.connection_table.close(self._connection)
 
     def fail(self, reason: str) -> None:
-        """Close the probe and call `on_failure`, unless the probe is already closed."""
-        if not self.is_closed:
-            self.close()
-            self._on_failure(reason)
+        """Close the probe, and pass the reason to the task that waits, if there is one."""
+        resume = self._resume
+        self.close()
+        if resume is not None:
+            resume(reason)
 
     def _on_connected(self, dialled: ConnectionDialled) -> Endpoint:
         """Start authenticating if a cluster secret is set; otherwise send `INFO raft` directly."""
@@ -87,7 +97,7 @@ class Probe:
         return self
 
     def on_data(self, data: bytes) -> None:
-        """Parse received bytes, and pass a complete reply to authentication or to `on_response`.
+        """Parse received bytes, and pass a complete reply to authentication or to the task.
 
         Only a node's peer port sends data that starts with `FRAME_MAGIC`.
         """
@@ -96,10 +106,11 @@ class Probe:
             return
         self._parser.feed(data)
         for reply in self._parser.take(1):  # only one request is outstanding at a time
-            if self._auth_exchange is None:
-                self._on_response(reply)
-            else:
+            if self._auth_exchange is not None:
                 self._continue_auth(self._auth_exchange, reply)
+            elif (resume := self._resume) is not None:
+                self._resume = None
+                resume(reply)
         if self._parser.error is not None:
             self.fail(f"not a Leto node: {self._parser.error}")
 
@@ -189,8 +200,18 @@ def is_copy_of(result: ProbeResult, identity: NodeIdentity) -> bool:
     return result.node_id == identity.node_id and result.peer_address != str(identity.peer_address)
 
 
-def parse_probe_result(reply: Reply) -> ProbeResult | None:
-    """Parse the reply to `INFO raft`; return None for any other kind of reply.
+def fetch_info(
+    host: Host, address: str, timeout_us: Micros = RESPONSE_TIMEOUT_US
+) -> Task[ProbeResult | None]:
+    """Return the state of the node at a client address, or None if it does not tell."""
+    probe = Probe(host, address, timeout_us)
+    reply = yield from probe.next_reply()
+    probe.close()
+    return parse_probe_result(reply)
+
+
+def parse_probe_result(reply: Reply | str) -> ProbeResult | None:
+    """Parse the reply to `INFO raft`; return None for any other reply, or a failure.
 
     `leto.server.admin.info` explains the fields.
     """

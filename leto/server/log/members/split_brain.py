@@ -13,8 +13,8 @@ Invariants:
     3. While a peer with a false notice is reported, this node accepts no link from it.
 """
 
+import enum
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import Final
 
 import attrs
@@ -22,16 +22,24 @@ import attrs
 from leto.raft.actions import Outcome, Readable
 from leto.raft.status import Status
 from leto.raft.types import Micros, NodeId
-from leto.resp import Reply
 from leto.server.host.host import Host
 from leto.server.host.links import Links
+from leto.server.host.tasks import Task, sleep, start_task, wait_for
 from leto.server.log.members.own_membership import OwnMembership
-from leto.server.log.members.probe import Probe, ProbeResult, parse_probe_result
+from leto.server.log.members.probe import ProbeResult, fetch_info
 from leto.wire import Goodbye, Hello
 
 _PROBE_INTERVAL_US: Final = 5_000_000
 _PROBE_TIMEOUT_US: Final = 2_000_000
 _GONE_AFTER_US: Final = 12_000_000  # two probes in a row have failed
+
+
+class _Verdict(enum.Enum):
+    """The result of checking a removal notice."""
+
+    BELIEVED = enum.auto()
+    REFUTED = enum.auto()
+    OUTDATED = enum.auto()
 
 
 @attrs.define(eq=False)
@@ -86,98 +94,86 @@ class SplitBrain:
         """Check later that a former member has exited on its notice, or at least has no leader."""
         if hello.node_id not in self._removed_to_probe:
             self._removed_to_probe.add(hello.node_id)
-            self._host.timers.call_in(_PROBE_INTERVAL_US, partial(self._probe_removed, hello))
+            start_task(self._probe_removed(hello))
 
-    def _probe_removed(self, hello: Hello) -> None:
-        def on_result(result: ProbeResult) -> None:
-            leader = result.member_named(result.leader_name)
-            if (
-                result.cluster_id == hello.cluster_id  # otherwise it has moved to a new shard
-                and leader is not None
-                and self._own_membership.is_removed(leader.node_id)
-            ):
-                self._removed_rivals[hello.node_id] = _Rival(hello, self._host.turn.now)
-
+    def _probe_removed(self, hello: Hello) -> Task[None]:
+        yield from sleep(self._host.timers, _PROBE_INTERVAL_US)
         self._removed_to_probe.discard(hello.node_id)
-        self._ask(hello, on_result)
+        result = yield from self._ask(hello)
+        if result is None or result.cluster_id != hello.cluster_id:
+            return  # it has exited, or has moved to a new shard
+        leader = result.member_named(result.leader_name)
+        if leader is not None and self._own_membership.is_removed(leader.node_id):
+            self._removed_rivals[hello.node_id] = _Rival(hello, self._host.turn.now)
 
     def on_removal_notice(self, sender: Hello, notice: Goodbye) -> None:
         """Exit or rejoin as the peer demands, unless a majority still has this node as a member."""
-        if sender.node_id in self._unverified_senders:
-            return
-        self._unverified_senders.add(sender.node_id)
-        if self._status.leader is None and not self._status.is_without_quorum:
-            self._verify_later(sender, notice)  # after a start, the first heartbeat is still due
-        else:
-            self._verify(sender, notice)
+        if sender.node_id not in self._unverified_senders:
+            start_task(self._handle_notice(sender, notice))
 
-    def _verify_later(self, sender: Hello, notice: Goodbye) -> None:
-        """Verify a notice after a delay that is too short for an election (invariant 2)."""
+    def _handle_notice(self, sender: Hello, notice: Goodbye) -> Task[None]:
+        self._unverified_senders.add(sender.node_id)
+        verdict = yield from self._verify(sender.node_id)
+        self._unverified_senders.discard(sender.node_id)
+        if verdict is _Verdict.BELIEVED:
+            self._own_membership.on_removal_notice(sender, notice)
+        elif verdict is _Verdict.REFUTED and sender.node_id not in self._links.quarantined_peers:
+            yield from self._quarantine(sender)
+
+    def _verify(self, sender_id: NodeId) -> Task[_Verdict]:
+        """Try to refute a notice with a read barrier, for as long as another node leads."""
+        status = self._status
+        # After a start, the first heartbeat is still due.
+        must_wait = status.leader is None and not status.is_without_quorum
+        while True:
+            if must_wait:
+                yield from sleep(self._host.timers, self._delay_without_election_us())
+                if self._links.is_up(sender_id):  # it has accepted a new link, as after a JOIN
+                    return _Verdict.OUTDATED
+            if not self._is_member() or status.leader in (None, sender_id):
+                return _Verdict.BELIEVED
+            outcome = yield from wait_for(self._request_read)
+            if self._is_member() and isinstance(outcome, Readable):
+                return _Verdict.REFUTED
+            must_wait = True
+
+    def _is_member(self) -> bool:
+        return self._status.configuration.member(self._status.node_id) is not None
+
+    def _delay_without_election_us(self) -> Micros:
+        """Return a delay that is too short for an election (invariant 2)."""
         now, election_deadline = self._host.turn.now, self._status.election_deadline
         delay_us = self._host.settings.raft.election_timeout_min_us // 2
         if election_deadline is not None:
             delay_us = min(delay_us, (election_deadline - now) // 2)
-        self._host.timers.call_in(max(delay_us, 1), partial(self._verify_again, sender, notice))
+        return max(delay_us, 1)
 
-    def _verify_again(self, sender: Hello, notice: Goodbye) -> None:
-        """Verify a notice, unless its sender has accepted a new link, as it does after a JOIN."""
-        if self._links.is_up(sender.node_id):
-            self._unverified_senders.discard(sender.node_id)
-        else:
-            self._verify(sender, notice)
+    def _quarantine(self, sender: Hello) -> Task[None]:
+        """Report a split brain, and accept no link from the peer while it has its own leader."""
+        turn = self._host.turn
+        rival = _Rival(sender, turn.now)
+        self._links.quarantined_peers[sender.node_id] = sender.name
+        turn.log_error(describe_split_brain(self._host.settings.name, [sender.name]))
+        yield from sleep(self._host.timers, _PROBE_INTERVAL_US)
+        while turn.now - rival.last_seen_at <= _GONE_AFTER_US:
+            start_task(self._probe_rival(rival))  # a slow answer must not delay the next probe
+            yield from sleep(self._host.timers, _PROBE_INTERVAL_US)
+        del self._links.quarantined_peers[sender.node_id]
+        turn.log_info("the split brain has ended", peer=sender.name)
 
-    def _verify(self, sender: Hello, notice: Goodbye) -> None:
-        """Request a read barrier if another node leads; otherwise believe the notice."""
-        leader = self._status.leader
-        is_member = self._status.configuration.member(self._status.node_id) is not None
-        if is_member and leader is not None and leader != sender.node_id:
-            self._request_read(partial(self._on_barrier, sender, notice))
-        else:
-            self._unverified_senders.discard(sender.node_id)
-            self._own_membership.on_removal_notice(sender, notice)
+    def _probe_rival(self, rival: _Rival) -> Task[None]:
+        result = yield from self._ask(rival.hello)
+        if (
+            result is not None
+            and result.leader_name
+            and result.member_with_id(self._status.node_id) is None
+        ):
+            rival.last_seen_at = self._host.turn.now
 
-    def _on_barrier(self, sender: Hello, notice: Goodbye, outcome: Outcome) -> None:
-        """Report a split brain if the barrier has succeeded, and otherwise verify again."""
-        is_member = self._status.configuration.member(self._status.node_id) is not None
-        if not (is_member and isinstance(outcome, Readable)):
-            self._verify_later(sender, notice)
-            return
-        self._unverified_senders.discard(sender.node_id)
-        if sender.node_id not in self._links.quarantined_peers:
-            self._links.quarantined_peers[sender.node_id] = sender.name
-            self._host.turn.log_error(describe_split_brain(self._host.settings.name, [sender.name]))
-            rival = _Rival(sender, self._host.turn.now)
-            self._host.timers.call_in(_PROBE_INTERVAL_US, partial(self._probe, rival))
-
-    def _probe(self, rival: _Rival) -> None:
-        """Find out whether a rival still has a leader of its own; forget it if it is gone."""
-        node_id, turn = rival.hello.node_id, self._host.turn
-        if turn.now - rival.last_seen_at > _GONE_AFTER_US:
-            del self._links.quarantined_peers[node_id]
-            turn.log_info("the split brain has ended", peer=rival.hello.name)
-            return
-        self._host.timers.call_in(_PROBE_INTERVAL_US, partial(self._probe, rival))
-
-        def on_result(result: ProbeResult) -> None:
-            if result.leader_name and result.member_with_id(self._status.node_id) is None:
-                rival.last_seen_at = turn.now
-
-        self._ask(rival.hello, on_result)
-
-    def _ask(self, hello: Hello, on_result: Callable[[ProbeResult], None]) -> None:
-        """Request a peer's state on its client port, and call `on_result` if it answers."""
-
-        def on_response(reply: Reply) -> None:
-            probe.close()
-            result = parse_probe_result(reply)
-            if result is not None and result.node_id == hello.node_id:
-                on_result(result)
-
+    def _ask(self, hello: Hello) -> Task[ProbeResult | None]:
+        """Request a peer's state on its client port; return None unless that very node answers."""
         address = self._links.client_addresses.internal_address(hello.node_id)
-        probe = Probe(
-            self._host,
-            address or hello.client_address,
-            on_response,
-            lambda _reason: None,
-            _PROBE_TIMEOUT_US,
+        result = yield from fetch_info(
+            self._host, address or hello.client_address, _PROBE_TIMEOUT_US
         )
+        return result if result is not None and result.node_id == hello.node_id else None

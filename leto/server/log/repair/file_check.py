@@ -5,14 +5,14 @@ too. The check reads one small chunk at a time, with a pause after each, and ski
 compaction deletes meanwhile.
 """
 
-from collections.abc import Callable, Generator
-from typing import Final, TypeAlias
+from collections.abc import Callable
+from typing import Final
 
 from leto.raft.actions import Write
 from leto.raft.entries import SnapshotMark
 from leto.server.host.host import Host
 from leto.server.host.randomness import with_jitter
-from leto.server.host.timers import Timer
+from leto.server.host.tasks import Task, sleep
 from leto.server.log.repair.state import RepairState
 from leto.wal import (
     Corrupt,
@@ -30,9 +30,6 @@ FILE_CHECK_PAUSE_US: Final = 10_000  # limits the check to about 6 MB/s
 
 _UNDECODED: Final = Write(seq=0)  # stands for any record, since only checksums are compared
 
-_CheckSteps: TypeAlias = Generator[ReadAt, bytes, Corrupt | None]
-"""A check in progress. It yields reads, is sent their data, and returns the first damage."""
-
 
 class FileCheck:
     """The task that reads all of a node's files once a day, and reports damage to `on_damage`."""
@@ -48,34 +45,26 @@ class FileCheck:
         self._state = state
         self._log = log
         self._on_damage = on_damage
-        self._timer = Timer(host.timers, lambda: self._advance(self._check_files(), None))
 
-    def start(self) -> None:
-        """Schedule the first check, at a random time so that the nodes do not check together."""
-        self._timer.set_in(with_jitter(self._host.rng, FILE_CHECK_INTERVAL_US // 2))
-
-    def _advance(self, check_steps: _CheckSteps, last_chunk: bytes | None) -> None:
-        """Resume the generator `check_steps` with the chunk that was just read (None at the start).
-
-        Submit the next read that it yields. When it returns, report any damage that it has found,
-        and schedule the next daily check.
-        """
+    def run(self) -> Task[None]:
+        """Check the files for ever, first at a random time so that the nodes take turns."""
         host = self._host
-        try:
-            read = next(check_steps) if last_chunk is None else check_steps.send(last_chunk)
-        except StopIteration as stop:
-            self._timer.set_in(FILE_CHECK_INTERVAL_US)
+        yield from sleep(host.timers, with_jitter(host.rng, FILE_CHECK_INTERVAL_US // 2))
+        while True:
+            damage = yield from self._check_files()
             self._state.checked_at_ms = host.turn.unix_ms
-            if stop.value is not None:
-                self._on_damage(stop.value)
-            return
+            if damage is not None:
+                self._on_damage(damage)
+            yield from sleep(host.timers, FILE_CHECK_INTERVAL_US)
 
-        def resume_after_pause(chunks: tuple[bytes, ...]) -> None:
-            host.timers.call_in(FILE_CHECK_PAUSE_US, lambda: self._advance(check_steps, chunks[0]))
+    def _read_slowly(self, file: str, offset: int, size_bytes: int) -> Task[bytes]:
+        chunk = yield from self._host.disk_queue.read(
+            ReadAt(file, offset, size_bytes, is_check=True)
+        )
+        yield from sleep(self._host.timers, FILE_CHECK_PAUSE_US)
+        return chunk
 
-        host.disk_queue.submit((read,), resume_after_pause)
-
-    def _check_files(self) -> _CheckSteps:
+    def _check_files(self) -> Task[Corrupt | None]:
         """Check the segments as far as they are written now, and then the newest snapshot."""
         for segment_end in self._log.segment_ends:
             if (damage := (yield from self._check_segment(segment_end))) is not None:
@@ -83,7 +72,7 @@ class FileCheck:
         snapshot = self._log.snapshots.latest
         return None if snapshot is None else (yield from self._check_snapshot(snapshot))
 
-    def _check_segment(self, end: Position) -> _CheckSteps:
+    def _check_segment(self, end: Position) -> Task[Corrupt | None]:
         """Check that a segment consists of intact frames up to `end`."""
         file, reader = segment_name(end.segment), SegmentReader(end.segment, lambda _: _UNDECODED)
         offset = 0
@@ -92,16 +81,16 @@ class FileCheck:
                 reason = reader.error or "the segment ends too early"
                 return Corrupt(file, reader.end.offset, f"the log is damaged: {reason}")
             size_bytes = min(FILE_CHECK_READ_BYTES, end.offset - offset)
-            reader.feed((yield ReadAt(file, offset, size_bytes, is_check=True)))
+            reader.feed((yield from self._read_slowly(file, offset, size_bytes)))
             offset += size_bytes
         return None
 
-    def _check_snapshot(self, snapshot: SnapshotMark) -> _CheckSteps:
+    def _check_snapshot(self, snapshot: SnapshotMark) -> Task[Corrupt | None]:
         """Check a snapshot's size and checksum, unless a newer snapshot replaces it first."""
         reader = SnapshotReader(snapshot, FILE_CHECK_READ_BYTES)
         while (read := reader.step) is not None and self._log.snapshots.latest is snapshot:
             damage = reader.feed(
-                (yield ReadAt(read.file, read.offset, read.size_bytes, is_check=True))
+                (yield from self._read_slowly(read.file, read.offset, read.size_bytes))
             )
             if damage is not None and self._log.snapshots.latest is snapshot:
                 return damage

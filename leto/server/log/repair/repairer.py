@@ -20,6 +20,7 @@ from leto.server.host.host import EXIT_BAD_DATA, EXIT_RESTART, Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import Links
 from leto.server.host.randomness import generate_id
+from leto.server.host.tasks import start_task
 from leto.server.host.timers import Timer
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.machine_files import MachineFiles
@@ -64,7 +65,7 @@ class Repairer:
         self._poll_timer = Timer(host.timers, self._poll)
         if host.settings.repairs:
             self._poll_timer.set_in(REPAIR_POLL_INTERVAL_US)
-            FileCheck(host, state, log, self.on_read_failed).start()
+            start_task(FileCheck(host, state, log, self.on_read_failed).run())
 
     # --- rewriting files from memory ---------------------------------------------
 

@@ -9,21 +9,28 @@ because it could not help, so it joins again. After LEAVE, it exits.
 """
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from leto.resp import OK, ErrorReply, Reply
 from leto.server.addresses import parse_address
 from leto.server.host.host import EXIT_NOT_A_MEMBER, Host
 from leto.server.host.randomness import with_jitter
 from leto.server.host.secret import SECRET_REMEDY
-from leto.server.host.timers import Timer
+from leto.server.host.tasks import Task, sleep
 from leto.server.log import errors
-from leto.server.log.errors import NOTHING_TO_REPLACE
 from leto.server.log.members.probe import Probe, ProbeResult, parse_probe_result
 from leto.server.log.repair.state import RepairRecord, RepairState
 from leto.wire import NO_CLUSTER, ClusterId
 
 _REDIRECTS_MAX: Final = 3  # to another shard, and to its leader; redirects may form a circle
+
+
+class _Answer(NamedTuple):
+    """A node's state, and its last reply or the reason why there is none."""
+
+    address: str
+    info: ProbeResult
+    reply: Reply | str
 
 
 class ReplaceRequest:
@@ -51,104 +58,97 @@ class ReplaceRequest:
         self._on_replaced = on_replaced
         self._on_excluded = on_excluded
         self._on_waiting = on_waiting
-        self._is_first_round = True
         self._has_seen_no_leader = False  # at a node that listed the old id as a member
-        self._targets = host.settings.join_addresses
-        self._target_index = 0
-        self._redirect_count = 0
-        self._target_info = ProbeResult()  # the current target's reply to `INFO raft`
-        self._failure_by_target: dict[str, str] = {}  # in the current round
-        self._backoff_us = host.settings.limits.dial_backoff_min_us
-        self._timer = Timer(
-            host.timers, lambda: self._probe_target(self._targets[self._target_index])
-        )
 
-    def send(self) -> None:
-        """Log that this node has lost data, and start asking the `-join` addresses."""
-        record = self._record
-        self._host.turn.log_error(
+    def run(self) -> Task[None]:
+        """Ask the `-join` addresses in rounds, with a growing pause after each round."""
+        host, record, limits = self._host, self._record, self._host.settings.limits
+        host.turn.log_error(
             "repair: this node has lost data, and asks to rejoin under a new id",
             reason=record.reason,
             old=f"{record.old_id:016x}",
             new=f"{record.new_id:016x}",
         )
-        self._state.wait_reason = f"it is contacting {', '.join(self._targets)}"
-        self._timer.set_in(0)
-
-    def _probe_target(self, address: str) -> None:
-        """Connect to the client port at `address`, and send `INFO raft`."""
-        self._probe = Probe(self._host, address, self._on_reply, self._try_next_target)
-
-    def _on_reply(self, reply: Reply) -> None:
-        """Handle a reply from the probed node: to `INFO raft` first, and then to RAFT REPLACE.
-
-        A node that `is_blank` has not joined any cluster, so it is skipped.
-        """
-        record, target_info = self._record, parse_probe_result(reply)
-        if target_info is not None and target_info.is_blank:
-            self._try_next_target("it is not serving")
-        elif target_info is not None:
-            self._target_info = target_info
-            if target_info.member_with_id(record.old_id) is not None:
-                self._has_seen_no_leader = not target_info.leader_name
-            self._probe.send_request(
-                b"RAFT", b"REPLACE", b"%016x" % record.old_id, b"%016x" % record.new_id
-            )
-        elif reply == OK:
-            self._probe.close()
-            self._host.turn.log_info("repair: replaced, catching up", node=f"{record.new_id:016x}")
-            self._on_replaced(self._target_info.cluster_id)
-        elif isinstance(reply, ErrorReply):
-            self._on_error(reply)
-        else:
-            self._try_next_target("not a Leto node")
-
-    def _on_error(self, error: ErrorReply) -> None:
-        """Follow a redirect, stop the node if the refusal is final, or try the next target."""
-        leader, target_info = errors.parse_leader_address(error), self._target_info
-        is_own_cluster = self._record.cluster_id in {NO_CLUSTER, target_info.cluster_id}
-        is_recovered = target_info.is_configuration_forced or self._has_seen_no_leader
-        damage = f"the data directory is damaged: {self._record.reason}"
-        if leader and parse_address(leader) and self._redirect_count < _REDIRECTS_MAX:
-            self._redirect_count += 1
-            self._probe.close()
-            self._probe_target(leader)
-        elif error == NOTHING_TO_REPLACE and is_own_cluster and is_recovered:
-            self._probe.close()
-            self._host.turn.log_info("repair: excluded by a forced recovery, joining again")
-            self._on_excluded(target_info.cluster_id)
-        elif error == NOTHING_TO_REPLACE and is_own_cluster:
-            self._host.stop(
-                EXIT_NOT_A_MEMBER,
-                f"{damage}, and this node is not a member of the cluster; to rejoin, move its data"
-                f" directory away and start {self._host.settings.name} with -join",
-            )
-        elif "unknown subcommand" in error.message and target_info.is_leader and is_own_cluster:
-            self._try_next_target("the leader's release is too old to repair a node: upgrade it")
-        elif error.message.startswith("NOAUTH"):
-            self._try_next_target(f"it asks for a password: {SECRET_REMEDY}")
-        else:
-            self._try_next_target(error.message)
-
-    def _try_next_target(self, reason: str) -> None:
-        """Record why this target has failed, and ask the next, with a pause after each round."""
-        self._probe.close()
-        self._failure_by_target[self._probe.address] = reason
-        self._redirect_count, self._target_info = 0, ProbeResult()
-        self._target_index = (self._target_index + 1) % len(self._targets)
-        if self._target_index:
-            self._timer.set_in(0)
-            return
-        if self._is_first_round:
-            self._is_first_round = False
+        self._state.wait_reason = f"it is contacting {', '.join(host.settings.join_addresses)}"
+        failures = yield from self._ask_all_after(0)
+        if failures is not None:
             self._on_waiting()
-        failures = self._failure_by_target.items()
-        wait_reason = "; ".join(f"{target}: {failure}" for target, failure in failures)
-        self._failure_by_target = {}
-        if wait_reason != self._state.wait_reason:
-            self._state.wait_reason = wait_reason
-            self._host.turn.log_warning(
-                "repair: not replaced yet, trying again", reason=wait_reason
+        backoff_us = limits.dial_backoff_min_us
+        while failures is not None:
+            if failures != self._state.wait_reason:
+                self._state.wait_reason = failures
+                host.turn.log_warning("repair: not replaced yet, trying again", reason=failures)
+            failures = yield from self._ask_all_after(with_jitter(host.rng, backoff_us))
+            backoff_us = min(backoff_us * 2, limits.dial_backoff_max_us)
+
+    def _ask_all_after(self, delay_us: int) -> Task[str | None]:
+        """Ask each address once. Return why all have failed, or None if the request has ended."""
+        failures: dict[str, str] = {}
+        for position, target in enumerate(self._host.settings.join_addresses):
+            yield from sleep(self._host.timers, 0 if position else delay_us)
+            answer = yield from self._ask_leader(target)
+            if self._try_finish(answer):
+                return None
+            failures[answer.address] = self._describe_failure(answer)
+        return "; ".join([f"{address}: {reason}" for address, reason in failures.items()])
+
+    def _ask_leader(self, address: str) -> Task[_Answer]:
+        """Ask the node at `address`, and follow its redirects."""
+        answer = yield from self._ask(address)
+        for _ in range(_REDIRECTS_MAX):
+            reply = answer.reply
+            leader = errors.parse_leader_address(reply) if isinstance(reply, ErrorReply) else None
+            if not (leader and parse_address(leader)):
+                break
+            answer = yield from self._ask(leader)
+        return answer
+
+    def _ask(self, address: str) -> Task[_Answer]:
+        """Send `INFO raft` to one node, and then RAFT REPLACE if it belongs to a cluster."""
+        record, probe = self._record, Probe(self._host, address)
+        reply = yield from probe.next_reply()
+        info = parse_probe_result(reply)
+        if info is not None and info.is_blank:
+            reply = "it is not serving"
+        elif info is not None:
+            if info.member_with_id(record.old_id) is not None:
+                self._has_seen_no_leader = not info.leader_name
+            ids = b"%016x" % record.old_id, b"%016x" % record.new_id
+            reply = yield from probe.call(b"RAFT", b"REPLACE", *ids)
+        probe.close()
+        return _Answer(address, info or ProbeResult(), reply)
+
+    def _is_own_cluster(self, info: ProbeResult) -> bool:
+        return self._record.cluster_id in {NO_CLUSTER, info.cluster_id}
+
+    def _try_finish(self, answer: _Answer) -> bool:
+        """Continue the start or stop the node if the answer is final; return whether it is."""
+        host, record, info = self._host, self._record, answer.info
+        if answer.reply == OK:
+            host.turn.log_info("repair: replaced, catching up", node=f"{record.new_id:016x}")
+            self._on_replaced(info.cluster_id)
+        elif answer.reply != errors.NOTHING_TO_REPLACE or not self._is_own_cluster(info):
+            return False
+        elif info.is_configuration_forced or self._has_seen_no_leader:
+            host.turn.log_info("repair: excluded by a forced recovery, joining again")
+            self._on_excluded(info.cluster_id)
+        else:
+            host.stop(
+                EXIT_NOT_A_MEMBER,
+                f"the data directory is damaged: {record.reason}, and this node is not a member of"
+                " the cluster; to rejoin, move its data directory away and start"
+                f" {host.settings.name} with -join",
             )
-        self._timer.set_in(with_jitter(self._host.rng, self._backoff_us))
-        self._backoff_us = min(self._backoff_us * 2, self._host.settings.limits.dial_backoff_max_us)
+        return True
+
+    def _describe_failure(self, answer: _Answer) -> str:
+        reply, info = answer.reply, answer.info
+        if isinstance(reply, str):
+            return reply
+        if not isinstance(reply, ErrorReply):
+            return "not a Leto node"
+        if "unknown subcommand" in reply.message and info.is_leader and self._is_own_cluster(info):
+            return "the leader's release is too old to repair a node: upgrade it"
+        if reply.message.startswith("NOAUTH"):
+            return f"it asks for a password: {SECRET_REMEDY}"
+        return reply.message

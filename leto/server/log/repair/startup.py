@@ -30,6 +30,7 @@ from leto.server.host.disk_queue import DiskJobs
 from leto.server.host.host import EXIT_BAD_DATA, Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.randomness import generate_id
+from leto.server.host.tasks import start_task
 from leto.server.log.boot import boot, check_owner
 from leto.server.log.machine_files import MachineFiles
 from leto.server.log.members.exclusion import EXCLUSION_FILE, parse_exclusion
@@ -186,14 +187,15 @@ class Startup:
             self._is_scanning = True
             self._host.disk_queue.submit_all(self._scan_damaged_log(record), on_scanned)
 
-        ReplaceRequest(
+        request = ReplaceRequest(
             self._host,
             self._state,
             record,
             on_replaced=partial(self._replace_log, record, DAMAGED_PREFIX),
             on_excluded=partial(self._replace_log, record, excluded_prefix),
             on_waiting=scan_log,
-        ).send()
+        )
+        start_task(request.run())
 
     def _scan_damaged_log(self, record: RepairRecord) -> DiskJobs[None]:
         """Record the newest entry that `leto repair` could get from the damaged log.
