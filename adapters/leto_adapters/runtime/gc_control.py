@@ -5,8 +5,8 @@ dials, and is young. But whenever the heap grows by a quarter, Python would scan
 takes about 100 ms per million elements of a sorted set.
 
 So automatic full collections are disabled. Instead, the event loop runs one and then excludes the
-survivors from later scans with `gc.freeze`. This happens between the server's turns, when no script
-is running; otherwise, that script's interpreter would be frozen and never freed.
+survivors from later scans with `gc.freeze`. This happens between the server's turns. A paused
+script's interpreter may be frozen too, so the sandbox closes each one explicitly.
 
 A reply with a million elements consists of new objects, which would be scanned twice.
 `GEN0_THRESHOLD` is higher than the allocations of a turn that writes such a reply, and lower than

@@ -268,6 +268,7 @@ class Interpreter:
     def close(self) -> None:
         """Free Lua's memory now, without waiting for Python's garbage collector."""
         self._functions.clear()
+        self._host = _NO_SCRIPT_HOST  # an abandoned script still has its view of the data
         del self._prepare, self._run_script, self._run_library, self._run_function, self._resume
         del self._lua, self._used_bytes, self.null
 

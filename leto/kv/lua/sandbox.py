@@ -53,6 +53,22 @@ Functions: TypeAlias = Mapping[bytes, FunctionInfo]
 """The functions of one library, by name."""
 
 
+class _PausedScript:
+    """The owner of a paused script's interpreter, which closes it if the script is abandoned.
+
+    An interpreter is a reference cycle through Lua, which the garbage collector may never free. A
+    `finally` would not do: it runs neither in an unstarted generator nor in a compiled one.
+    """
+
+    def __init__(self, interpreter: Interpreter) -> None:
+        self.interpreter = interpreter
+        self.has_ended = False
+
+    def __del__(self) -> None:
+        if not self.has_ended:
+            self.interpreter.close()
+
+
 class Sandbox:
     """The script runner of one state machine.
 
@@ -152,7 +168,7 @@ class Sandbox:
         interpreter.limit_memory(self._allowance)
         reply = interpreter.run(code, invocation, host)
         if isinstance(reply, Incremental):
-            return Incremental(self._finish_in_steps(interpreter, reply.steps))
+            return Incremental(self._finish_in_steps(_PausedScript(interpreter), reply.steps))
         self._reuse_or_close(interpreter)
         return reply
 
@@ -248,11 +264,12 @@ class Sandbox:
         return functions
 
     def _finish_in_steps(
-        self, interpreter: Interpreter, steps: Steps[ScriptResult]
+        self, script: _PausedScript, steps: Steps[ScriptResult]
     ) -> Steps[ScriptResult]:
         """Run a paused script to its end, and then release its interpreter."""
         result = yield from steps
-        self._reuse_or_close(interpreter)
+        script.has_ended = True
+        self._reuse_or_close(script.interpreter)
         return result
 
     def _reuse_or_close(self, interpreter: Interpreter) -> None:

@@ -26,7 +26,6 @@ from leto.server.clients.read_ahead import READ_AHEAD_AFTER_US, ReadAheadBuffer
 from leto.server.clients.reply_queue import ReplyQueue
 from leto.server.host.connection_table import ConnectionTable
 from leto.server.host.turn import Turn
-from leto.server.log.overload import OverloadControl
 from leto.server.settings import Limits
 from leto.server.world import ConnectionId
 
@@ -46,29 +45,18 @@ class RequestBudget:
         holder_count: The number of connections that have any.
     """
 
-    def __init__(self, limits: Limits, overload: OverloadControl) -> None:
+    def __init__(self, limits: Limits) -> None:
         self.command_count = 0
         self.size_bytes = 0
         self.holder_count = 0
-        self.overload = overload
         self._bytes_max = limits.pending_bytes_max
 
     def allowance(self, own_command_count: int, own_bytes: int) -> int:
-        """Return how many more commands a connection may add; zero or less if it has its share.
-
-        A busy node also limits the number of commands to what it can apply in good time.
-        """
+        """Return how many more commands a connection may add; zero or less if it has its share."""
         sharer_count = self.holder_count + (own_command_count == 0)
         bytes_max = self._bytes_max
         free_bytes = max(bytes_max - self.size_bytes, bytes_max // sharer_count - own_bytes)
-        allowance = free_bytes // _COMMAND_BYTES
-        if self.overload.is_busy:
-            count_max = self.overload.queued_commands_max
-            share = count_max // sharer_count
-            allowance = min(
-                allowance, max(count_max - self.command_count, share - own_command_count)
-            )
-        return allowance
+        return free_bytes // _COMMAND_BYTES
 
 
 class Backpressure:
@@ -117,6 +105,7 @@ class Backpressure:
         self._is_reading = True
         self._is_serving_read_ahead = False  # the parser's input has come from `read_ahead`
         self._reported_unsent_bytes = 0
+        self._drained_at = turn.now
 
     @property
     def stalled_bytes(self) -> int:
@@ -134,13 +123,18 @@ class Backpressure:
         return self.read_ahead is not None and self.read_ahead.is_deadlocked(self._unread_us)
 
     @property
+    def last_unread_at(self) -> Micros:
+        """The last time at which the client had many unread replies."""
+        return self._drained_at if self.unread_since is None else self._turn.now
+
+    @property
     def _unread_us(self) -> Micros:
         return 0 if self.unread_since is None else self._turn.now - self.unread_since
 
     def on_output_backlog(self, unsent_bytes: int) -> None:
         """Record a report of the unsent output. Unless that has grown, the client has read some."""
         if unsent_bytes * 2 <= self._limits.output_soft_bytes:
-            self.unread_since = None
+            self._drained_at, self.unread_since = self.last_unread_at, None
         elif self.unread_since is None or unsent_bytes <= self._reported_unsent_bytes:
             self.unread_since = self._turn.now
         self._replies.unsent_bytes = self._reported_unsent_bytes = unsent_bytes
@@ -203,9 +197,11 @@ class Backpressure:
         )
 
     def _has_used_share(self) -> bool:
-        budget = self._budget
-        is_limiting = budget.command_count or budget.overload.is_busy
-        return bool(is_limiting) and self.allowance() <= 0 and not self._replies.is_stalled
+        return (
+            self._budget.command_count > 0
+            and self.allowance() <= 0
+            and not self._replies.is_stalled
+        )
 
     def update(self, *, has_unserved_input: bool) -> None:
         """Pause or resume reading from the client, according to its backlog.

@@ -70,7 +70,7 @@ class ClientTable(ConnectionOwner):
         self.statistics = statistics
         self.assign_default_user = assign_default_user  # called for each new client
         self.memory = ClientMemory(runtime_config)
-        self.budget = RequestBudget(self._limits, dispatcher.overload)
+        self.budget = RequestBudget(self._limits)
         self.memory_rejection_count = 0  # requests, replies and clients dropped for lack of memory
         # The buffered bytes of each client, in the order in which the clients started buffering.
         self._buffered_bytes_by_client: dict[ClientConnection, int] = {}
@@ -212,7 +212,7 @@ class ClientTable(ConnectionOwner):
         """
         now, deadline = self._turn.now, input_since + _INPUT_LIFETIME_US
         regular_deadline = now + self._limits.reply_within_us + APPEND_TIMEOUT_MS * 1000
-        if deadline >= regular_deadline or self.budget.overload.policy is OverloadPolicy.WAIT:
+        if deadline >= regular_deadline or self.dispatcher.overload.policy is OverloadPolicy.WAIT:
             return
         for pending in reversed(connection.pending):
             if isinstance(pending, PendingReply) and pending.received_at < now:

@@ -133,7 +133,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self.id, self.replies, owner.connection_table, owner.budget, owner.memory, turn, limits
         )
         self._is_poll_scheduled = False  # see `_poll_unread_output`
-        self._budget, self._overload = owner.budget, owner.budget.overload
+        self._budget = owner.budget
         self._connected_at = self._last_seen_at = turn.now
         self._owner = owner
         self._connection_table = owner.connection_table
@@ -299,6 +299,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     def as_client(self) -> Client | None:
         """Return this connection, which implements the hooks for clients."""
         return self
+
+    def last_unread_at(self) -> Micros:
+        """Return the last time at which unread replies have held up this client's requests."""
+        return self._backpressure.last_unread_at
 
     def on_request_failed(self, request: Request, error: ErrorReply) -> None:
         """Count an error reply to a request in the statistics."""
@@ -486,7 +490,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         if self._reported_buffer_bytes >= _LARGE_REQUEST_BYTES and not self._claim_large_parse():
             return
         capacity = self._limits.pipeline_commands_max - self.replies.command_count
-        if self._budget.command_count or self._overload.is_busy:
+        if self._budget.command_count:
             capacity = min(capacity, max(1, self._backpressure.allowance()))
         self._serve_requests(capacity)
 

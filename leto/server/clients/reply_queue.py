@@ -300,7 +300,7 @@ class ReplyQueue:
             return head.encoded_reply is not None
         if not self.unbatched_reads or self.unbatched_reads[0] is not head:
             # A later write has taken these reads into its batch, so all must execute before it.
-            return self._source.execute_read(head, _UNLIMITED_BYTES)
+            return not head.is_result_fixed and self._source.execute_read(head, _UNLIMITED_BYTES)
         capacity_bytes = (
             self._output_soft_bytes - self.unsent_bytes - self._just_sent_bytes - ready_bytes
         )

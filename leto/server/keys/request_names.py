@@ -6,12 +6,14 @@ A name has only declared command names, and never a client's keys or values.
 from collections import Counter
 from itertools import islice
 from typing import Final
+from zlib import crc32
 
 from leto.kv import TRANSACTION, decode_requests, find_command, unwrap_envelope
 from leto.kv.requests.envelope import OUTCOME
 from leto.resp import Request
 
 _SAMPLED_COMMANDS_MAX: Final = 100
+_SCRIPT_NAMES: Final = frozenset({"EVAL", "EVALSHA", "FCALL"})
 
 
 def describe_request(request: Request) -> str:
@@ -25,3 +27,9 @@ def describe_request(request: Request) -> str:
         return "a script"
     command = find_command(request[0])
     return "an internal command" if command is None else command.name.upper()
+
+
+def kind_of_request(request: Request) -> str:
+    """Return a name that requests of a similar cost share. Each script has one of its own."""
+    name = describe_request(request)
+    return f"{name} {crc32(unwrap_envelope(request)[1])}" if name in _SCRIPT_NAMES else name

@@ -11,7 +11,8 @@ Suggested reading order:
 - Failures and metrics: `admission` (rejects requests that cannot be served now), `preconditions`
   (what must still hold when they are proposed) with `precondition_checker`, `errors` (the error
   replies), `deadlines` (timeouts) and `latency_histogram`.
-- Flow control: `overload` limits the writes that a node takes on, and `slow_reads` the reads.
+- Flow control: `window` limits the slow writes in a batch, and `slow_reads` the slow reads.
+  `overload` decides how long a request may wait.
 - Upgrades: `upgrade` decides when the command level is raised, and `compat` supports old peers.
 - Damage: `repair` replaces or rewrites damaged files. `forced_history` begins the history that
   follows a forced recovery.

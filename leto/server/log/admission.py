@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 _LEADER_FULL_BACKOFF_US: Final = 1_000_000
 _STALL_RECOVERY_US: Final = 200_000  # long enough to read what clients sent during a stall
+_REPLAYED_LAG_MAX: Final = 1_000  # entries
 
 
 class AdmissionControl:
@@ -56,6 +57,7 @@ class AdmissionControl:
         self.is_draining_for_split = False
         # True while this leader must evict keys before it proposes further writes.
         self.is_waiting_for_eviction = False
+        self.may_be_replaying = True  # False once `is_replaying` will always return False
         self.forwards_writes = forwards_writes
         self.overload = overload
         self._turn = turn
@@ -77,6 +79,16 @@ class AdmissionControl:
         """Store the view of the booted node, which lets requests be admitted."""
         self.cluster_view = cluster_view
         self.overload.has_leader = lambda: cluster_view.raft.leader is not None
+
+    def is_replaying(self) -> bool:
+        """Return whether the node still applies its stored log, or what it missed while down.
+
+        Requests are admitted meanwhile, and wait.
+        """
+        view = self.cluster_view
+        if view is not None and view.has_replayed_log and view.raft.lag <= _REPLAYED_LAG_MAX:
+            self.may_be_replaying = False
+        return self.may_be_replaying
 
     def on_stall(self) -> None:
         """Reject writes briefly after a long process pause, since their clients have timed out."""

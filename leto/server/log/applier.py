@@ -7,10 +7,12 @@ those. All other nodes parse the requests from the entry.
 
 Invariants:
     1. Every node changes its state machine identically, whichever of the two paths it takes.
+    2. A read between a client's writes holds up the log only for a few steps. It has its own view
+       of the data by then, and continues in the background.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, Protocol, TypeAlias
 
 from leto.raft.entries import Command, Entry
@@ -27,13 +29,15 @@ from leto.resp import (
     reply_size_bytes,
 )
 from leto.ropes import LONG_BYTES
+from leto.server.host.turn import Turn
 from leto.server.log.batches import Batch, WriteBatcher
 from leto.server.log.compat.unticketed_batches import UnticketedBatches
 from leto.server.log.entries import PARSE_CHUNK_BYTES, batch_spans, decode_requests, decode_stamp
 from leto.server.log.machine import CannotApply, Execute, LoggedMachine
 from leto.server.log.overload import OverloadControl
-from leto.server.log.pending import PendingRead, Requester
+from leto.server.log.pending import PendingRead, PendingReply, Requester
 from leto.server.log.reads import with_acl_recheck
+from leto.server.log.slow_reads import SlowReadLimiter
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
 
 ReplyObserver: TypeAlias = Callable[[Request, Reply], None]
@@ -42,6 +46,7 @@ ReplyObserver: TypeAlias = Callable[[Request, Reply], None]
 _SHORT_REPLY_BYTES: Final = 16 * 1024  # such a reply is kept even if memory is short
 _UNLIMITED_COUNT: Final = 1 << 30
 _ARGS_PER_STEP: Final = 8 * ELEMENTS_AT_ONCE  # more arguments than a typical batch has
+_READ_STEPS_MAX: Final = 20
 
 
 class ApplyTarget(Protocol):
@@ -61,9 +66,11 @@ class Applier:
 
     def __init__(
         self,
+        turn: Turn,
         machine: LoggedMachine,
         batches: WriteBatcher,
         overload: OverloadControl,
+        slow_reads: SlowReadLimiter,
         skipped_indexes: Collection[Index] = (),
         on_reply: ReplyObserver | None = None,
     ) -> None:
@@ -88,6 +95,11 @@ class Applier:
         self.is_mid_entry = False  # an entry is partly applied, so the state must not be read
         self.running_index: Index | None = None  # set while a step runs, for the watchdog
         self._overload = overload
+        self._turn = turn
+        self._window = batches.window
+        self._slow_reads = slow_reads
+        # The jobs that will fill in the missing replies to the current run of reads.
+        self._unfinished_reads: list[Steps[None]] = []
         self._slow_request: Request | None = None  # set while a request takes several steps
         self._was_last_entry_long = False
         self.is_paused = False  # the current entry is waiting for another node; see `pause`
@@ -155,6 +167,7 @@ class Applier:
                 self.is_mid_entry = True
                 if not self.is_paused:
                     self._overload.on_entry_paused(self._slow_request)
+                    self._window.on_entry_paused(self._slow_request, self._overload.entry_us)
                 return False
         except LetoError:
             raise  # its message already tells the operator what to do
@@ -162,11 +175,11 @@ class Applier:
             raise CannotApply(entry.id.index, error) from error
         finally:
             self.running_index = None
-        self._overload.on_entry_applied(self.commands_applied)
-        if self._overload.is_busy:
-            self._was_last_entry_long = self.is_mid_entry
-            if (sent_at := self._batches.pop_committed_sent_at()) is not None:
-                self._overload.record_latency(sent_at)
+        self._overload.applied_at = self._turn.now
+        if self.is_mid_entry or self._window.applying_count:
+            self._window.on_entry_applied(self._overload.entry_us)
+            self._overload.on_long_entry_applied()
+            self._was_last_entry_long = self.is_mid_entry and self._overload.is_busy
         self._entry_in_progress, self.is_mid_entry = None, False
         return True
 
@@ -231,11 +244,17 @@ class Applier:
                 requests = islice(logged_requests, len(pending.requests))
             for request in requests:
                 result = execute(request, stamp_ms)
-                reply = (
-                    (yield from self._finish(request, result))
-                    if isinstance(result, Incremental)
-                    else result
-                )
+                if not isinstance(result, Incremental):
+                    reply = result
+                elif not is_read:
+                    reply = yield from self._finish(request, result.steps)
+                elif pending.is_unresolved():
+                    reply = yield from self._finish(
+                        request, self._limit_read(result.steps, replies)
+                    )
+                    is_large = True
+                else:
+                    break  # the reads have timed out
                 if reply is not OK:
                     size_bytes = reply_size_bytes(reply)
                     if reply_bytes > self.reply_bytes_max and size_bytes > _SHORT_REPLY_BYTES:
@@ -252,7 +271,7 @@ class Applier:
                     arg_count = 0
                     yield
             if is_large:
-                yield from pending.resolve_in_steps(replies, self.reply_bytes_max)
+                yield from self._resolve_in_steps(pending, replies)
             else:
                 pending.resolve(replies)
             if self._dirty_keys:
@@ -260,12 +279,34 @@ class Applier:
         self.current_requester = None
         self.commands_applied += batch.command_count
 
-    def _finish(self, request: Request, result: Incremental[Reply]) -> Steps[Reply]:
+    def _finish(self, request: Request, steps: Steps[Reply]) -> Steps[Reply]:
         """Run the remaining steps of a slow request, and return its reply."""
         self._slow_request = request
-        reply = yield from result.steps
+        reply = yield from steps
         self._slow_request = None
         return reply
+
+    def _limit_read(self, steps: Steps[Reply], replies: list[Reply]) -> Steps[Reply]:
+        """Run a few steps of the read that follows `replies`; return its reply or a placeholder."""
+        for _ in range(_READ_STEPS_MAX):
+            try:
+                next(steps)
+            except StopIteration as end:
+                reply: Reply = end.value
+                return reply
+            yield
+        self._unfinished_reads.append(_fill_in_reply(steps, replies, len(replies)))
+        return None
+
+    def _resolve_in_steps(self, pending: PendingReply, replies: list[Reply]) -> Steps[None]:
+        """Resolve a run with large replies, or leave that to the job that finishes its reads."""
+        jobs, self._unfinished_reads = self._unfinished_reads, []
+        resolve = pending.resolve_in_steps(replies, self.reply_bytes_max)
+        if jobs and isinstance(pending, PendingRead):
+            pending.mark_result_final()
+            self._slow_reads.run(pending, chain(*jobs, resolve))
+        else:
+            yield from resolve
 
     def _apply_foreign_batch(
         self, entry_data: bytes, start: int, end: int, stamp_ms: int
@@ -285,7 +326,7 @@ class Applier:
             for request in requests:
                 reply = execute(request, stamp_ms)
                 if isinstance(reply, Incremental):
-                    yield from self._finish(request, reply)
+                    yield from self._finish(request, reply.steps)
                 elif reply is None or reply is NULL_ARRAY:
                     self._on_empty_pop(request)
             self.commands_applied += len(requests)
@@ -293,6 +334,10 @@ class Applier:
             self._on_keys_changed(None)  # the changes came from clients of other nodes
         assert parser.error is None, parser.error
         assert parser.buffered_bytes == 0, "a log entry must not end in the middle of a request"
+
+
+def _fill_in_reply(steps: Steps[Reply], replies: list[Reply], position: int) -> Steps[None]:
+    replies[position] = yield from steps
 
 
 def _with_reply_observer(execute: Execute, observer: ReplyObserver) -> Execute:

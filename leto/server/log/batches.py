@@ -42,7 +42,6 @@ from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.batch_linger import WRITES, BatchLinger
 from leto.server.log.entries import encode_ticket
-from leto.server.log.overload import NO_WINDOW
 from leto.server.log.pending import (
     InternalRequester,
     PendingRead,
@@ -52,6 +51,7 @@ from leto.server.log.pending import (
     report_reply,
 )
 from leto.server.log.preconditions import ANY_LEVEL, Preconditions, only_level
+from leto.server.log.window import NO_WINDOW, WriteWindow
 from leto.server.settings import Limits
 
 FAR_FUTURE_US: Final = 1 << 62
@@ -125,6 +125,7 @@ class Batch:
         "preconditions",
         "sent_at",
         "size_bytes",
+        "slow_count",
         "term",
         "unpacked_bytes_max",
     )
@@ -141,7 +142,8 @@ class Batch:
         self.closed_loop_count = 0  # the runs whose clients write again as soon as they get a reply
         # An upper bound on the data that its dumps and large writes add.
         self.unpacked_bytes_max = 0
-        # `WriteBatcher.seal` sets the next four attributes.
+        # `WriteBatcher.seal` sets the next five attributes.
+        self.slow_count = 0  # the writes that the window counts
         self.append_timeout_ms = 0  # the time after sealing within which it may enter the log
         self.batch_id = 0
         self.term: Term = 0  # the only term in which the batch may be proposed
@@ -246,7 +248,7 @@ class WriteBatcher:
         self._last_id_before_acl_change = 0  # batches up to this id predate the last ACL change
         self.applied_term: Term = 0  # the term of the last applied entry
         self.on_run_split: SplitObserver = _ignore_split
-        self._committed_sent_at: Micros | None = None  # see `pop_committed_sent_at`
+        self.window = WriteWindow(turn)
         self._expected_clients = BatchLinger(WRITES)
         self._lingering_since: Micros | None = None  # when the open batch began to wait for more
 
@@ -256,9 +258,10 @@ class WriteBatcher:
         return bool(self._in_flight)
 
     @property
-    def in_flight_command_count(self) -> int:
-        """The number of writes in the batches that have been sent, and have no outcome yet."""
-        return sum([batch.command_count for batch in self._in_flight.values()])
+    def is_window_used_up(self) -> bool:
+        """True if about two windows of slow writes are in flight, or one that is slow by itself."""
+        slow_count = sum([batch.slow_count for batch in self._in_flight.values()])
+        return slow_count >= 2 * self.window.size - 1
 
     @property
     def has_urgent_write(self) -> bool:
@@ -395,12 +398,14 @@ class WriteBatcher:
 
     # --- in-flight batches ---------------------------------------------------------------
 
-    def seal(self, term: Term, commands_max: int = NO_WINDOW) -> Batch:
+    def seal(self, term: Term) -> Batch:
         """Mark the open batch as in flight and return it. It may be proposed only in `term`.
 
-        Writes beyond the size limit or `commands_max` stay behind as the new open batch.
+        Writes beyond the size limit or the window stay behind as the new open batch.
         """
-        batch = self.open_batch
+        batch, commands_max = self.open_batch, NO_WINDOW
+        if self.window.is_active:
+            commands_max, batch.slow_count = self.window.fit(batch.pending_replies)
         self.open_batch = batch.split_off(
             self._limits.batch_bytes_max, commands_max, self.on_run_split
         )
@@ -421,11 +426,6 @@ class WriteBatcher:
         batch = self.seal(term)
         self._rebuild_open_batch(_accept_all, self.open_batch, others)
         return batch
-
-    def pop_committed_sent_at(self) -> Micros | None:
-        """Return when the last committed batch was sent, or None if that was returned already."""
-        sent_at, self._committed_sent_at = self._committed_sent_at, None
-        return sent_at
 
     def find_in_flight(self, batch_id: int) -> Batch | None:
         """Return the in-flight batch with this id, or None if it is no longer in flight."""
@@ -462,9 +462,10 @@ class WriteBatcher:
         batch = self._in_flight.pop(batch_id, None)
         if batch is None:
             return None
-        self._committed_sent_at = batch.sent_at
+        self.window.applying_count = batch.slow_count
         if partial_count is not None:
             batch, remainder = batch.split_at(partial_count)
+            self.window.on_partial_batch(batch.write_requests())
             self._rebuild_open_batch(self._acl_check_for(batch_id), remainder, self.open_batch)
         self._expected_clients.on_replies_sent(
             [pending.connection for pending in batch.pending_replies], self._turn.now

@@ -3,7 +3,8 @@
 Clients such as redis-py give up after five seconds, and would then never learn whether a write was
 applied. All requests have the same timeout, so one FIFO queue and one timer are enough. A
 request that has not been sent to the log by then never will be, and its error says so. `overload`
-decides when a busy node rejects requests a little earlier, or lets them wait longer.
+decides when a busy node rejects requests a little earlier, or lets them wait longer. The time in
+which a read waits for its own client to read earlier replies does not count.
 
 Invariant: the queue holds at most as many completed replies as pending ones, plus
 `COMPLETED_KEPT_MAX`. One slow client therefore cannot keep the replies of all others in memory.
@@ -15,9 +16,16 @@ from leto.raft.types import Micros
 from leto.resp import ErrorReply
 from leto.server.host.timers import Timer, Timers
 from leto.server.log import errors
+from leto.server.log.admission import AdmissionControl
 from leto.server.log.batches import WriteBatcher
-from leto.server.log.overload import OverloadControl
-from leto.server.log.pending import PendingRead, PendingReply, PendingWrite, Requester
+from leto.server.log.overload import StartLimit
+from leto.server.log.pending import (
+    PendingAdminReply,
+    PendingRead,
+    PendingReply,
+    PendingWrite,
+    Requester,
+)
 
 COMPLETED_KEPT_MAX: Final = 100
 """The number of completed replies that may stay in the queue even if none is pending."""
@@ -34,14 +42,18 @@ class ReplyDeadlines:
         timers: Timers,
         reply_timeout_us: Micros,
         batches: WriteBatcher,
-        overload: OverloadControl,
+        admission: AdmissionControl,
     ) -> None:
         self._reply_timeout_us = reply_timeout_us
         self._timer = Timer(timers, lambda: self._time_out_overdue(timers.now))
         self._poll_interval_us = min(_POLL_INTERVAL_US, reply_timeout_us)
         self._timers = timers
         self._batches = batches
-        self._overload = overload
+        self._admission = admission
+        self._overload = admission.overload
+        # Overdue reads that have been waiting for their own clients. They have left `_pending`.
+        self._unread: list[PendingRead] = []
+        self._unread_timer = Timer(timers, self._time_out_unread)
         batches.on_run_split = self._add_first_part
         # Entries before `_head_index` are None, and some later ones are already completed. A deque
         # would be simpler, but a list is six times as fast in compiled code.
@@ -73,42 +85,82 @@ class ReplyDeadlines:
             self._pending.insert(self._pending.index(remainder), first_part)
 
     def reject_late_writes(self, *, is_forwarded: bool = False) -> None:
-        """Reject the unsent writes that would time out before their reply. The node must be busy.
+        """Reject the unsent writes that are too old to be started. The node must be busy.
 
+        A forwarded write also needs the time to come back from a leader that does not propose it.
         If writes may wait, this only drops those whose clients have disconnected long ago.
         """
-        now, queued = self._timers.now, self._batches.open_batch.pending_replies
+        now, overload = self._timers.now, self._overload
+        queued = self._batches.open_batch.pending_replies
         oldest_at = min([pending.received_at for pending in queued], default=now)
-        self._overload.on_waited(now - oldest_at)
-        if oldest_at <= (cutoff := self._overload.start_cutoff(is_forwarded=is_forwarded)):
+        overload.on_waited(now - oldest_at)
+        if not overload.may_shed_load:
+            if oldest_at <= now - self._reply_timeout_us:
+                self._batches.drop_abandoned()
+            return
+        cutoff = overload.start_limit.cutoff(oldest_at, overload.hold_max_us * is_forwarded)
+        if self._batches.window.is_active:
+            self._reject_late_slow_writes(oldest_at)
+        if oldest_at <= cutoff:
             self._reject_unsent(cutoff)
-        elif oldest_at <= now - self._reply_timeout_us:
-            self._batches.drop_abandoned()
+
+    def _reject_late_slow_writes(self, oldest_at: Micros) -> None:
+        """Reject the old writes of the kinds that have been slow, which also spares the others."""
+        limit, is_slow = self._overload.slow_start_limit, self._batches.window.is_slow
+        cutoff = limit.cutoff(oldest_at)
+        late = {
+            pending: pending.received_at
+            for pending in self._batches.open_batch.pending_replies
+            if pending.received_at <= cutoff and any(map(is_slow, pending.requests))
+        }
+        if late and limit.cutoff(min(late.values())) == cutoff:
+            self._batches.reject_unsent_if(
+                lambda write: self._give_up_on(write, limit) if write in late else None
+            )
 
     def _reject_unsent(self, cutoff: Micros, connection: Requester | None = None) -> None:
         """Reject the unsent writes that arrived by `cutoff`, or only those of one connection."""
-        error = errors.OVERLOADED if self._overload.is_busy else errors.NOT_PROPOSED
 
         def check(write: PendingWrite) -> ErrorReply | None:
             if write.received_at > cutoff or connection not in (None, write.connection):
                 return None
-            if error is errors.OVERLOADED:
-                self._overload.on_rejected(len(write.requests))
-            return error
+            return self._give_up_on(write, self._overload.start_limit) or errors.NOT_PROPOSED
 
         self._batches.reject_unsent_if(check)
 
+    def _give_up_on(self, unexecuted: PendingReply, limit: StartLimit) -> ErrorReply | None:
+        """Record and return the error for requests that have waited for other work, if any."""
+        overload = self._overload
+        if overload.has_leader() and self._admission.is_replaying():
+            return errors.LOADING
+        if not overload.is_busy:
+            return None
+        overload.on_rejected(len(unexecuted.requests), limit)
+        return errors.OVERLOADED
+
     def _time_out(self, pending: PendingReply) -> None:
         """Reply with the request's timeout error. A read that has only had to wait says so."""
-        if (
-            self._overload.is_busy
-            and self._overload.has_leader()
-            and isinstance(pending, PendingRead)
-        ):
-            self._overload.on_rejected(len(pending.requests))
-            pending.reject(errors.OVERLOADED)
-        else:
-            pending.reject(pending.timeout_error)
+        error = None
+        if isinstance(pending, PendingRead):
+            if pending.waiting_since > max(
+                pending.received_at, self._timers.now - self._reply_timeout_us
+            ):
+                self._unread.append(pending)
+                self._unread_timer.set_if_earlier(self._timers.now + self._poll_interval_us // 4)
+                return
+            if self._overload.has_leader():
+                error = self._give_up_on(pending, self._overload.start_limit)
+        pending.reject(error or pending.timeout_error)
+
+    def _time_out_unread(self) -> None:
+        """Time out the reads that are overdue although their clients have read again."""
+        cutoff = self._overload.timeout_cutoff(self._reply_timeout_us)
+        for read in filter(PendingRead.is_unresolved, self._unread):
+            if read.waiting_since <= cutoff:
+                self._time_out(read)
+        self._unread = list(filter(PendingRead.is_unresolved, self._unread))
+        if self._unread:
+            self._unread_timer.set_in(self._poll_interval_us // 4)
 
     def backdate_deadline(self, received_at: Micros, connection: Requester) -> None:
         """Time out a connection's current requests as if they had arrived at `received_at`.
@@ -117,7 +169,9 @@ class ReplyDeadlines:
 
         Their regular deadline would count from now, and so come too late.
         """
-        now = self._timers.now
+        now, client = self._timers.now, connection.as_client()
+        if client is not None:
+            received_at = max(received_at, client.last_unread_at())
 
         def time_out() -> None:
             """Fail the connection's requests that were submitted by `now` and are still pending."""
@@ -147,9 +201,9 @@ class ReplyDeadlines:
         """Time out every pending request that arrived at or before `cutoff`."""
         # Unsent writes have certainly not been applied. Remove them, so that they never will be.
         if self._batches.open_batch.command_count:
-            # This takes linear time, so a busy node also rejects the writes that are due next.
-            is_busy = self._overload.is_busy
-            self._reject_unsent(max(cutoff, self._overload.start_cutoff()) if is_busy else cutoff)
+            self._reject_unsent(cutoff)
+            if self._overload.may_shed_load:
+                self.reject_late_writes()  # this takes linear time, so include those due next
         while (
             pending := self._trim_to_oldest_pending()
         ) is not None and pending.received_at <= cutoff:
@@ -162,11 +216,20 @@ class ReplyDeadlines:
         oldest = self._trim_to_oldest_pending()
         if oldest is not None:
             deadline = oldest.received_at + self._reply_timeout_us
+            if deadline <= now:
+                self._time_out_admin_commands(now - self._reply_timeout_us)
             self._timer.set(deadline if deadline > now else now + self._poll_interval_us)
         elif self._batches.open_batch.command_count:
             # This must not be later than the next request's deadline, because `add_pending` does
             # not reset a running timer.
             self._timer.set_in(self._poll_interval_us)
+
+    def _time_out_admin_commands(self, cutoff: Micros) -> None:
+        """Time out commands such as JOIN, which the progress of the log may never complete."""
+        if self._overload.backlog_at <= cutoff:
+            for pending in list(self._pending):
+                if isinstance(pending, PendingAdminReply) and pending.received_at <= cutoff:
+                    self._time_out(pending)
 
     def _trim_to_oldest_pending(self) -> PendingReply | None:
         """Drop completed replies from the head of the queue; return the oldest pending one."""

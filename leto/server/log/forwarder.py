@@ -12,8 +12,8 @@ Invariants:
     2. Nothing is sent in a new term until this node has applied an entry of that term. By then, the
        writes that were lost with the previous leader have been requeued, in order, ahead of newer
        ones.
-    3. Nothing is sent while this node's own disk cannot store entries, or while it is so far behind
-       with applying that the replies would come too late.
+    3. Nothing is sent while this node's own disk cannot store entries, while it replays its log, or
+       while it is so far behind with applying that the replies would come too late.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class Forwarder:
             if (linger_until := batches.linger_deadline(self._turn.now)) is not None:
                 self._linger_timer.set_if_earlier(linger_until)
                 return
-            sealed = batches.seal(status.current_term, self._overload.window)
+            sealed = batches.seal(status.current_term)
             if batches.open_batch.command_count:
                 self._overload.on_backlog()
             if sealed.needs_preparation:
@@ -210,7 +210,7 @@ class Forwarder:
                 self._batches.reject(batch, error)
             case RejectionCode.LATER:
                 if error == errors.OVERLOADED:
-                    self._overload.on_batch_returned(batch.sent_at)
+                    self._overload.on_backlog()
                 self._retry_timer.set_in(_RETRY_US)
                 self._batches.requeue_returned(batch)
             case RejectionCode.GROWTH:
@@ -218,13 +218,14 @@ class Forwarder:
                 self._batches.requeue(batch, lambda pending: error if pending.may_grow else None)
 
     def _may_send(self) -> bool:
-        """Return whether writes are queued, no retry delay is running, and the disk works."""
+        """Return whether writes are queued, no retry delay runs, and this node can apply them."""
         return (
             self._batches.open_batch.command_count > 0
             # The timer runs after the leader has rejected a batch.
             and self._retry_timer.deadline is None
             and self._disk_space.has_space
             and not self._status.disk_has_hung
+            and not (self._admission.may_be_replaying and self._admission.is_replaying())
         )
 
     def _build_message(

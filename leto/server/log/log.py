@@ -17,6 +17,7 @@ from leto.server.log.overload import OverloadControl
 from leto.server.log.precondition_checker import PreconditionChecker
 from leto.server.log.reads import ReadBatcher
 from leto.server.log.repair.state import RepairState
+from leto.server.log.slow_reads import SlowReadLimiter
 from leto.server.log.upgrade import Upgrade
 from leto.server.settings import ReadMode
 
@@ -38,6 +39,7 @@ class ReplicatedLog:
     commit_latency: LatencyHistogram
     log_clock: LogClock
     reads: ReadBatcher
+    slow_reads: SlowReadLimiter
     deadlines: ReplyDeadlines
     admission: AdmissionControl
     overload: OverloadControl
@@ -72,14 +74,20 @@ class ReplicatedLog:
             turn, machine, batches, overload, forwards_writes=forwards_writes
         )
         upgrade = Upgrade(machine, batches, admission)
+        slow_reads = SlowReadLimiter(turn, timers, host.background, overload)
         return cls(
             machine=machine,
             batches=batches,
-            applier=Applier(machine, batches, overload, settings.pass_over, on_reply),
+            applier=Applier(
+                turn, machine, batches, overload, slow_reads, settings.pass_over, on_reply
+            ),
             commit_latency=LatencyHistogram(),
             log_clock=log_clock,
-            reads=ReadBatcher(turn, timers, machine, log_clock, host.background, policy, overload),
-            deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches, overload),
+            reads=ReadBatcher(
+                turn, timers, machine, log_clock, host.background, policy, slow_reads
+            ),
+            slow_reads=slow_reads,
+            deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches, admission),
             admission=admission,
             overload=overload,
             upgrade=upgrade,

@@ -1,17 +1,17 @@
-"""Flow control for the log: how much work a node takes on, and when a request has waited too long.
+"""A node's record of its own backlog, which decides when a request has waited too long.
 
-A committed write cannot be cancelled, and its cost is known only after it has been applied. A node
-that proposed all that it receives would commit more than it can apply before the clients time out,
-and they would all get `UNKNOWN`. So the queue is kept in front of the log, where a request can
-still be rejected safely:
+A node that proposed all that it receives would commit more than it can apply before the clients
+time out, and they would all get `UNKNOWN`. So the queue is kept in front of the log: `window`
+keeps entries short, and the leader proposes nothing while it is applying a slow command.
 
-- The node measures how long its entries take, and limits its batches to the *window*: the number of
-  commands that it can apply in about `ENTRY_TARGET_US`. The window doubles while entries are fast.
-- The leader proposes nothing while it is applying a slow command, or is several entries behind.
-- A request that is too close to its deadline to get its reply in time is not started. With
-  `OverloadPolicy.WAIT`, requests have no deadline while the node is busy and knows a leader.
+The node acts on what has happened, and estimates nothing:
 
-The measurements only influence what is proposed, so nodes need not agree on them.
+- With `OverloadPolicy.REJECT`, a request is started until shortly before its deadline. Once one has
+  run out of time, the node *sheds load*: of that backlog, it starts only the young requests.
+  Otherwise it would spend all its time on requests that are about to time out.
+- With `OverloadPolicy.WAIT`, deadlines run only while the node lacks a leader or executes nothing.
+
+These records only influence what is started, so nodes need not agree on them.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -22,26 +22,18 @@ from leto.raft.types import Micros
 from leto.resp import Request
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
+from leto.server.log.window import ENTRY_TARGET_US
 from leto.server.settings import Limits, OverloadPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-ENTRY_TARGET_US: Final = 200_000
-"""The time that applying one node's batch should take: long enough to make its commit cheap."""
-
-NO_WINDOW: Final = 1 << 16
-"""The size of a window that limits nothing, because it exceeds every batch."""
-
 _NEVER: Final = -(1 << 62)
 _BUSY_FOR_US: Final = 1_000_000  # after the last sign of a backlog
 _OVERLOADED_FOR_US: Final = 5_000_000  # after the last long wait or rejection
-_MEASURABLE_US: Final = 50_000  # a faster entry without slow commands may only have waited its turn
 _LOG_INTERVAL_US: Final = 60_000_000
 _SLOW_WORK_MIN_US: Final = 2_000_000
 _SLOW_WORK_PER_SNAPSHOT: Final = 8  # so snapshots for this reason take a small share of the time
-_WINDOWS_IN_FLIGHT_MAX: Final = 2
-_WINDOWS_QUEUED_MAX: Final = 3
 
 
 @attrs.frozen
@@ -52,12 +44,42 @@ class SlowWork:
     duration_us: Micros
 
 
+class StartLimit:
+    """The age up to which one class of requests is started, normally and while shedding load."""
+
+    def __init__(self, turn: Turn, age_max_us: Micros, shedding_age_max_us: Micros) -> None:
+        self._turn = turn
+        self._age_max_us = age_max_us
+        self._shedding_age_max_us = shedding_age_max_us
+        self._backlog_end: Micros = _NEVER  # the requests that arrive by then are shed
+
+    def start_shedding(self) -> None:
+        """Shed the current backlog. It includes the requests that are repeated promptly."""
+        self._backlog_end = self._turn.now + self._age_max_us // 8
+
+    def is_shedding(self, oldest_at: Micros) -> bool:
+        """Return whether a request has run out of time in the queue with this oldest arrival."""
+        return oldest_at <= self._backlog_end
+
+    def cutoff(self, oldest_at: Micros, margin_us: Micros = 0) -> Micros:
+        """Return the latest arrival time of the requests to reject in such a queue."""
+        cutoff = self._turn.now - self._age_max_us + margin_us
+        if oldest_at <= cutoff or self.is_shedding(oldest_at):
+            return self._turn.now - self._shedding_age_max_us
+        return cutoff
+
+
 class OverloadControl:
     """The node's measurements of its own backlog, and the limits that follow from them.
 
     Attributes:
         policy: What happens to a request that waits behind other work. CONFIG SET changes it.
-        window: The most commands that this node puts into one batch.
+        start_limit: The limit for all requests; by default 3.6 s, or 1.5 s while shedding.
+        slow_start_limit: The limit for the writes that the window counts, which need more time
+            themselves; by default 3 s, or 0.5 s while shedding.
+        hold_max_us: How long a busy leader keeps a forwarded batch before it sends it back.
+        applied_at: When the last entry was applied.
+        backlog_at: When work last had to wait for other work.
         is_busy: True if there has been a backlog within the last second.
         is_in_slow_request: True while a request is being applied over several turns.
         slowest: The slowest request since the node last became busy.
@@ -66,7 +88,12 @@ class OverloadControl:
 
     def __init__(self, turn: Turn, timers: Timers, limits: Limits) -> None:
         self.policy = limits.overload_policy
-        self.window = NO_WINDOW
+        timeout_us = limits.reply_within_us
+        self.start_limit = StartLimit(turn, timeout_us * 9 // 10, timeout_us * 3 // 8)
+        self.slow_start_limit = StartLimit(turn, timeout_us * 3 // 4, timeout_us // 8)
+        self.hold_max_us = timeout_us // 16
+        self.applied_at: Micros = _NEVER
+        self.backlog_at: Micros = _NEVER
         self.is_busy = False
         self.is_in_slow_request = False
         self.slowest: SlowWork | None = None
@@ -74,20 +101,16 @@ class OverloadControl:
         self.has_leader: Callable[[], bool] = _no_leader  # replaced once the node has booted
         self.describe: Callable[[Request], str] = _describe_any  # a frontend may replace this
         self._turn = turn
-        self._reply_timeout_us = limits.reply_within_us
+        self.reply_timeout_us = timeout_us
         self._idle_timer = Timer(timers, self._on_idle)
         self._progress_at: Micros = _NEVER  # when the node was last busy under a leader
         self._overloaded_at: Micros = _NEVER
-        # The time from start to outcome of the last two batches or long reads.
-        self._last_latency_us = self._previous_latency_us = 0
         self._slow_request: Request | None = None
         self._slow_request_since: Micros = 0
         self._slow_request_name = ""
         self._entry_paused_at: Micros | None = None  # when the current entry first had to pause
         self._has_entry_slow_request = False
-        self._total_command_count = 0
         self._slow_work_us: Micros = 0  # spent on entries with slow commands; see `claim_snapshot`
-        self._stuck_at: Micros = _NEVER
         self._logged_at: Micros = _NEVER
 
     # --- measurements ---
@@ -97,7 +120,7 @@ class OverloadControl:
         now = self._turn.now
         if not (self.is_busy or self.is_overloaded):
             self.slowest = None
-        self.is_busy = True
+        self.is_busy, self.backlog_at = True, now
         self._idle_timer.set(now + _BUSY_FOR_US)
         if self.has_leader():
             self._progress_at = max(self._progress_at, now)
@@ -107,7 +130,7 @@ class OverloadControl:
 
         A follower cannot see that work, but its waiting clients should not time out during it.
         """
-        busy_until = self._turn.now + append_timeout_us - self._reply_timeout_us // 2
+        busy_until = self._turn.now + append_timeout_us - self.reply_timeout_us // 2
         self._progress_at = max(self._progress_at, busy_until)
 
     def on_other_shard_busy(self) -> None:
@@ -131,56 +154,34 @@ class OverloadControl:
         if request is not self._slow_request:
             self._slow_request, self._slow_request_since = request, now
             self._slow_request_name = self.describe(request)
-        duration_us = now - self._slow_request_since
+        self.on_slow_work(self._slow_request_name, now - self._slow_request_since)
+
+    def on_slow_work(self, name: str, duration_us: Micros) -> None:
+        """Record that a command with this name has been running for so long."""
         if self.slowest is None or duration_us > self.slowest.duration_us:
-            self.slowest = SlowWork(self._slow_request_name, duration_us)
-        if duration_us >= self._reply_timeout_us // 4:
-            self._stuck_at = now
-            self._note_overloaded()
+            self.slowest = SlowWork(name, duration_us)
+        self.on_waited(duration_us)
 
-    def on_entry_applied(self, total_command_count: int) -> None:
-        """Adapt the window to an entry, given the number of all commands applied so far."""
-        command_count = total_command_count - self._total_command_count
-        self._total_command_count = total_command_count
-        if self._entry_paused_at is not None or self.window < NO_WINDOW:
-            self._adapt_window(command_count)
+    @property
+    def entry_us(self) -> Micros:
+        """The time that the current entry has taken so far; 0 if it has never paused."""
+        return 0 if self._entry_paused_at is None else self._turn.now - self._entry_paused_at
 
-    def _adapt_window(self, command_count: int) -> None:
-        window, paused_at = self.window, self._entry_paused_at
-        duration_us = 0 if paused_at is None else self._turn.now - paused_at
-        is_measured = duration_us >= (1 if self._has_entry_slow_request else _MEASURABLE_US)
-        if is_measured and command_count > 0:
-            fitting_count = command_count * ENTRY_TARGET_US // duration_us
-            self.window = max(1, min(fitting_count, 2 * window, NO_WINDOW))
-        elif 2 * command_count >= window:
-            self.window = min(2 * window, NO_WINDOW)
-        if paused_at is not None:
-            if self._has_entry_slow_request:
-                self._slow_work_us += duration_us
-            self._entry_paused_at = self._slow_request = None
-            self.is_in_slow_request = self._has_entry_slow_request = False
-
-    def record_latency(self, started_at: Micros) -> None:
-        """Record that a batch or a long read that started at this time now has its outcome."""
-        self._previous_latency_us = self._last_latency_us
-        self._last_latency_us = self._turn.now - started_at
-
-    def on_batch_returned(self, sent_at: Micros) -> None:
-        """Record that the leader was too busy to propose a batch that was sent at this time.
-
-        Its outcome would have taken longer than this, so it cannot lower the estimated latency.
-        """
-        self.on_backlog()
-        if self._turn.now - sent_at > self._latency_us:
-            self.record_latency(sent_at)
+    def on_long_entry_applied(self) -> None:
+        """Record the end of an entry that may have paused."""
+        if self._has_entry_slow_request:
+            self._slow_work_us += self.entry_us
+        self._entry_paused_at = self._slow_request = None
+        self.is_in_slow_request = self._has_entry_slow_request = False
 
     def on_waited(self, waited_us: Micros) -> None:
         """Record that a request has waited this long for other work."""
-        if waited_us >= self._reply_timeout_us // 4:
+        if waited_us >= self.reply_timeout_us // 4:
             self._note_overloaded()
 
-    def on_rejected(self, command_count: int) -> None:
-        """Record that these commands were not executed because they have waited too long."""
+    def on_rejected(self, command_count: int, limit: StartLimit) -> None:
+        """Record that these commands were not executed because they were older than `limit`."""
+        limit.start_shedding()
         self.rejected_count += command_count
         self._note_overloaded()
 
@@ -212,7 +213,6 @@ class OverloadControl:
 
     def _on_idle(self) -> None:
         self.is_busy, self._slow_request = False, None
-        self._last_latency_us = self._previous_latency_us = 0
 
     # --- limits ---
 
@@ -222,54 +222,27 @@ class OverloadControl:
         return self._turn.now - self._overloaded_at < _OVERLOADED_FOR_US
 
     @property
-    def is_stuck(self) -> bool:
-        """True if one request has been running for so long that it may take any time."""
-        return self._turn.now - self._stuck_at < ENTRY_TARGET_US
-
-    @property
-    def in_flight_commands_max(self) -> int:
-        """The number of this node's unapplied commands at which the leader stops proposing."""
-        return _WINDOWS_IN_FLIGHT_MAX * self.window
-
-    @property
-    def queued_commands_max(self) -> int:
-        """The number of commands that all clients together should have pending on a busy node."""
-        return _WINDOWS_QUEUED_MAX * self.window
+    def may_shed_load(self) -> bool:
+        """True if the start limits apply."""
+        return self.is_busy and self.policy is OverloadPolicy.REJECT
 
     def timeout_cutoff(self, timeout_us: Micros) -> Micros:
         """Return the latest arrival time of a request that has exceeded `timeout_us` by now.
 
-        With `OverloadPolicy.WAIT`, a timeout counts from the last time that the node was busy.
+        This alone decides whether deadlines run. With `OverloadPolicy.WAIT`, a timeout counts from
+        the last time that anything was executed under a leader.
         """
         cutoff = self._turn.now - timeout_us
-        is_extended = self.policy is OverloadPolicy.WAIT and self._progress_at > cutoff
-        return _NEVER if is_extended else cutoff
+        if self.policy is OverloadPolicy.REJECT:
+            return cutoff
+        if self.has_leader():
+            self._progress_at = max(self._progress_at, self.applied_at)
+        return _NEVER if self._progress_at > cutoff else cutoff
 
     @property
     def extends_deadlines(self) -> bool:
-        """True if no request must time out now, because requests may wait and the node is busy."""
-        return self.timeout_cutoff(self._reply_timeout_us) == _NEVER
-
-    @property
-    def hold_max_us(self) -> Micros:
-        """The longest time that a busy leader keeps a forwarded batch before it sends it back."""
-        return 0 if self.is_stuck else self._reply_timeout_us // 4
-
-    @property
-    def _latency_us(self) -> Micros:
-        """The lower of the last two latencies, so that one slow request does not count."""
-        return min(self._last_latency_us, self._previous_latency_us)
-
-    def start_cutoff(self, *, is_forwarded: bool = False) -> Micros:
-        """Return the latest arrival time of a request that would time out if it were started now.
-
-        A forwarded write also needs the time to come back from a leader that does not propose it.
-        Until then, this node could only answer `UNKNOWN`.
-        """
-        timeout_us = self._reply_timeout_us
-        margin_min_us = timeout_us // 10 + (self.hold_max_us if is_forwarded else 0)
-        margin_us = min(max(2 * self._latency_us, margin_min_us), timeout_us * 5 // 8)
-        return self.timeout_cutoff(timeout_us - margin_us)
+        """True if no request must time out now, because requests may wait and the node works."""
+        return self.timeout_cutoff(self.reply_timeout_us) == _NEVER
 
 
 def _no_leader() -> bool:

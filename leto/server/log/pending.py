@@ -84,6 +84,10 @@ class Client(typing.Protocol):
         """Convert an error into the variant that this client understands."""
         ...
 
+    def last_unread_at(self) -> Micros:
+        """Return the last time at which unread replies have held up the client's requests."""
+        ...
+
     def restore_unbatched_reads(self, reads: Sequence[PendingRead]) -> None:
         """Put reads back into `unbatched_reads`, because the write after them was rejected."""
         ...
@@ -457,6 +461,14 @@ class PendingRead(PendingReply):
     def is_abandoned(self, _cutoff: Micros) -> bool:
         """Return whether the reads are resolved or dropped. Reads have no effect to wait for."""
         return self.encoded_reply is not None
+
+    @property
+    def waiting_since(self) -> Micros:
+        """Since when the reads have waited for the node, and not for their own client to read."""
+        client = self.connection.as_client()
+        return max(
+            self.received_at, self.received_at if client is None else client.last_unread_at()
+        )
 
     def mark_result_final(self) -> None:
         """Mark the result as determined, so that the read is not run again while it is encoded.

@@ -40,11 +40,11 @@ from leto.server.log.compat.unticketed_batches import all_support_tickets
 from leto.server.log.entries import decode_requests, encode_entry, replace_requests
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.machine import Preparation
-from leto.server.log.overload import ENTRY_TARGET_US
 from leto.server.log.pending import PendingWrite
 from leto.server.log.preconditions import ANY_LEVEL, Preconditions, rejection_code_of
 from leto.server.log.raft_driver import RaftDriver
 from leto.server.log.storage import Storage
+from leto.server.log.window import ENTRY_TARGET_US
 from leto.steps import Steps
 from leto.wire import BatchRejected, ForwardedBatch, RejectionCode
 
@@ -234,16 +234,13 @@ class Proposer:
             or (
                 self._applier.is_mid_entry and driver.status.commit_index - driver.applied_index > 1
             )
-            or self._batches.in_flight_command_count >= overload.in_flight_commands_max
+            or self._batches.is_window_used_up
         )
 
     def _note_waiting_batches(self) -> None:
         """Limit how long the forwarded batches wait, now that they are being held back."""
-        hold_max_us = self._overload.hold_max_us
-        if hold_max_us == 0:
-            self._return_waiting_batches()
-        elif self._forwarded_queue and self._return_timer.deadline is None:
-            self._return_timer.set_in(hold_max_us)
+        if self._forwarded_queue and self._return_timer.deadline is None:
+            self._return_timer.set_in(self._overload.hold_max_us)
 
     def _return_waiting_batches(self) -> None:
         """Send the waiting batches back, so that their senders know that they are not proposed."""
@@ -391,7 +388,7 @@ class Proposer:
         if self._forwarded_first and not raises_level:
             bytes_max -= self._take_forwarded(forwarded, bytes_max)
         if bytes_max > 0 and self._batches.open_batch.command_count:
-            own_batch = self._batches.seal(term, self._overload.window)
+            own_batch = self._batches.seal(term)
             bytes_max -= own_batch.size_bytes
             if self._batches.open_batch.command_count:
                 self._overload.on_backlog()

@@ -30,7 +30,6 @@ from leto.server.host.turn import Turn
 from leto.server.log.batch_linger import READS, BatchLinger
 from leto.server.log.log_clock import LogClock
 from leto.server.log.machine import Execute, LoggedMachine
-from leto.server.log.overload import OverloadControl
 from leto.server.log.pending import InternalRequester, PendingRead
 from leto.server.log.slow_reads import SlowReadLimiter
 from leto.steps import Incremental, Steps
@@ -54,7 +53,7 @@ class ReadBatcher:
         log_clock: LogClock,
         background: BackgroundJobs,
         policy: ReadPolicy,
-        overload: OverloadControl,
+        slow_reads: SlowReadLimiter,
     ) -> None:
         """Start with no queued reads. `policy` selects ReadIndex or leader leases."""
         self.is_suspended = False  # true while the state machine is partly updated
@@ -62,7 +61,7 @@ class ReadBatcher:
         self._turn = turn
         self._read, self._read_stale = machine.begin_read, machine.begin_stale_read
         self._background_jobs = background
-        self._slow_reads = SlowReadLimiter(turn, timers, overload)
+        self._slow_reads = slow_reads
         self._log_clock = log_clock
         log_clock.on_leader_time = self.retry_waiting_reads
         self._stale_reads_until: Micros = 0  # stale reads are expected until then
@@ -225,7 +224,7 @@ class ReadBatcher:
             pending.split_off(1, self._turn.now)
         pending.mark_result_final()
         steps = _resolve_in_steps(pending, reply, self.reply_bytes_max)
-        self._background_jobs.add(self._slow_reads.track(pending, steps), pending.is_unresolved)
+        self._slow_reads.run(pending, steps)
 
     def set_suspended(self, *, is_suspended: bool) -> None:
         """Suspend or resume all reads. They must not run while the state is partly updated."""

@@ -3,13 +3,19 @@
 Each client's reads stop after one step of work. But a thousand clients could each do a step in the
 same turn, which would delay the heartbeats, and could share the processor until all of them have
 timed out. So after one slow read, the other reads of that turn wait in a FIFO queue, and so do all
-reads while too many slow ones are unfinished.
+reads while too many slow ones are unfinished. Of those, the oldest gets most of the steps, so that
+it finishes in time.
 """
 
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
+import attrs
+
 from leto.raft.types import Micros
+from leto.resp import ErrorReply, Request
+from leto.server.host.background import BackgroundJobs
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
@@ -19,7 +25,30 @@ from leto.steps import Steps
 
 _RUNNING_MAX: Final = 8
 _WOKEN_MIN: Final = 4  # reads per turn; the number doubles while all of them are fast
-_POLL_INTERVAL_US: Final = 10_000  # a running read may also end by a timeout or a disconnect
+_POLL_INTERVAL_US: Final = 10_000
+_SHORT_READ_STEPS: Final = 4  # until then, a younger read gets every second step
+_STEPS_PER_ROUND: Final = 8  # later, the younger reads get one of so many
+
+
+@attrs.define(eq=False)
+class _RunningRead:
+    """A slow read that has started, and its remaining steps."""
+
+    read: PendingRead
+    steps: Iterator[None]
+    is_queued: bool  # it has started behind other slow reads
+    step_count: int = 0
+    # These are set once it is the oldest read, and has turned out not to be short.
+    name: str = ""
+    oldest_since: Micros = 0
+
+
+def _always_ends(_request: Request) -> None:
+    return
+
+
+def _step_count_of(running: _RunningRead) -> int:
+    return running.step_count
 
 
 class SlowReadLimiter:
@@ -27,13 +56,19 @@ class SlowReadLimiter:
 
     Attributes:
         is_limiting: False if `try_start` would certainly return True, and need not be called.
+        runaway_error_for: Returns the error for a request that might never end, such as a script,
+            and None for others. A frontend may replace it.
     """
 
-    def __init__(self, turn: Turn, timers: Timers, overload: OverloadControl) -> None:
+    def __init__(
+        self, turn: Turn, timers: Timers, background: BackgroundJobs, overload: OverloadControl
+    ) -> None:
         self.is_limiting = False
+        self.runaway_error_for: Callable[[Request], ErrorReply | None] = _always_ends
         self._turn = turn
         self._overload = overload
-        self._running: list[PendingRead] = []
+        self._background = background
+        self._running: list[_RunningRead] = []  # oldest first; `_run_all` runs while there are any
         self._slow_turn_number = 0  # the last turn in which a read was slow
         # The waiting reads, oldest first. The value is True once a read has been woken.
         self._waiting: dict[PendingRead, bool] = {}
@@ -44,18 +79,58 @@ class SlowReadLimiter:
         """Record that a read has used up the work of this turn, or needs several turns."""
         self.is_limiting, self._slow_turn_number = True, self._turn.number
 
-    def track(self, read: PendingRead, steps: Steps[None]) -> Steps[None]:
-        """Count a read as running, and return the background job that runs its `steps`."""
-        self._running.append(read)
-        self._timer.set_if_earlier(self._turn.now + _POLL_INTERVAL_US)
-        return self._run(read, steps, self._turn.now)
+    def run(self, read: PendingRead, steps: Iterator[None]) -> None:
+        """Run the `steps` that resolve a read in the background, unless it ends otherwise."""
+        if not self._running:
+            self._background.add(self._run_all())
+        self._running.append(_RunningRead(read, steps, is_queued=bool(self._running)))
 
-    def _run(self, read: PendingRead, steps: Steps[None], started_at: Micros) -> Steps[None]:
-        yield from steps
-        self._running = [other for other in self._running if other is not read]
-        if self._waiting:
-            self._overload.record_latency(started_at)
-            self._timer.set_in(0)
+    def _run_all(self) -> Steps[None]:
+        step_number = 0
+        while self._running:
+            step_number += 1
+            self._run_step(step_number)
+            self._running = [each for each in self._running if each.read.is_unresolved()]
+            if self._waiting and not self._is_full():
+                self._timer.set_in(0)
+            if self._running:
+                yield
+
+    def _run_step(self, step_number: int) -> None:
+        """Run a step of the oldest read, or now and then of the one that has had the fewest."""
+        running = min(self._running, key=_step_count_of)
+        if step_number % (2 if running.step_count < _SHORT_READ_STEPS else _STEPS_PER_ROUND):
+            running = self._running[0]
+            if running.step_count >= _SHORT_READ_STEPS:
+                self._check_oldest(running)
+        running.step_count += 1
+        if running.read.is_unresolved():
+            for _ in running.steps:
+                self._overload.on_backlog()
+                return
+        self._running.remove(running)
+
+    def _check_oldest(self, running: _RunningRead) -> None:
+        """Report a long read. End it if its turn has come too late, or if it may never end."""
+        read, overload, timeout_us = running.read, self._overload, self._overload.reply_timeout_us
+        if not running.name:
+            running.name, running.oldest_since = overload.describe(read.requests[0]), self._turn.now
+            if running.is_queued:
+                self._reject_if_late(read)
+        duration_us = self._turn.now - running.oldest_since
+        overload.on_slow_work(running.name, duration_us)
+        is_nearly_due = read.received_at <= overload.timeout_cutoff(timeout_us * 19 // 20)
+        has_had_its_time = duration_us >= (timeout_us // 2 if is_nearly_due else timeout_us)
+        if has_had_its_time and (error := self.runaway_error_for(read.requests[0])):
+            read.reject(error)
+
+    def _reject_if_late(self, read: PendingRead) -> None:
+        overload, waiting_since = self._overload, read.waiting_since
+        overload.on_waited(self._turn.now - waiting_since)
+        is_late = waiting_since <= overload.start_limit.cutoff(waiting_since)
+        if is_late and overload.may_shed_load and read.is_unresolved():
+            overload.on_rejected(len(read.requests), overload.start_limit)
+            read.reject(errors.OVERLOADED)
 
     def try_start(self, read: PendingRead) -> bool:
         """Return whether a read may run now. If not, its connection is flushed in a later turn."""
@@ -68,7 +143,11 @@ class SlowReadLimiter:
         return True
 
     def _is_full(self) -> bool:
-        return sum(map(PendingRead.is_unresolved, self._running)) >= _RUNNING_MAX
+        """Return whether no read may start. In a backlog that is shed, one runs at a time."""
+        running = self._running
+        return len(running) >= _RUNNING_MAX or (
+            bool(running) and self._overload.start_limit.is_shedding(running[0].read.received_at)
+        )
 
     def _wake_oldest(self) -> None:
         """Forget the reads that were woken and have not come back, and wake the next ones."""
@@ -78,21 +157,15 @@ class SlowReadLimiter:
         self._woken_count = 2 * self._woken_count if were_all_fast else _WOKEN_MIN
         for read in started:
             del waiting[read]
-        self._running = list(filter(PendingRead.is_unresolved, self._running))
         if not waiting:
-            if self._running:
-                self._timer.set_in(_POLL_INTERVAL_US)
             return
         overload.on_backlog()
         if self._is_full():
             self._timer.set_in(_POLL_INTERVAL_US)
             return
-        cutoff = overload.start_cutoff()
         for read in list(islice(waiting, self._woken_count)):
             waiting[read] = True
-            overload.on_waited(self._turn.now - read.received_at)
-            if read.received_at <= cutoff and read.is_unresolved() and not read.is_result_fixed:
-                overload.on_rejected(len(read.requests))
-                read.reject(errors.OVERLOADED)
+            if not read.is_result_fixed:
+                self._reject_if_late(read)
             read.connection.schedule_flush()
         self._timer.set_in(0)

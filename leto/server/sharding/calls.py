@@ -135,7 +135,6 @@ class ShardCall:
         self._replies: list[bytes] = []  # the final replies to the first requests
         self._in_flight: InFlight | None = None
         self._retry_us = _RETRY_MIN_US
-        self._last_attempt_us = 0  # the time that the other node took for its last rejection
         self._timer = Timer(routes.host.timers, self._on_timer)
 
     def send(self) -> None:
@@ -263,7 +262,6 @@ class ShardCall:
             self._complete(replies)
         else:
             self._replies += map(_strip_script_error_prefix, replies[:final_count])
-            self._last_attempt_us = self._turn.now - in_flight.sent_at
             self._retry_or_fail(replies[final_count])
 
     def _retry_as_default_user(self, in_flight: InFlight, failure: ConnectionFailure) -> bool:
@@ -286,12 +284,9 @@ class ShardCall:
 
     def _retry_or_fail(self, error: bytes) -> None:
         """Retry shortly, or answer all remaining requests with `error` if time has run out."""
-        margin_us = 0
-        if error == _OVERLOADED:
-            # A repeated write waits in the other node's queue again. If that node accepted it at
-            # the last moment, it would end as UNKNOWN here.
-            margin_us = max(self._routes.retry_timeout_us // 4, 2 * self._last_attempt_us)
-        if self._turn.now + self._retry_us + margin_us < self._deadline or self._may_wait():
+        # An overloaded node would take a repeated write for a new one, and might start it too late.
+        has_time = error != _OVERLOADED and self._turn.now + self._retry_us < self._deadline
+        if has_time or self._may_wait():
             self._timer.set_in(self._retry_us)
             self._retry_us = min(2 * self._retry_us, _RETRY_MAX_US)
         else:

@@ -14,8 +14,8 @@ With `RAFT DEADLINE`, the sender limits how late its writes may enter the log; s
 `leto.server.sharding.remote_deadline`. With `RAFT UNDO`, it has this node put back the connection's
 last blocking pop, whose client has left.
 
-A proxy gives up before this node's own deadline, and must then reply `UNKNOWN`. So while a slow
-command holds this node up, the proxies get their writes back at once, and retry them.
+A proxy gives up before this node's own deadline, and must then reply `UNKNOWN`. So a busy node
+rejects the unsent writes of proxies earlier than those of its own clients.
 """
 
 from collections.abc import Callable, Sequence
@@ -35,13 +35,12 @@ from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import PendingReply, PendingWrite
 from leto.server.log.preconditions import Preconditions
-from leto.server.settings import OverloadPolicy
 from leto.server.sharding.log_requests import has_whole_cluster_command
 
 EXECUTED_MARK: Final = "LETO-EXECUTED "
 """The prefix of an error that a script has returned, on a connection from a proxy."""
 
-_STUCK_POLL_US: Final = 100_000
+_POLLS_PER_TIMEOUT: Final = 40
 
 
 @attrs.define
@@ -70,7 +69,8 @@ class InboundProxyConnections:
     def __init__(self, host: Host, log: ReplicatedLog, machine: KeyValueMachine) -> None:
         self._turn = host.turn
         self._log = log
-        self._stuck_timer = Timer(host.timers, self._return_writes_if_stuck)
+        self._late_timer = Timer(host.timers, self._reject_late_writes)
+        self._age_max_us = host.settings.limits.reply_within_us * 4 // 5
         self._machine = machine
         self._senders: dict[ClientConnection, _RemoteProxy] = {}
 
@@ -100,9 +100,8 @@ class InboundProxyConnections:
         self, connection: ClientConnection, requests: Sequence[Request], level: int
     ) -> Preconditions:
         """Return the preconditions of writes that need `level`, and come from a proxy."""
-        sender, overload = self._senders[connection], self._log.overload
-        if overload.is_busy and overload.policy is OverloadPolicy.REJECT:
-            self._stuck_timer.set_if_earlier(self._turn.now)
+        sender = self._senders[connection]
+        self._late_timer.set_if_earlier(self._turn.now + self._age_max_us)
         concerns_all_keys = any(map(has_whole_cluster_command, requests))
         return Preconditions(
             deadline=sender.deadline,
@@ -113,20 +112,26 @@ class InboundProxyConnections:
             may_grow=False,
         )
 
-    def _return_writes_if_stuck(self) -> None:
-        """Reject the proxies' unsent writes if this node is stuck, or else check again soon."""
-        batches, overload = self._log.batches, self._log.overload
-        if not (batches.open_batch.command_count and overload.is_busy):
-            return
-        if overload.is_stuck:
-            batches.reject_unsent_if(self._reject_if_proxied)
-        else:
-            self._stuck_timer.set_in(_STUCK_POLL_US)
+    def _reject_late_writes(self) -> None:
+        """Reject the unsent writes whose proxies are about to give up, and check again soon."""
+        batches = self._log.batches
+        if self._log.overload.may_shed_load and any(
+            map(self._is_late, batches.open_batch.pending_replies)
+        ):
+            batches.reject_unsent_if(self._reject_if_late)
+        if self._senders and (batches.open_batch.command_count or batches.has_in_flight):
+            self._late_timer.set_in(self._age_max_us // _POLLS_PER_TIMEOUT)
 
-    def _reject_if_proxied(self, write: PendingWrite) -> ErrorReply | None:
-        sender = write.connection
-        is_proxied = isinstance(sender, ClientConnection) and self.is_from_proxy(sender)
-        return errors.OVERLOADED if is_proxied else None
+    def _is_late(self, pending: PendingReply) -> bool:
+        is_old = self._turn.now - pending.received_at >= self._age_max_us
+        return is_old and pending.connection in self._senders
+
+    def _reject_if_late(self, write: PendingWrite) -> ErrorReply | None:
+        if not self._is_late(write):
+            return None
+        overload = self._log.overload
+        overload.on_rejected(len(write.requests), overload.start_limit)
+        return errors.OVERLOADED
 
     def is_from_proxy(self, connection: ClientConnection) -> bool:
         """Return whether a connection has been registered as that of another node's proxy."""

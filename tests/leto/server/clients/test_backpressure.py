@@ -12,7 +12,7 @@ PIPELINE = ["INCR n"] * 200
 
 def queued_count(machine):
     batches = machine.log.batches
-    return batches.open_batch.command_count + batches.in_flight_command_count
+    return sum(each.command_count for each in (batches.open_batch, *batches._in_flight.values()))
 
 
 def test_many_pipelines_wait_in_their_sockets_and_are_all_served(world):

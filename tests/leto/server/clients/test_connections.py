@@ -334,7 +334,7 @@ def test_reads_before_a_write_that_has_come_are_all_done_before_it(world):
     assert [*[b"x" * 900] * 20, OK, b"y"] == client.received()
 
 
-def test_a_read_that_waits_for_too_long_is_refused(world):
+def test_a_read_that_waits_for_its_own_client_has_no_deadline(world):
     machine = world.founded(limits=Limits(output_soft_bytes=2_000))
     client = owing_reads(world, machine)
     client.send("GET a", "GET a", "GET a")
@@ -342,7 +342,7 @@ def test_a_read_that_waits_for_too_long_is_refused(world):
 
     world.run(5_000)
 
-    assert [b"x" * 900, errors.READ_TIMED_OUT, errors.READ_TIMED_OUT] == client.received()
+    assert [b"x" * 900] == client.received()
 
 
 def test_a_client_that_hangs_up_while_reads_wait_is_forgotten(world):

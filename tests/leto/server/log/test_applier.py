@@ -7,6 +7,7 @@ from leto.raft.entries import Command, Entry
 from leto.raft.types import EntryId
 from leto.resp import OK, encode_requests
 from leto.server import Limits
+from leto.server.host.background import BackgroundJobs
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log.applier import Applier
@@ -14,11 +15,15 @@ from leto.server.log.batches import WriteBatcher
 from leto.server.log.entries import HEADER
 from leto.server.log.machine import CannotApply
 from leto.server.log.overload import OverloadControl
+from leto.server.log.slow_reads import SlowReadLimiter
 
 
-def new_overload():
+def new_applier(machine, *options):
     turn = Turn()
-    return OverloadControl(turn, Timers(turn), Limits())
+    timers = Timers(turn)
+    overload = OverloadControl(turn, timers, Limits())
+    slow_reads = SlowReadLimiter(turn, timers, BackgroundJobs(timers), overload)
+    return Applier(turn, machine, WriteBatcher(turn, Limits(), 1), overload, slow_reads, *options)
 
 
 @pytest.fixture
@@ -28,7 +33,7 @@ def machine():
 
 @pytest.fixture
 def applier(machine):
-    return Applier(machine, WriteBatcher(Turn(), Limits(), 1), new_overload())
+    return new_applier(machine)
 
 
 def batch(stamp_ms, *requests, version=1):
@@ -45,8 +50,8 @@ def test_an_entry_that_cannot_be_applied_is_named_and_can_be_passed_over(machine
     entry = batch(5, (b"SET", b"a", b"1"), version=2)
 
     with pytest.raises(CannotApply, match=r"entry 1 of the log .* -pass-over 1"):
-        Applier(machine, WriteBatcher(Turn(), Limits(), 1), new_overload()).apply(entry)
-    assert Applier(machine, WriteBatcher(Turn(), Limits(), 1), new_overload(), (1,)).apply(entry)
+        new_applier(machine).apply(entry)
+    assert new_applier(machine, (1,)).apply(entry)
     assert 0 == machine.key_count
 
 
@@ -64,10 +69,7 @@ def test_a_read_that_was_answered_meanwhile_is_not_done_again(world):
 
 def test_the_applier_shows_which_entry_it_is_executing(machine):
     seen = []
-    batches = WriteBatcher(Turn(), Limits(), 1)
-    applier = Applier(
-        machine, batches, new_overload(), (), lambda *_: seen.append(applier.running_index)
-    )
+    applier = new_applier(machine, (), lambda *_: seen.append(applier.running_index))
 
     applier.apply(batch(5, (b"SET", b"a", b"1")))
 

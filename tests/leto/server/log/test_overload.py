@@ -4,8 +4,6 @@ Time passes while the nodes of these tests work: one `SCAN_LIST` takes 50 ms.
 """
 
 from collections import Counter
-from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
@@ -15,7 +13,6 @@ from leto.server import Limits, OverloadPolicy, WriteMode
 from leto.server.admin.health import find_conditions
 from leto.server.log import errors
 from leto.server.log.latency_histogram import LatencyHistogram
-from leto.server.log.overload import OverloadControl
 from leto.server.world import DiskSpaceMeasured, InputEnded, StopRequested
 from leto_adapters.http.metrics import render_metrics
 
@@ -321,12 +318,86 @@ def test_a_pipeline_that_is_split_over_entries_keeps_its_order(world):
     (client,) = slow.clients(1, node=1)
     slow.keep_busy([client], [SCAN_LIST] * 6, SECOND // 10)
     entry_count = len(slow.nodes[0].applied)
+    removal = (b"LREM", b"jobs", b"1", b"job")
 
-    slow.send(client, *[(b"INCR", b"n")] * 500, (b"GET", b"n"), (b"INCR", b"n"))
+    slow.send(client, *[removal] * 500, (b"LLEN", b"jobs"), (b"INCR", b"n"))
     world.run(100)
 
-    assert [*range(1, 501), b"500", 501] == client.received()
+    assert [*[1] * 100, *[0] * 400, 0, 1] == client.received()
     assert 2 < len(slow.nodes[0].applied) - entry_count < 12  # the window doubles
+
+
+def test_a_slow_transaction_does_not_limit_other_commands(world):
+    slow = Slow(world, 2)
+    (client,) = slow.clients(1, node=1)
+    slow.start_transaction(SECOND // 2)
+    world.settle()
+    entry_count = len(slow.nodes[0].applied)
+
+    client.send(*["INCR n", "GET n"] * 500)
+    world.run(10)
+
+    assert (1_000, 1) == (len(client.received()), len(slow.nodes[0].applied) - entry_count)
+
+
+@pytest.mark.parametrize(
+    "policy,seconds,node",
+    [(OverloadPolicy.REJECT, 2, 0), (OverloadPolicy.REJECT, 3, 1), (OverloadPolicy.WAIT, 5, 1)],
+)
+def test_workers_that_are_already_busy_get_no_error(world, policy, seconds, node):
+    slow = Slow(world, 2, policy)
+    early, late = slow.clients(3, node), slow.clients(3, node)
+    slow.send(slow.admin, (b"MULTI",), *[SCAN_LIST] * (20 * seconds), (b"EXEC",))
+    for worker in early:
+        slow.send(worker, POP)
+        slow.run(1)
+
+    outcomes = slow.keep_busy(late, [POP], seconds * SECOND + SECOND // 4)
+
+    assert ({OK}, [[b"job"]] * 3) == (outcomes.keys(), [each.received() for each in early])
+
+
+def test_a_flood_of_slow_transactions_spares_the_other_writes_and_leaves_no_trace(world):
+    slow = Slow(world, 1)
+    flooders, (worker,) = slow.clients(12), slow.clients(1)
+    slow.start_transaction(SECOND // 2)
+    for client in flooders:
+        slow.send(client, (b"MULTI",), *[SCAN_LIST] * 10, (b"EXEC",))
+    slow.run(SECOND // 10)
+    slow.send(worker, POP)
+    world.run(4_000)
+    slow.start_transaction(2 * SECOND)
+    slow.send(worker, SCAN_LIST)
+    world.run(3_000)
+
+    assert {(0,) * 10, errors.OVERLOADED} == {client.received()[-1] for client in flooders}
+    assert [b"job", 0] == worker.received()
+
+
+@pytest.mark.parametrize("policy", OverloadPolicy)
+def test_requests_wait_for_a_replay_and_get_loading_at_their_deadline(world, policy):
+    limits = Limits(overload_policy=policy, apply_bytes_per_call=1)
+    leader, follower, _ = world.cluster(writes=WriteMode.FORWARD, raft=Config(), limits=limits)
+    admin, handle = world.client(leader), follower.handle
+    for _ in range(60):
+        admin.execute("INCR n")
+
+    def apply_slowly(event):
+        count_before = follower.log.applier.commands_applied
+        handle(event)
+        world.now_us += 100_000 * (follower.log.applier.commands_applied - count_before)
+
+    follower.kill()
+    follower.unreachable, follower.handle = True, apply_slowly
+    follower.start()
+    reader, writer = world.client(follower), world.client(follower)
+    reader.send("EXISTS n")
+    writer.send("INCR n")
+    follower.unreachable = False
+    world.run(10_000)
+
+    expected = [1, 61, b"61"] if policy is OverloadPolicy.WAIT else [*[errors.LOADING] * 2, b"60"]
+    assert expected == [*reader.received(), *writer.received(), admin.execute("GET n")]
 
 
 def test_slow_scripts_are_spread_over_entries_and_get_no_unknown(world):
@@ -435,27 +506,3 @@ def test_a_snapshot_spares_the_next_restart_a_slow_entry(world, duration_us, is_
     machine.start()
     world.leader()
     assert is_taken == (machine.node.status.store.meter.work_done < 2 * LIST_LENGTH)
-
-
-def control_at(now_us):
-    turn = SimpleNamespace(now=now_us)
-    return OverloadControl(turn, Mock(), Limits()), turn
-
-
-def test_a_batch_that_comes_back_at_once_does_not_hide_how_slow_the_others_were():
-    overload, turn = control_at(10 * SECOND)
-    overload.record_latency(started_at=9 * SECOND)
-    overload.record_latency(started_at=9 * SECOND)
-    cutoff = overload.start_cutoff()
-
-    overload.on_batch_returned(sent_at=turn.now - 1_000)
-
-    assert cutoff == overload.start_cutoff() == turn.now - 2 * SECOND
-
-
-def test_a_write_is_forwarded_only_if_a_busy_leader_would_return_it_before_its_deadline():
-    overload, turn = control_at(10 * SECOND)
-
-    deadline = overload.start_cutoff(is_forwarded=True) + Limits().reply_within_us
-
-    assert turn.now < turn.now + overload.hold_max_us < deadline

@@ -15,6 +15,7 @@ from leto.server.log.log_clock import LogClock
 from leto.server.log.overload import OverloadControl
 from leto.server.log.pending import InternalRequester, PendingRead
 from leto.server.log.reads import ReadBatcher
+from leto.server.log.slow_reads import SlowReadLimiter
 from leto.server.settings import Limits
 
 
@@ -87,10 +88,9 @@ def read_again_and_again(until_leave):
     timers = Timers(turn)
     machine = KeyValueMachine()
     log_clock = LogClock(turn, timers, machine, Limits())
-    overload = OverloadControl(turn, timers, Limits())
-    reads = ReadBatcher(
-        turn, timers, machine, log_clock, BackgroundJobs(timers), ReadPolicy.INDEX, overload
-    )
+    background = BackgroundJobs(timers)
+    slow_reads = SlowReadLimiter(turn, timers, background, OverloadControl(turn, timers, Limits()))
+    reads = ReadBatcher(turn, timers, machine, log_clock, background, ReadPolicy.INDEX, slow_reads)
     comes_at = {
         InternalRequester(): 1,
         InternalRequester(): 3,

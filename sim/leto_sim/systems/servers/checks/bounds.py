@@ -10,6 +10,7 @@ from leto.server.admin.progress_history import SAMPLES_MAX
 from leto.server.host.timers import CANCELLED_ENTRIES_MAX
 from leto.server.log.deadlines import COMPLETED_KEPT_MAX
 from leto.server.log.repair.state import LAST_REPAIR_FILE
+from leto.server.log.window import SLOW_KINDS_MAX
 from leto.server.program.change_log import CHANGES_MAX
 from leto.wal import SegmentReader, has_file, parse_received_name, segment_number, snapshot_name
 from leto.wal.snapshot_verifier import TRANSFERS_MAX
@@ -216,6 +217,7 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "LogClock._next_warning_at": member_count,
         "HealthMonitor._next_log_at": 10 + member_count,  # one per health condition
         "ProgressHistory._samples": SAMPLES_MAX,
+        "WriteWindow._slow_kinds": SLOW_KINDS_MAX,
         "WriteAheadLog._segments": _segment_count(machine),
         "EntryPositions._segment_ends": _segment_count(machine)
         + DEFAULT_SIZE_MAX,  # deleted segments stay listed until a snapshot

@@ -1,0 +1,108 @@
+"""Slow reads finish in the order of their arrival, and never hold up the log."""
+
+import gc
+
+import pytest
+
+from leto.kv.lua.interpreter import Interpreter
+from leto.resp import OK, encode_requests
+from leto.server import Limits, OverloadPolicy
+from leto.server.log import errors
+from leto.server.world import OutputBacklog
+
+SORT = (b"SORT", b"ids", b"LIMIT", b"0", b"1")
+POLLING_SCRIPT = (b"EVAL_RO", b"while not redis.call('LPOS', 'ids', 'x') do end", b"0")
+
+
+def node_with_list(world, length, turn_us, policy=OverloadPolicy.REJECT):
+    """Return a node with the list `ids`, whose turns take this long while it works."""
+    machine = world.founded(limits=Limits(overload_policy=policy))
+    for _ in range(length // 1_000):
+        world.client(machine).execute("RPUSH ids" + " 7" * 1_000)
+    handle = machine.handle
+
+    def handle_slowly(event):
+        handle(event)
+        world.now_us += turn_us * (machine.log.overload.backlog_at == world.now_us)
+
+    machine.handle = handle_slowly
+    return machine
+
+
+def send(client, *requests):
+    client.end.other.receive(encode_requests(requests))
+
+
+@pytest.mark.parametrize("policy", OverloadPolicy)
+def test_the_oldest_of_many_slow_reads_finish_and_with_the_policy_wait_all(world, policy):
+    machine = node_with_list(world, 20_000, 30_000, policy)
+    clients = [world.client(machine) for _ in range(8)]
+
+    for client in clients:
+        send(client, SORT)
+    world.run(20_000)
+
+    replies = [reply for client in clients for reply in client.received()]
+    last_reply = (b"7",) if policy is OverloadPolicy.WAIT else errors.OVERLOADED
+    assert ((b"7",), {(b"7",), last_reply}) == (replies[0], set(replies))
+    assert "SORT" in machine.messages("overloaded")[0]["cause"]
+
+
+@pytest.mark.parametrize("policy", OverloadPolicy)
+def test_a_client_that_reads_late_gets_no_error(world, policy):
+    machine = world.founded(limits=Limits(overload_policy=policy))
+    client, page = world.client(machine), bytes(100_000)
+    client.execute(b"SET page " + page)
+    send(client, *[(b"GET", b"page")] * 40, (b"WATCH", b"page"), (b"SET", b"a", b"1"))
+    machine.tell(OutputBacklog(client.connection, 2 << 20))
+    world.run(9_000)
+
+    machine.tell(OutputBacklog(client.connection, 0))
+    world.run(100)
+
+    assert [*[page] * 40, OK, OK] == client.received()
+
+
+def test_a_slow_read_before_a_write_does_not_see_it_and_holds_up_no_other_write(world):
+    machine = node_with_list(world, 30_000, 10_000)
+    client, other = world.client(machine), world.client(machine)
+    send(client, (b"SET", b"a", b"1"), SORT, (b"LLEN", b"ids"), (b"LPUSH", b"ids", b"1"))
+    send(other, (b"LPUSH", b"ids", b"2"))
+
+    world.step_until(other.received)
+
+    assert [OK] == client.received()
+    world.settle()
+    assert [(b"7",), 30_000, 30_001] == client.received()
+
+
+@pytest.mark.parametrize("policy", OverloadPolicy)
+def test_a_runaway_script_ends_with_the_error_for_too_many_steps(world, policy):
+    machine = node_with_list(world, 5_000, 50_000, policy)
+    client, other = world.client(machine), world.client(machine)
+
+    send(client, POLLING_SCRIPT, (b"SET", b"a", b"1"))
+    send(other, (b"SET", b"b", b"1"))
+    world.settle()
+
+    error, reply = client.received()
+    assert (True, OK, [OK]) == ("too many steps" in error.message, reply, other.received())
+
+
+def test_an_abandoned_script_frees_its_interpreter_at_once(world):
+    def count_open():
+        return sum(type(each) is Interpreter and hasattr(each, "_lua") for each in gc.get_objects())
+
+    machine = node_with_list(world, 5_000, 100_000)
+    client, until_us = world.client(machine), world.now_us + 500_000
+    send(client, POLLING_SCRIPT)
+    world.step_until(lambda: world.now_us >= until_us)
+    gc.disable()
+    try:
+        count_before = count_open()
+
+        client.disconnect()
+
+        assert count_before - 1 == count_open()
+    finally:
+        gc.enable()
