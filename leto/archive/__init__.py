@@ -11,5 +11,7 @@ The package does no I/O; `leto_adapters.archive` reads and writes the files.
     - `catalog`: when a backup is due, which files have expired, and which are needed for a replay.
     - `retention_clock`: the time by which files expire.
     - `periods`: the moments that a set of files can restore.
-    - `replay`: applying entries to a backup, up to a time or an index.
+    - `outline`: the facts by which logs are compared, and the entries at which they pass a moment.
+    - `histories`: which copies of logs belong together; `choice`: with which of them to continue.
+    - `replay`: applying entries to a backup.
 """

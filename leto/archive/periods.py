@@ -39,29 +39,25 @@ class Period:
 
 @attrs.frozen(kw_only=True)
 class Restorable:
-    """What one folder of an archive, or one shard in a backup file, can restore.
+    """What one folder of an archive can restore.
 
     Attributes:
-        path: The folder or file.
+        path: The folder.
         cluster_id: The id of the cluster or shard.
-        store_id: The id that all shards of the cluster have in common, or 0 if it is unknown.
+        history_name: The word by which an operator can choose its history.
         slots: The hash slots of the shard.
-        periods: The periods, oldest first. That of a backup file is a single moment.
+        periods: The periods, oldest first.
         damage: A description of each damaged file.
         has_lost_end: Whether entries were archived that lie after the last period.
     """
 
     path: str
     cluster_id: int
-    store_id: int
+    history_name: str
     slots: range
     periods: tuple[Period, ...]
     damage: tuple[str, ...] = ()
     has_lost_end: bool = False
-
-    def covers(self, unix_ms: int) -> bool:
-        """Return whether the state just before this time can be restored without loss."""
-        return any(period.start_ms < unix_ms <= period.end_ms for period in self.periods)
 
 
 def find_periods(

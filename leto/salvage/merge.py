@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, Member
-from leto.raft.entries import Entry, Noop, SnapshotMark
+from leto.raft.entries import Entry, SnapshotMark
 from leto.raft.types import EntryId, Index
 from leto.salvage.scan import CannotSalvage, LogScan
 from leto.wire.values import NO_CLUSTER
@@ -66,13 +66,6 @@ class MergedLog:
             if isinstance(entry.payload, Configuration):
                 return entry.payload
         return self.snapshot.configuration
-
-    def entries_without_configurations(self) -> list[Entry]:
-        """Return the entries for a new cluster, with a no-op in place of each configuration."""
-        return [
-            Entry(entry.id, Noop()) if isinstance(entry.payload, Configuration) else entry
-            for entry in self.entries
-        ]
 
 
 def merge_logs(scans: Sequence[LogScan], intact_snapshots: Sequence[SnapshotMark]) -> MergedLog:

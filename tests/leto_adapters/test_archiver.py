@@ -26,7 +26,7 @@ from leto_adapters.archive.settings import ArchiveSettings, archive_settings_fro
 from leto_adapters.commands import restore
 from leto_adapters.commands.check import check_directory
 from leto_adapters.network.listening import listen
-from leto_adapters.restoring.sources import survey
+from leto_adapters.restoring.selection import Selection, select_state
 from leto_adapters.runtime import clock
 from leto_adapters.runtime.directory import DataDirectory
 from leto_adapters.runtime.driver import Runtime
@@ -244,7 +244,8 @@ async def test_a_restored_node_records_its_predecessor(node, tmp_path):
 
     (new,) = set(find_folders(tmp_path / "archive")) - {old}
     assert old.cluster_id == new.read_record().predecessor_id
-    assert [str(new.path)] == [each.path for each in survey([tmp_path / "archive"])]
+    state = select_state(Selection(paths=[tmp_path / "archive"]), print)
+    assert str(new.path) == state.source.location
 
 
 def condition_names(status):

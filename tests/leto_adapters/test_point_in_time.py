@@ -14,7 +14,6 @@ from leto.kv.sharding.shard_map import Shard
 from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.commands import check, inspect, restore
-from leto_adapters.restoring.sources import survey
 from leto_adapters.stored_files.backup_file import write_backup
 from leto_adapters.stored_files.stored_node import open_stopped_directory, read_log, read_snapshot
 from tests.support.stored_logs import append, command, flip, log_files, store
@@ -253,10 +252,7 @@ def test_a_moment_after_the_last_write_is_restored_as_far_as_the_record_reaches(
     at_1500_ms = AT_1400_MS + 3_600_000
     record = FolderRecord(retention_ms=1, complete_index=6, complete_until_ms=at_1500_ms)
     folder.write_record(record, is_durable=False)
-    (restorable,) = survey([archive])
 
-    assert restorable.covers(at_1500_ms)
-    assert not restorable.covers(at_1500_ms + 1)
     assert restored_counter(archive, f"--before={at_1500_ms + 1}") is None
     assert "complete only until 2026-01-31T15:00:00.000Z" in capsys.readouterr().err
     assert 100 == restored_counter(archive, f"--before={at_1500_ms}")
@@ -282,8 +278,6 @@ def test_the_folder_of_a_new_shard_supersedes_the_one_from_before_the_split(
     machine.apply(merge_rows_command(8, rows), 0)
     back_up(folder, 3, machine=machine)
 
-    assert [range(100, 16384)] == [each.slots for each in survey([archive])]
-    assert [7] == [each.cluster_id for each in survey([archive], before_ms=AT_1400_MS + 90_000)]
     assert 3 == restored_counter(archive, flag, "--slot=9000")
 
 

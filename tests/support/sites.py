@@ -58,8 +58,8 @@ class WorldNetwork:
         def fetch(node_address):
             try:
                 return self.execute(node_address, ["INFO"], 1)
-            except Unreachable:
-                return None
+            except Unreachable as error:
+                return error
 
         return [fetch(node_address) for node_address in addresses]
 

@@ -148,6 +148,11 @@ class ArchiveDisk:
 
 
 def run_in_thread(function: Callable[[], ResultT]) -> asyncio.Future[ResultT]:
+    """Like `start_thread`, but return a future that a task can await."""
+    return asyncio.wrap_future(start_thread(function))
+
+
+def start_thread(function: Callable[[], ResultT]) -> Future[ResultT]:
     """Call `function` in a daemon thread, so that a hanging disk cannot delay an exit."""
     outcome: Future[ResultT] = Future()
     outcome.set_running_or_notify_cancel()
@@ -159,4 +164,4 @@ def run_in_thread(function: Callable[[], ResultT]) -> asyncio.Future[ResultT]:
             outcome.set_exception(error)
 
     threading.Thread(target=run, name="leto-archive", daemon=True).start()
-    return asyncio.wrap_future(outcome)
+    return outcome

@@ -24,6 +24,10 @@ class Unreachable(Failed):
     """The error for a node that does not respond."""
 
 
+class TlsFailed(Unreachable):
+    """The error for a node that is running, but with which no TLS session can be agreed."""
+
+
 @attrs.frozen(kw_only=True)
 class Credentials:
     """The user, password and TLS context with which to connect to a node."""
@@ -68,7 +72,7 @@ class Client:
         try:
             self.socket = _open_socket(address, credentials.tls, timeout_s)
         except OSError as error:
-            raise Unreachable(f"{address} {_describe_connection_error(error)}") from error
+            raise _connection_error(address, error) from error
         if credentials.password:
             auth_args = (
                 (credentials.user, credentials.password)
@@ -151,7 +155,7 @@ class Client:
             yield
         except OSError as error:
             self.close()
-            raise Unreachable(f"{self.address} {_describe_connection_error(error)}") from error
+            raise _connection_error(self.address, error) from error
 
     def _read_socket(self) -> None:
         """Receive more bytes and feed them to the reply parser."""
@@ -256,13 +260,20 @@ def describe_os_error(error: OSError) -> str:
     return "it took too long" if isinstance(error, TimeoutError) else error.strerror or str(error)
 
 
-def _describe_connection_error(error: OSError) -> str:
-    """Describe a connection error as a phrase that follows the node's address in a message."""
+def _connection_error(address: Address, error: OSError) -> Unreachable:
+    """Convert the error of a socket. A connection that has only been closed proves nothing."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code == _CERT_EXPIRED_CODE:
-            return (
-                "has an expired certificate: create a new one with leto certs; the node will use it"
-                " automatically"
+            return TlsFailed(
+                f"{address} has an expired certificate: create a new one with leto certs; the node"
+                " will use it automatically"
             )
-        return f"has a certificate that is not accepted: {error.verify_message}"
-    return f"does not answer: {describe_os_error(error)}"
+        return TlsFailed(
+            f"{address} has a certificate that is not accepted: {error.verify_message}"
+        )
+    is_closed = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
+    if isinstance(error, ssl.SSLError) and not is_closed:
+        return TlsFailed(
+            f"{address} does not answer with these TLS settings: {describe_os_error(error)}"
+        )
+    return Unreachable(f"{address} does not answer: {describe_os_error(error)}")

@@ -9,18 +9,33 @@ from pathlib import Path
 
 import attrs
 
+from leto.archive.histories import (
+    LogCopy,
+    group_into_histories,
+)
 from leto.archive.periods import Restorable
-from leto.archive.replay import Cutoff
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
+from leto.lineage import (
+    decode_lineage,
+    history_id_of,
+)
 from leto.raft.entries import SnapshotMark
 from leto.wal import Corrupt, Recovered, has_file, segment_name
-from leto_adapters.archive.folders import Folder, find_folders, format_time
+from leto_adapters.archive.folders import (
+    Folder,
+    find_folders,
+    format_time,
+)
+from leto_adapters.archive.verification import verify_folder
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup
 from leto_adapters.commands.databases import check_machine
 from leto_adapters.errors import Failed
-from leto_adapters.restoring.sources import describe_folder, read_archive_history
+from leto_adapters.restoring.bases import (
+    parse_id,
+)
+from leto_adapters.restoring.sources import read_folder
 from leto_adapters.stored_files.backup_file import read_backup
 from leto_adapters.stored_files.stored_node import (
     describe_damage,
@@ -61,8 +76,9 @@ def _check_archive(path: Path, folders: Sequence[Folder], *, as_json: bool) -> i
     Raises:
         Failed: A file is damaged or missing.
     """
-    histories = [read_archive_history(folder, lambda _damage: None) for folder in folders]
-    restorables = [describe_folder(history, history.slots_at(Cutoff())) for history in histories]
+    sources = [read_folder(folder) for folder in folders]
+    names = {copy: each.names[0] for each in group_into_histories(sources) for copy in each.copies}
+    restorables = [_verify_folder(source, names[source]) for source in sources]
     if as_json:
         print(json.dumps({"folders": list(map(_folder_to_json, restorables))}, indent=2))
     else:
@@ -78,6 +94,19 @@ def _check_archive(path: Path, folders: Sequence[Folder], *, as_json: bool) -> i
     return 0
 
 
+def _verify_folder(copy: LogCopy, history_name: str) -> Restorable:
+    report = verify_folder(Folder(Path(copy.location)))
+    return Restorable(
+        path=copy.location,
+        cluster_id=copy.cluster_id,
+        history_name=history_name,
+        slots=copy.slots or range(0),
+        periods=report.periods,
+        damage=tuple(map(str, report.damage)),
+        has_lost_end=report.has_lost_end,
+    )
+
+
 def _format_folder(restorable: Restorable) -> Iterator[str]:
     """Yield the lines that describe a folder of an archive."""
     is_shard = 0 < len(restorable.slots) < SLOT_COUNT
@@ -86,7 +115,7 @@ def _format_folder(restorable: Restorable) -> Iterator[str]:
     for period in restorable.periods:
         yield (
             f"  {format_time(period.start_ms)} to {format_time(period.end_ms)}"
-            f" (entries {period.first_index} to {period.last_index})"
+            f" (entries {period.first_index} to {period.last_index}) of the history {restorable.history_name}"
         )
     if not restorable.periods:
         yield "  nothing, because it has no intact backup"
@@ -99,6 +128,7 @@ def _folder_to_json(restorable: Restorable) -> Mapping[str, object]:
     return {
         "path": restorable.path,
         "cluster_id": f"{restorable.cluster_id:016x}",
+        "history": restorable.history_name,
         "slots": format_slot_range(restorable.slots),
         "periods": [attrs.asdict(period) for period in restorable.periods],
         "damage": list(restorable.damage),
@@ -113,7 +143,12 @@ def _check_backup(path: Path) -> Mapping[str, object]:
     """
     descriptions = [backup.description for backup in read_backup(path)]
     if len(descriptions) == 1:
-        return descriptions[0]
+        summary = {name: value for name, value in descriptions[0].items() if name != "lineage"}
+        lineage = decode_lineage(str(descriptions[0].get("lineage", "")))
+        return {
+            **summary,
+            "history": f"{history_id_of(lineage, parse_id(summary['cluster_id'])):016x}",
+        }
     return {
         "time": descriptions[0]["time"],
         "groups": [describe_backup(description) for description in descriptions],

@@ -10,6 +10,7 @@ import socket
 import sys
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -17,20 +18,20 @@ import attrs
 
 from leto.resp.quoting import escape_unprintable
 from leto.server.settings import InvalidSettings, Settings
-from leto_adapters.archive.folders import find_folders, format_time
 from leto_adapters.cluster_client.connection import Credentials
 from leto_adapters.commands import subcommand
+from leto_adapters.commands.restore_flags import add_history_flag
 from leto_adapters.commands.typed_times import parse_time
 from leto_adapters.errors import EXIT_FAILURE, Failed
 from leto_adapters.recovery import report, swap
-from leto_adapters.recovery.directories import has_log, read_owner_name
+from leto_adapters.recovery.directories import read_owner_name
 from leto_adapters.recovery.nodes import Network
-from leto_adapters.recovery.observations import Request, Shard
+from leto_adapters.recovery.observations import Request
 from leto_adapters.recovery.plan import Copy, Plan, Start, Step, Stop
+from leto_adapters.recovery.previews import Previews
 from leto_adapters.recovery.remedies import join_names
 from leto_adapters.recovery.runner import Observer, Outcome, Runner
-from leto_adapters.recovery.sources import read_sources
-from leto_adapters.recovery.state_file import load_state
+from leto_adapters.recovery.sources import SourceReader
 from leto_adapters.startup.option_values import WrongOption, read_secret
 from leto_adapters.startup.options import read_options
 
@@ -56,6 +57,8 @@ def main(
     options = parser.parse_intermixed_args(arguments)
     if options.set_aside is None and options.replace_with is not None:
         parser.error("--replace-with needs --set-aside")
+    if options.before_index and options.before is None:
+        parser.error("--before-index needs --before")
     if options.set_aside is not None and options.dry_run:
         parser.error("--set-aside has no dry run")
     if options.set_aside is not None:
@@ -78,6 +81,16 @@ def _build_parser() -> subcommand.Parser:
         metavar="TIME",
         help="return all shards to the state just before this time, such as 2026-01-31T14:03Z",
     )
+    parser.add_argument(
+        "--before-index",
+        type=int,
+        action="append",
+        default=[],
+        metavar="INDEX",
+        help="the entry that you mean, if a log reaches the time of --before more than once",
+    )
+    add_history_flag(parser)
+    parser.add_switch("--no-preview", "build a restore only after the nodes have stopped")
     parser.add_switch("--dry-run", "show the plan, and change nothing")
     parser.add_switch("--json", "print the result as JSON, and ask no questions")
     parser.add_switch("--yes", "accept the plan and its losses without a question")
@@ -159,13 +172,20 @@ def _recover(
         operator=console,
         request=Request(
             before_ms=options.before,
+            before_indexes=frozenset(options.before_index),
+            history_names=frozenset(options.history),
             stopped_names=frozenset(options.stopped),
             unreadable_names=frozenset(options.unreadable),
         ),
         state_path=options.state,
-        remembered=_load_remembered(options),
+        previews=Previews(
+            scratch=options.state.parent,
+            is_dry_run=options.dry_run,
+            is_enabled=not options.no_preview,
+        ),
     )
-    outcome = runner.run(is_dry_run=options.dry_run)
+    with closing(runner.previews):
+        outcome = runner.run(is_dry_run=options.dry_run)
     manual_steps = runner.manual_steps if outcome is Outcome.OPERATOR_STEPS else []
     next_command = _build_next_command(arguments, runner, manual_steps)
     if options.json:
@@ -220,21 +240,12 @@ def _build_observer(
         secret = read_secret(settings, "secret")
     except WrongOption as error:
         raise Failed(str(error)) from error
-    paths = [path.resolve(strict=True) for path in options.paths]
-    directories = [path for path in paths if path.is_dir() and not find_folders(path)]
-    for path in directories:
-        if not (has_log(path) or swap.find_set_aside(path) or swap.is_interrupted(path)):
-            raise Failed(f"{path} is neither an archive nor the data directory of a node")
-    source_paths = [path for path in paths if path not in directories]
-    if settings["archive"] and Path(settings["archive"]).is_dir():
-        archive = Path(settings["archive"]).resolve()
-        source_paths += [archive] if find_folders(archive) else []
+    archive = Path(settings["archive"]) if settings["archive"] else None
     return Observer(
         network=new_network(credentials, secret),
         addresses=[str(address) for address in options.address],
-        directories=directories,
         local_directories=_find_local_directories(options, settings),
-        sources=tuple(read_sources(list(dict.fromkeys(source_paths)), options.before)),
+        paths=SourceReader(options.paths, archive, options.before),
     )
 
 
@@ -251,21 +262,6 @@ def _find_local_directories(options: Namespace, settings: Mapping[str, str]) -> 
             read_owner_name(path) or settings["id"] or socket.gethostname(), path
         )
     return directories
-
-
-def _load_remembered(options: Namespace) -> tuple[Shard, ...]:
-    """Return the shards of an unfinished recovery. A new `--before` applies to all of them."""
-    state = load_state(options.state)
-    if state is None or state.before_ms == options.before:
-        return () if state is None else state.shards
-    if options.before is None and state.before_ms is not None:
-        raise Failed(
-            f"a recovery with --before {format_time(state.before_ms)} is unfinished: repeat that"
-            f" flag, or delete {options.state} to abandon it"
-        )
-    return tuple(
-        [attrs.evolve(shard, is_rolled_back=False, rebuild=None) for shard in state.shards]
-    )
 
 
 def _conclude(outcome: Outcome, runner: Runner) -> list[str]:

@@ -1,8 +1,10 @@
-"""The flags that select a past moment, and that describe the node to create."""
+"""What the commands that read old data share: flags for the history, the moment and the node."""
 
 from argparse import ArgumentTypeError
 from pathlib import Path
 
+from leto.lineage import HistoryEnds, parse_ends
+from leto.resp.quoting import escape_unprintable
 from leto.server.settings import InvalidSettings, Settings
 from leto_adapters.commands.subcommand import Parser
 from leto_adapters.commands.typed_times import parse_time
@@ -50,3 +52,40 @@ def _parse_node_name(name: str) -> Settings:
         return Settings(name=name)
     except InvalidSettings as error:
         raise ArgumentTypeError(str(error)) from error
+
+
+def add_history_flag(parser: Parser) -> None:
+    """Add `--history`, which collects a list of names."""
+    parser.add_argument(
+        "--history",
+        type=str.lower,
+        action="append",
+        default=[],
+        metavar="ID",
+        help="use this history, even if a recovery has discarded it. The command lists the ids if it"
+        " needs one, and so does `leto check`",
+    )
+
+
+def add_replaces_flag(parser: Parser) -> None:
+    """Add `--replaces`, with which `leto recover` has another host record a recovery."""
+    parser.add_argument(
+        "--replaces",
+        type=_parse_replaced,
+        default=(),
+        metavar="ID:INDEX,...",
+        help="record that the new cluster takes the place of these histories, whose entries up to"
+        " INDEX you give up; `leto recover` adds this flag",
+    )
+
+
+def _parse_replaced(text: str) -> HistoryEnds:
+    try:
+        return parse_ends(text)
+    except ValueError:
+        raise ArgumentTypeError(f"{text!r} does not have the form 5a0c31e8d2f4b697:48213") from None
+
+
+def print_warning(text: str) -> None:
+    """Print a warning about the sources, which may quote names from their files."""
+    print(f"warning: {escape_unprintable(text)}")

@@ -19,6 +19,7 @@ from leto.server.addresses import Address, parse_address
 from leto.server.admin.health import memory_remedy
 from leto_adapters.cluster_client.connection import (
     Credentials,
+    TlsFailed,
     Unreachable,
     fetch_info_at,
     merge_unreachable,
@@ -92,6 +93,11 @@ class _InfoFetcher:
 
     _credentials: Credentials
     errors: dict[Address, Unreachable] = attrs.field(factory=dict[Address, Unreachable])
+
+    @property
+    def has_tls_error(self) -> bool:
+        """True if a node is running that could not be asked."""
+        return any(isinstance(error, TlsFailed) for error in self.errors.values())
 
     def fetch(self, address: Address) -> InfoFields:
         """Return the INFO of the node at `address`.
@@ -179,7 +185,9 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
     last_index = max([_int_field(member, "commit_index") or 0 for member in members])
     problems = [
         *_find_removed_nodes(outdated_infos, members),
-        *_find_problems(members, seed_info["cluster_id"], last_index),
+        *_find_problems(
+            members, seed_info["cluster_id"], last_index, has_tls_error=fetcher.has_tls_error
+        ),
         *_find_unmatched_errors(members, fetcher.errors),
     ]
     return Report(
@@ -365,13 +373,17 @@ def _leader_name(members: Sequence[Member]) -> str:
 # --- problems and warnings ---------------------------------------------------------------
 
 
-def _find_problems(members: Sequence[Member], cluster_id: str, commit_index: int) -> Iterator[str]:
+def _find_problems(
+    members: Sequence[Member], cluster_id: str, commit_index: int, *, has_tls_error: bool
+) -> Iterator[str]:
     """Yield a message for each condition that makes the shard unhealthy.
 
     Each member reports its own problems. This adds those that are visible only from outside.
     `commit_index` is the highest that any member reports.
     """
-    if not _leader_name(members):
+    if not _leader_name(members) and has_tls_error:
+        yield "no leader was found, but some nodes cannot be asked: correct the TLS error first"
+    elif not _leader_name(members):
         yield "the cluster has no leader, and refuses writes: leto recover shows what to do"
     for member in members:
         info = member.info

@@ -25,6 +25,8 @@ def run(name: str, body: Callable[[], int]) -> int:
         return body()
     except Failed as failed:
         print(f"leto {name}: {escape_unprintable(str(failed))}", file=sys.stderr)
+        for line in failed.details:
+            print(f"  - {escape_unprintable(line)}", file=sys.stderr)
         return EXIT_FAILURE
     except BrokenPipeError:  # the reader has exited, as in `leto inspect DIR | head`
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

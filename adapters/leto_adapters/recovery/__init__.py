@@ -3,17 +3,19 @@
 The command repeats three things: it observes, makes a plan, and performs the plan's first step.
 So it needs no record of which steps are done, and an interrupted run can simply be repeated.
 
-These modules are pure:
+These modules change nothing:
 
 - `observations` has the facts from which a plan is made, and `plan` has its steps.
 - `shards` derives the cluster's shards and their nodes from the observations.
+- `choices` finds the history with which each shard continues, or asks the operator.
 - `remedies` chooses what to do about a shard without a leader, and `planner` makes the whole plan.
 - `report` formats a plan.
 
 These do the I/O:
 
 - `nodes` talks to running nodes, `directories` reads data directories, and `sources` reads
-  archives and backups. `swap` replaces the files in a data directory.
+  archives and backups.
+- `previews` stages the restores, and `swap` replaces the files in a data directory.
 - `state_file` remembers the nodes between two runs, since a stopped node cannot be asked.
 - `runner` has the loop.
 """

@@ -1,14 +1,13 @@
 """The data directories of stopped nodes: their contents, and what a repair would make of them."""
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import attrs
 
-from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from leto.raft.types import EntryId
 from leto.salvage.merge import merge_logs
 from leto.salvage.scan import CannotSalvage, LogScan
@@ -17,8 +16,10 @@ from leto.wal import Recovered, SegmentHead, SegmentReader, segment_number
 from leto_adapters.errors import Failed
 from leto_adapters.recovery.observations import Merge, Node, StoredNode
 from leto_adapters.recovery.swap import find_set_aside
+from leto_adapters.restoring.sources import Source, describe_scan, read_directory
 from leto_adapters.stored_files.damaged_logs import (
     has_intact_snapshot,
+    last_intact_configuration,
     locate_intact_snapshots,
     scan_log,
 )
@@ -68,12 +69,12 @@ class DirectoryReader:
     def __init__(self) -> None:
         self._directories: dict[Path, _ReadDirectory] = {}
         self._merges: dict[tuple[StoredNode, ...], Merge] = {}
+        self._sources: dict[StoredNode, Source] = {}
 
-    def read(self, paths: Iterable[Path]) -> tuple[tuple[StoredNode, ...], Mapping[int, Merge]]:
+    def read(self, paths: Iterable[Path]) -> tuple[StoredNode, ...]:
         """Read the logs in these directories, and those that were set aside in them.
 
-        Return the logs, and the result of merging those of each cluster. The log of a running node
-        is left out.
+        The log of a running node is left out.
 
         Raises:
             Failed: A newer release has written a log.
@@ -86,14 +87,13 @@ class DirectoryReader:
                 node = self._read_directory(directory, is_set_aside=directory in set_aside)
                 if node is not None and all(node.path != other.path for other in nodes):
                     nodes.append(node)
-        nodes = _attribute_nameless_logs(nodes)
-        cluster_ids = {node.cluster_id for node in nodes} - {0}
-        return tuple(nodes), {
-            cluster_id: self._merge(
-                tuple([node for node in nodes if node.cluster_id == cluster_id])
-            )
-            for cluster_id in cluster_ids
-        }
+        return tuple(_attribute_nameless_logs(nodes))
+
+    def read_source(self, node: StoredNode, moment_ms: int) -> Source:
+        """Read an intact directory as the source for a restore to a moment."""
+        if node not in self._sources:
+            self._sources[node] = read_directory(Path(node.path), moment_ms)
+        return self._sources[node]
 
     def _read_directory(self, path: Path, *, is_set_aside: bool) -> StoredNode | None:
         """Describe the log in a directory; return None if a node is running there."""
@@ -119,7 +119,9 @@ class DirectoryReader:
             return None
         return self._directories[path].node
 
-    def _merge(self, nodes: tuple[StoredNode, ...]) -> Merge:
+    def merge(self, nodes: Sequence[StoredNode]) -> Merge:
+        """Return what a repair would make of directories that have been read."""
+        nodes = tuple(nodes)
         if nodes not in self._merges:
             paths = [Path(node.path) for node in nodes]
             scans = [self._directories[path].scan for path in paths]
@@ -142,7 +144,14 @@ def _attribute_nameless_logs(nodes: Sequence[StoredNode]) -> list[StoredNode]:
         relatives = [other for other in nodes if other.node_id in ids and other.cluster_id]
         return node.cluster_id or (relatives[0].cluster_id if relatives else 0)
 
-    return [attrs.evolve(node, cluster_id=cluster_id_of(node)) for node in nodes]
+    return [
+        node
+        if (cluster_id := cluster_id_of(node)) == node.cluster_id
+        else attrs.evolve(
+            node, cluster_id=cluster_id, log=attrs.evolve(node.log, cluster_id=cluster_id)
+        )
+        for node in nodes
+    ]
 
 
 def _describe(path: Path, scan: LogScan, recovered: Recovered | None) -> StoredNode:
@@ -160,7 +169,7 @@ def _describe(path: Path, scan: LogScan, recovered: Recovered | None) -> StoredN
         configuration = latest_configuration(recovered)
     else:
         last_id = max([*scan.entries, *[mark.last_included for mark in scan.snapshots], _NO_ENTRY])
-        configuration = _last_intact_configuration(scan)
+        configuration = last_intact_configuration(scan)
     # Damage that the scan does not see is a missing file, or entries that the leader has missed.
     is_damage_located = is_snapshot_damaged or (bool(scan.damaged_at) and not scan.is_end_damaged)
     return StoredNode(
@@ -175,16 +184,7 @@ def _describe(path: Path, scan: LogScan, recovered: Recovered | None) -> StoredN
                 for member in sorted(configuration.members, key=lambda member: member.name)
             ]
         ),
+        log=describe_scan(path, scan),
         is_damaged=is_damaged,
         has_complete_end=not is_damaged or is_damage_located,
     )
-
-
-def _last_intact_configuration(scan: LogScan) -> Configuration:
-    configurations = {mark.last_included: mark.configuration for mark in scan.snapshots}
-    configurations |= {
-        entry_id: entry.payload
-        for entry_id, entry in scan.entries.items()
-        if isinstance(entry.payload, Configuration)
-    }
-    return configurations[max(configurations)] if configurations else EMPTY_CONFIGURATION

@@ -8,6 +8,7 @@ from typing import Final
 
 import attrs
 
+from leto.levels import EPOCHS_LEVEL
 from leto.raft.types import EntryId
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import parse_address
@@ -15,7 +16,7 @@ from leto.server.host.randomness import SecureRandom
 from leto.server.host.secret import ClusterSecret
 from leto.server.log.errors import LOADING_AWAITS_REPAIR
 from leto.server.settings import Settings
-from leto_adapters.cluster_client.connection import Client, Credentials, Unreachable
+from leto_adapters.cluster_client.connection import Client, Credentials, TlsFailed, Unreachable
 from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
     InfoFields,
@@ -25,9 +26,10 @@ from leto_adapters.cluster_client.info import (
     parse_member_fields,
     parse_other_shards,
     parse_slot_range,
+    parse_subfields,
 )
 from leto_adapters.errors import Failed
-from leto_adapters.recovery.observations import Node, NodeState, RunningNode, Shard
+from leto_adapters.recovery.observations import LogReport, Node, NodeState, RunningNode, Shard
 
 _INFO_TIMEOUT_S: Final = 3.0
 _PARALLEL_REQUESTS_MAX: Final = 16
@@ -64,16 +66,14 @@ class Network:
                     return reply
             return client.execute(*args)
 
-    def fetch_infos(self, addresses: Sequence[str]) -> list[Reply]:
-        """Return each node's reply to INFO, or None if it does not answer."""
+    def fetch_infos(self, addresses: Sequence[str]) -> list[Reply | Failed]:
+        """Return each node's reply to INFO, or the reason why there is none."""
 
-        def fetch(address: str) -> Reply:
+        def fetch(address: str) -> Reply | Failed:
             try:
                 return self.execute(address, ("INFO",), _INFO_TIMEOUT_S)
-            except Unreachable:
-                return None
             except Failed as error:
-                return ErrorReply(str(error))
+                return error
 
         with ThreadPoolExecutor(_PARALLEL_REQUESTS_MAX) as threads:
             return list(threads.map(fetch, addresses))
@@ -98,17 +98,30 @@ class Network:
 
 def find_running_nodes(
     network: Network, addresses: Iterable[str], known_nodes: Iterable[Node]
-) -> tuple[RunningNode, ...]:
-    """Ask the nodes at `addresses`, the known nodes, and all nodes that any of them names."""
+) -> tuple[tuple[RunningNode, ...], dict[str, str]]:
+    """Ask the nodes at `addresses`, the known nodes, and all nodes that any of them names.
+
+    Return those that are running, and for each other address the reason why it is silent.
+    """
     name_by_address = {node.address: node.name for node in known_nodes if node.address}
     pending = list(dict.fromkeys([*addresses, *name_by_address]))
     visited = set(pending)
     nodes: list[RunningNode] = []
+    silent: dict[str, str] = {}
     while pending:
         replies = list(zip(pending, network.fetch_infos(pending), strict=True))
         pending = []
         for address, reply in replies:
-            if reply is None:
+            if isinstance(reply, Unreachable) and not isinstance(reply, TlsFailed):
+                silent[address] = str(reply)
+                continue
+            if isinstance(reply, Failed):
+                reason = str(reply).replace(address, "it", 1)
+                nodes.append(
+                    RunningNode(
+                        address=address, name="", state=NodeState.DENIED, problems=(reason,)
+                    )
+                )
                 continue
             info = parse_info(reply)
             nodes.append(_parse_node(address, info) if info else _parse_rejection(address, reply))
@@ -123,7 +136,7 @@ def find_running_nodes(
     for node in nodes:
         name = node.name or name_by_address.get(node.address, "")
         unique.setdefault((name or node.address, node.node_id), attrs.evolve(node, name=name))
-    return tuple(unique.values())
+    return tuple(unique.values()), silent
 
 
 def _named_addresses(info: InfoFields) -> Iterator[tuple[str, str]]:
@@ -157,7 +170,7 @@ def _parse_node(address: str, info: InfoFields) -> RunningNode:
     knows_slots = has_applied and state is NodeState.INTACT
     can_cancel_split = any("SPLIT CANCEL" in text for text in numbered_fields(info, "warning"))
     slots_text = info.get("held_slots", info.get("slots", ALL_SLOTS))
-    return RunningNode(
+    node = RunningNode(
         address=address,
         name=info.get("name", ""),
         state=state,
@@ -186,6 +199,37 @@ def _parse_node(address: str, info: InfoFields) -> RunningNode:
         unserved_names=tuple(info["division_waits_for"].split(",")) if can_cancel_split else (),
         rejects_writes="refuses writes" in info.get("two_clusters", ""),
         problems=tuple(numbered_fields(info, "problem")),
+        command_level=int(info.get("command_level", EPOCHS_LEVEL)),
+    )
+    if state is not NodeState.INTACT or node.last_id is None:
+        return node
+    report = _parse_report(info, node.last_id)
+    log = attrs.evolve(
+        report.to_copy(node.name, node.cluster_id, node.last_id),
+        location=address,
+        is_leading=node.is_leader,
+        is_excluded=info.get("is_excluded") == "1",
+    )
+    return attrs.evolve(node, report=report, log=log)
+
+
+def _parse_report(info: InfoFields, last_id: EntryId) -> LogReport:
+    """Describe a node's history. An older release shows the time only of what it has applied."""
+    applied_index = int(info.get("last_applied", 0))
+    index, term = last_id.index, last_id.term
+    stamp_ms = int(info.get("stamp_ms", 0)) if applied_index == index else 0
+    if "last_command" in info:
+        fields = parse_subfields(info["last_command"])
+        index, term, stamp_ms = int(fields["index"]), int(fields["term"]), int(fields["stamp_ms"])
+    forced = [text.partition("@") for text in info.get("forced_entries", "").split(",") if text]
+    has_keys = "slots" in info and "keys" in info and applied_index >= index
+    return LogReport(
+        lineage=info.get("lineage"),
+        last_command=(index, term, stamp_ms, stamp_ms + int(info.get("correction_ms", 0)))
+        if stamp_ms
+        else (),
+        forced_ids=tuple([EntryId(int(term), int(index)) for index, _, term in forced]),
+        key_count=int(info["keys"]) if has_keys else None,
     )
 
 

@@ -1,17 +1,62 @@
 """The facts that `leto recover` has collected about a cluster, and the operator's request."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum
-from typing import Final
+from typing import Final, Protocol
 
 import attrs
 
+from leto.archive.histories import (
+    LogCopy,
+    Medium,
+)
+from leto.archive.outline import Outline, Sample
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
+from leto.lineage import (
+    decode_lineage,
+)
 from leto.raft.types import EntryId
+from leto_adapters.restoring.sources import Source
 
 EVERY_SLOT: Final = range(SLOT_COUNT)
 VOTER: Final = "voter"
 COPY_PREFIX: Final = "copy-of-"  # begins the name of a remote data directory's copy on this host
+
+
+@attrs.frozen(kw_only=True)
+class LogReport:
+    """What a running node says about its history. Older releases say less.
+
+    Attributes:
+        lineage: Its encoded records, or None if its release has none.
+        last_command: The index, term, stamp and Unix time of its last command; empty if unknown.
+        forced_ids: Its forced configurations.
+        key_count: The number of its keys, or None unless it has applied its last command.
+    """
+
+    lineage: str | None = None
+    last_command: tuple[int, ...] = ()
+    forced_ids: tuple[EntryId, ...] = ()
+    key_count: int | None = None
+
+    def to_copy(self, name: str, cluster_id: int, last_id: EntryId) -> LogCopy:
+        """Describe the log, given its node and its last entry."""
+        last = Sample(last_id.index, last_id.term)
+        last_write = Sample(*self.last_command) if self.last_command else last
+        return LogCopy(
+            medium=Medium.NODE,
+            location="",
+            node_name=name,
+            cluster_id=cluster_id,
+            lineage=decode_lineage(self.lineage or ""),
+            outline=Outline(
+                samples=tuple(sorted({last_write, last})),
+                forced_ids=self.forced_ids,
+                last_write=last_write,
+            ),
+            committed_index=0,
+            describe_size=lambda: "" if self.key_count is None else f"{self.key_count} keys",
+        )
 
 
 @attrs.frozen(kw_only=True)
@@ -26,6 +71,7 @@ class Node:
         directory: Its `-raftdir` on its own host, or empty if that is unknown.
         has_log: Whether it had a log of this shard when it last answered.
         last_id: The last intact entry of that log, or None if that is unknown.
+        report: What it said about that log, if it was intact.
     """
 
     name: str
@@ -35,6 +81,7 @@ class Node:
     directory: str = ""
     has_log: bool = False
     last_id: EntryId | None = None
+    report: LogReport | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -62,6 +109,7 @@ class Shard:
         former_ids: The ids that it had before this recovery has rebuilt it.
         is_rolled_back: Whether it has been rebuilt since `--before` was first given.
         keeps_nodes: Whether this recovery has excluded nodes, which stay listed until they rejoin.
+        is_history_chosen: Whether this recovery has already acted on `--history`.
         rebuild: Set while the shard waits to be restored or repaired.
         repair_limit: How far a repair would get, if that was found to be of no use.
     """
@@ -73,6 +121,7 @@ class Shard:
     former_ids: tuple[int, ...] = ()
     is_rolled_back: bool = False
     keeps_nodes: bool = False
+    is_history_chosen: bool = False
     rebuild: PendingRebuild | None = None
     repair_limit: EntryId | None = None
 
@@ -103,7 +152,7 @@ class NodeState(Enum):
     DAMAGED = "damaged"  # it waits to be replaced
     EMPTY = "empty"  # it waits to join
     STARTING = "starting"
-    DENIED = "denied"  # it has rejected the login
+    DENIED = "denied"  # TLS or the login has failed
 
 
 @attrs.frozen(kw_only=True)
@@ -126,7 +175,10 @@ class RunningNode:
         is_held: Whether it was restored with `--slots`, and waits for RAFT MEET or RAFT SERVE.
         unserved_names: The nodes of a shard that is being split off, and has never served.
         rejects_writes: Whether it has seen another cluster, and takes its own for an accident.
-        problems: The problems that it reports, or the reason why it has rejected the login.
+        problems: The problems that it reports, or the reason why it cannot be asked.
+        report: What an intact node says about its history.
+        log: The same, in the form in which it is compared with files.
+        command_level: The level of the entries that it has applied.
     """
 
     address: str
@@ -145,6 +197,9 @@ class RunningNode:
     unserved_names: tuple[str, ...] = ()
     rejects_writes: bool = False
     problems: tuple[str, ...] = ()
+    report: LogReport | None = None
+    log: LogCopy | None = None
+    command_level: int = 0
 
     @property
     def is_leader(self) -> bool:
@@ -163,6 +218,7 @@ class StoredNode:
         cluster_id: Its shard's id, or 0.
         last_id: The last intact entry.
         members: The last intact configuration.
+        log: Its history and its entries.
         is_damaged: Whether a node could not start from it.
         has_complete_end: Whether the last entry that the node has stored is certainly there.
         is_set_aside: Whether `leto recover` has moved these files out of a data directory.
@@ -174,6 +230,7 @@ class StoredNode:
     cluster_id: int
     last_id: EntryId
     members: tuple[Node, ...]
+    log: LogCopy
     is_damaged: bool = False
     has_complete_end: bool = True
     is_set_aside: bool = False
@@ -194,33 +251,14 @@ class Merge:
     error: str = ""
 
 
-@attrs.frozen(kw_only=True)
-class Source:
-    """The latest wanted state that an archive's folder or a backup has of one shard.
+class StoredFiles(Protocol):
+    """The costly questions about stored nodes, which are answered only on demand."""
 
-    Attributes:
-        path: The folder or file.
-        is_backup: Whether it is a backup file.
-        node_name: The node that has written the folder; empty for a backup.
-        cluster_id: The shard's id at that time.
-        store_id: The id that all shards of the cluster share, or 0.
-        slots: The shard's slots at that time.
-        last_id: The last entry of the state. Its term is 0 if that is unknown.
-        unix_ms: The time of the state.
-        reaches_cutoff: Whether it has the moment of `--before`; `last_id` is then a lower bound.
-        has_lost_end: Whether damage hides later entries.
-    """
+    def merge(self, nodes: Sequence[StoredNode]) -> Merge:
+        """Return what a repair would make of these directories."""
 
-    path: str
-    is_backup: bool = False
-    node_name: str = ""
-    cluster_id: int
-    store_id: int = 0
-    slots: range
-    last_id: EntryId
-    unix_ms: int
-    reaches_cutoff: bool = False
-    has_lost_end: bool = False
+    def read_source(self, node: StoredNode, moment_ms: int) -> Source:
+        """Read an intact directory as the source for a restore to a moment."""
 
 
 @attrs.frozen(kw_only=True)
@@ -230,8 +268,12 @@ class Observations:
     Attributes:
         running: The nodes that have answered.
         stored: The data directories that were given, and the files that were set aside in them.
-        merges: The result of merging the stored nodes, by cluster id.
+        silent: Why there was no answer, by address.
+        files: Examines stored nodes further.
         sources: What the archives and backups contain.
+        explicit_ids: The clusters in the paths that were passed, and not taken from the settings.
+        discarded: The logs of nodes and directories that are not part of the chosen history.
+        unix_ms: The time on this host.
         local_directories: The data directories on this host that may be changed, by node name.
         interrupted_directories: Those in which an earlier run was moving files when it ended.
         existing_copies: The names in the working directory that a new copy must not get.
@@ -240,12 +282,24 @@ class Observations:
 
     running: tuple[RunningNode, ...] = ()
     stored: tuple[StoredNode, ...] = ()
-    merges: Mapping[int, Merge] = attrs.field(factory=dict[int, Merge])
+    silent: Mapping[str, str] = attrs.field(factory=dict[str, str])
+    files: StoredFiles
     sources: tuple[Source, ...] = ()
+    explicit_ids: frozenset[int] = frozenset()
+    discarded: frozenset[LogCopy] = frozenset()
+    unix_ms: int = 0
     local_directories: Mapping[str, str] = attrs.field(factory=dict[str, str])
     interrupted_directories: tuple[str, ...] = ()
     existing_copies: frozenset[str] = frozenset()
     remembered: tuple[Shard, ...] = ()
+
+    @property
+    def present_logs(self) -> list[LogCopy]:
+        """The logs of the running nodes, and those from which stopped ones could start."""
+        logs = [node.log for node in self.running if node.log is not None]
+        return logs + [
+            node.log for node in self.stored if node.cluster_id and not node.is_set_aside
+        ]
 
     def running_named(self, name: str) -> RunningNode | None:
         """Return the running node with this name, or None."""
@@ -256,7 +310,9 @@ class Observations:
         nodes = [
             node
             for node in self.running
-            if node.cluster_id == cluster_id and node.state is NodeState.INTACT
+            if node.cluster_id == cluster_id
+            and node.state is NodeState.INTACT
+            and node.log not in self.discarded
         ]
         return sorted(nodes, key=lambda node: node.last_id or EntryId(0, 0), reverse=True)
 
@@ -267,7 +323,11 @@ class Observations:
 
     def stored_nodes_of(self, cluster_id: int) -> list[StoredNode]:
         """Return the stored nodes of a shard, with the most up-to-date log first."""
-        nodes = [node for node in self.stored if cluster_id and node.cluster_id == cluster_id]
+        nodes = [
+            node
+            for node in self.stored
+            if cluster_id and node.cluster_id == cluster_id and node.log not in self.discarded
+        ]
         return sorted(nodes, key=lambda node: node.last_id, reverse=True)
 
     def files_of(self, name: str) -> StoredNode | None:
@@ -282,10 +342,14 @@ class Request:
 
     Attributes:
         before_ms: The Unix time to which all shards should return, or None.
+        before_indexes: The entries that are meant, where a log reaches that time more than once.
+        history_names: The histories that the operator has chosen.
         stopped_names: The nodes that will not run again with their present data.
         unreadable_names: The nodes whose data directories cannot be obtained.
     """
 
     before_ms: int | None = None
+    before_indexes: frozenset[int] = frozenset()
+    history_names: frozenset[str] = frozenset()
     stopped_names: frozenset[str] = frozenset()
     unreadable_names: frozenset[str] = frozenset()

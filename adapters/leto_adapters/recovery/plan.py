@@ -5,7 +5,16 @@ from typing import ClassVar, TypeAlias
 
 import attrs
 
+from leto.archive.histories import (
+    History,
+)
+from leto.lineage import (
+    HistoryEnds,
+)
 from leto_adapters.recovery.observations import Shard
+from leto_adapters.restoring.point_in_time import (
+    State,
+)
 
 
 class Phase(IntEnum):
@@ -58,6 +67,7 @@ class Force:
     survivor: Place
     lost_names: tuple[str, ...]
     accepts_loss: bool  # a damaged node may have newer entries, which are of no use
+    replaced: HistoryEnds = ()  # empty if the survivor's release records none
 
 
 @attrs.frozen
@@ -77,20 +87,37 @@ class Copy:
     target: str
 
 
+@attrs.frozen(kw_only=True)
+class RestoreOrder:
+    """The state that a shard gets; with `slots`, the node waits until it has met the others."""
+
+    command: ClassVar = "restore"
+    state: State = attrs.field(eq=lambda state: (state.source.location, state.index))
+    slots: range | None
+
+
+@attrs.frozen(kw_only=True)
+class RepairOrder:
+    """The data directories whose logs are merged for a shard."""
+
+    command: ClassVar = "repair"
+    paths: tuple[str, ...]
+
+
 @attrs.frozen
 class Rebuild:
-    """Create the first node of a shard with `leto restore` or `leto repair`.
+    """Create the first node of a shard, as `leto restore` or `leto repair` does.
 
     Attributes:
         place: The node. Its old files are set aside.
-        command: The name of the subcommand.
-        arguments: Its arguments, apart from the node's directory and name.
+        order: Its new data.
+        replaced: The histories whose place the new one takes.
     """
 
     phase: ClassVar = Phase.REBUILD
     place: Place
-    command: str
-    arguments: tuple[str, ...]
+    order: RestoreOrder | RepairOrder
+    replaced: HistoryEnds
 
 
 @attrs.frozen
@@ -142,6 +169,14 @@ def needs_confirmation(step: Step) -> bool:
     return isinstance(step, Force | Rebuild | Connect | SetAside)
 
 
+@attrs.frozen
+class Candidate:
+    """A history that the operator can choose, with the line that describes it."""
+
+    history: History = attrs.field(eq=False)
+    text: str
+
+
 @attrs.frozen(kw_only=True)
 class Plan:
     """What is wrong, and what to do about it. An empty plan means that nothing needs recovery.
@@ -152,6 +187,8 @@ class Plan:
         losses: What the steps lose or may lose. If it is empty, every acknowledged write is kept.
         notes: What could not be found out, and what would lose less.
         needs: What the operator must provide before a plan can be made for some shard.
+        candidates: The histories among which the operator must choose.
+        previews: What the restores contain, once they have been staged.
         excluded_names: The nodes that do not answer, and must stay stopped if the plan is followed.
         shards: The shards to remember if the plan is followed.
     """
@@ -161,6 +198,8 @@ class Plan:
     losses: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     needs: tuple[str, ...] = ()
+    candidates: tuple[Candidate, ...] = ()
+    previews: tuple[str, ...] = ()
     excluded_names: tuple[str, ...] = ()
     shards: tuple[Shard, ...] = ()
 
@@ -168,6 +207,11 @@ class Plan:
     def next_steps(self) -> tuple[Step, ...]:
         """The steps that can be performed now."""
         return tuple([step for step in self.steps if step.phase == self.steps[0].phase])
+
+    @property
+    def recovers_data(self) -> bool:
+        """True if some shard needs more than the start and the connection of its nodes."""
+        return bool(self.needs) or any(isinstance(step, Force | Rebuild) for step in self.steps)
 
     def __add__(self, other: "Plan") -> "Plan":
         """Combine two plans, and order their steps by phase."""
@@ -178,6 +222,8 @@ class Plan:
             losses=self.losses + other.losses,
             notes=self.notes + other.notes,
             needs=self.needs + other.needs,
+            candidates=tuple(dict.fromkeys(self.candidates + other.candidates)),
+            previews=self.previews + other.previews,
             excluded_names=tuple(sorted({*self.excluded_names, *other.excluded_names})),
             shards=self.shards + other.shards,
         )

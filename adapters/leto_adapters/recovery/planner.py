@@ -1,16 +1,26 @@
-"""The planner of `leto recover`: a pure function from observations to a plan.
+"""The planner of `leto recover`: a function from observations to a plan.
 
 Invariants:
-    1. A shard that has a leader keeps its data, unless the operator asks for `--before`.
+    1. A shard that has a leader keeps its data, unless the operator passes `--before`, or chooses
+       another history.
     2. A plan that can lose an acknowledged write says so in `losses`.
     3. A plan that continues without a member that does not answer names it in `excluded_names`.
-    4. If the observations contradict each other, the plan has no steps.
+    4. If the observations contradict each other, or do not settle a history, the plan has no steps.
 """
 
 from collections.abc import Sequence
 
 import attrs
 
+from leto.archive.histories import (
+    find_related_ids,
+    group_into_histories,
+)
+from leto.lineage import (
+    related_cluster_ids,
+)
+from leto_adapters.errors import Failed
+from leto_adapters.recovery.choices import ChoiceNeeded, ShardHistories, find_archived_shards
 from leto_adapters.recovery.observations import (
     Node,
     NodeState,
@@ -29,7 +39,13 @@ from leto_adapters.recovery.plan import (
     Stop,
     Wait,
 )
-from leto_adapters.recovery.remedies import Remedies, join_names, place_of
+from leto_adapters.recovery.remedies import (
+    Remedies,
+    continue_rebuild,
+    describe_silence,
+    join_names,
+    place_of,
+)
 from leto_adapters.recovery.shards import find_shards
 
 
@@ -41,21 +57,33 @@ def make_plan(observations: Observations, request: Request) -> Plan:
             steps=tuple(map(ResumeSwap, observations.interrupted_directories)),
             shards=observations.remembered,
         )
+    try:
+        return _plan_shards(observations, request)
+    except ChoiceNeeded as question:
+        return question.plan + Plan(shards=observations.remembered)
+    except Failed as error:
+        return Plan(needs=(str(error),), shards=observations.remembered)
+
+
+def _plan_shards(observations: Observations, request: Request) -> Plan:
     shards, conflicts = find_shards(observations)
+    is_denied = any(node.state is NodeState.DENIED for node in observations.running)
+    if not (conflicts or is_denied):
+        _check_history_names(observations, request)
+        shards += find_archived_shards(shards, observations, request)
+        shards.sort(key=lambda shard: shard.slots.start if shard.slots else 0)
     if obstacles := [*conflicts, *_find_obstacles(shards, observations, request)]:
-        return Plan(needs=tuple(obstacles), shards=observations.remembered)
+        return Plan(
+            problems=tuple(observations.silent.values()),
+            needs=tuple(obstacles),
+            shards=observations.remembered,
+        )
     plan = Plan()
     serving: list[tuple[Shard, RunningNode]] = []
     for shard in shards:
-        remedies = Remedies(shard, shards, observations, request)
-        leader = observations.leader_of(shard.shard_id)
-        if request.before_ms is not None and not shard.is_rolled_back:
-            plan += remedies.plan_rollback()
-        elif leader is None:
-            plan += remedies.plan_without_leader()
-        else:
-            plan += _plan_members(shard, leader, observations)
-            serving.append((shard, leader))
+        plan += continue_rebuild(shard, observations) or _plan_shard(
+            shard, shards, observations, request, serving
+        )
     if request.before_ms is not None and plan.needs:  # stop no shard unless all can be restored
         return Plan(needs=plan.needs, shards=observations.remembered)
     plan += _plan_connections(serving, observations) + _plan_outsiders(shards, observations)
@@ -64,25 +92,64 @@ def make_plan(observations: Observations, request: Request) -> Plan:
     return plan
 
 
+def _plan_shard(
+    shard: Shard,
+    shards: Sequence[Shard],
+    observations: Observations,
+    request: Request,
+    serving: list[tuple[Shard, RunningNode]],
+) -> Plan:
+    """Return the plan for one shard. If it keeps its leader, append both to `serving`."""
+    histories = ShardHistories(shard, shards, observations, request)
+    observations = attrs.evolve(observations, discarded=frozenset(histories.discarded_logs))
+    if observations.discarded and not histories.needs_other_files:
+        # Its members were taken from the log with the greatest id, which may be a discarded one.
+        shard = next(
+            (s for s in find_shards(observations)[0] if s.shard_id == shard.shard_id), shard
+        )
+    remedies = Remedies(shard, shards, observations, request, histories)
+    if request.before_ms is not None and not shard.is_rolled_back:
+        return remedies.plan_rollback()
+    if histories.needs_other_files:
+        return remedies.plan_other_history()
+    leader = observations.leader_of(shard.shard_id)
+    if leader is None:
+        return remedies.plan_without_leader()
+    serving.append((shard, leader))
+    plan = _plan_members(shard, leader, observations)
+    if any(isinstance(step, SetAside) for step in plan.steps):
+        return plan + Plan(losses=tuple(histories.describe_losses()))
+    return plan + Plan(notes=tuple(histories.describe_alternatives()))
+
+
+def _check_history_names(observations: Observations, request: Request) -> None:
+    """Ask again if the operator has named a history that does not exist."""
+    if not request.history_names or any(
+        s.is_history_chosen or s.rebuild for s in observations.remembered
+    ):
+        return  # the recovery itself changes the files
+    set_aside = [node.log for node in observations.stored if node.cluster_id and node.is_set_aside]
+    histories = group_into_histories(
+        [*observations.present_logs, *set_aside, *observations.sources]
+    )
+    if unknown := request.history_names.difference(*[each.names for each in histories]):
+        raise ChoiceNeeded(f"no data of the history {min(unknown)} was found", histories, histories)
+
+
 def _describe_foreign_sources(
     shards: Sequence[Shard], observations: Observations
 ) -> tuple[str, ...]:
-    """Return a note if a healthy cluster may have been started in place of a lost one."""
-    ids = {shard.shard_id for shard in shards}
-    ids |= {source.store_id for source in observations.sources if source.cluster_id in ids} - {0}
-    paths = [
-        source.path
-        for source in observations.sources
-        if ids.isdisjoint((source.cluster_id, source.store_id))
-    ]
-    if not paths:
-        return ()
-    return (
-        (
-            f"{paths[0]} is from another cluster, or from before a restore. If the running nodes have"
-            " lost their disks and started an empty cluster, stop them all, run leto recover"
-            " --set-aside with each data directory, and repeat this command"
-        ),
+    """Return a note about each other cluster in the sources, which the operator may have meant."""
+    copies = [*observations.sources, *observations.present_logs]
+    ids = find_related_ids(copies, [shard.shard_id for shard in shards])
+    ids = ids.union(*[related_cluster_ids(log.lineage) for log in observations.present_logs])
+    return tuple(
+        [
+            f"{each.copies[0].location} is from another cluster, or from before a restore. To replace"
+            f" the present data with it, pass --history {each.names[0]}"
+            for each in group_into_histories(observations.sources)
+            if each.cluster_id not in ids
+        ]
     )
 
 
@@ -163,7 +230,7 @@ def _plan_member(node: Node, shard: Shard, leader: RunningNode, observations: Ob
     rejoin = Start(place, Phase.REJOIN, leader.address)
     if running is None and node.role:
         return Plan(
-            problems=(f"{node.name} does not answer",),
+            problems=(describe_silence(node, observations),),
             steps=(Start(place, Phase.REJOIN),),
             notes=(
                 (

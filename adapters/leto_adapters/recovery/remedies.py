@@ -1,7 +1,9 @@
 """The choice of a remedy for one shard that has no leader, or must return to a past moment.
 
-If a majority of the voters is intact, starting it loses nothing. Otherwise the remedy is the one
-whose log is most up to date (§3.6.1), because such a log has every committed entry of the others:
+`choices` has chosen the history, and only its logs count here. If a majority of the voters is
+intact, starting it loses nothing, unless an archive shows otherwise. Failing that, the remedy is
+the one whose log is most up to date (§3.6.1), because such a log has every committed entry of the
+others:
 
     force     the running intact nodes continue without the others (RAFT RECOVER)
     repair    the logs of all stopped nodes are merged (`leto repair`)
@@ -16,12 +18,15 @@ from typing import Final
 
 import attrs
 
+from leto.archive.outline import Sample
 from leto.kv.sharding.slots import format_slot_range
 from leto.raft.types import EntryId
 from leto_adapters.archive.folders import format_time
+from leto_adapters.recovery.choices import ShardHistories
 from leto_adapters.recovery.observations import (
     COPY_PREFIX,
     EVERY_SLOT,
+    LogReport,
     Merge,
     Node,
     NodeState,
@@ -30,10 +35,31 @@ from leto_adapters.recovery.observations import (
     Request,
     RunningNode,
     Shard,
-    Source,
     StoredNode,
 )
-from leto_adapters.recovery.plan import Copy, Force, Phase, Place, Plan, Rebuild, Start, Stop, Wait
+from leto_adapters.recovery.plan import (
+    Copy,
+    Force,
+    Phase,
+    Place,
+    Plan,
+    Rebuild,
+    RepairOrder,
+    RestoreOrder,
+    Start,
+    Stop,
+    Wait,
+)
+from leto_adapters.restoring.point_in_time import (
+    State,
+)
+from leto_adapters.restoring.reports import (
+    describe_entry,
+)
+from leto_adapters.restoring.restore import needs_import
+from leto_adapters.restoring.selection import (
+    explain_missing_base,
+)
 
 DEFAULT_DIRECTORY: Final = "/var/lib/leto"
 
@@ -53,10 +79,38 @@ def place_of(node: Node, observations: Observations) -> Place:
     )
 
 
+def describe_silence(node: Node, observations: Observations) -> str:
+    """Say that a node does not answer, with the reason if its address is known."""
+    text = observations.silent.get(node.address, " does not answer")
+    return node.name + text.removeprefix(node.address)
+
+
 def join_names(names: Iterable[str]) -> str:
     """Return a list of names as a phrase, such as `a1, a2 and a3`."""
     *others, last = sorted(names)
     return f"{', '.join(others)} and {last}" if others else last
+
+
+def continue_rebuild(shard: Shard, observations: Observations) -> Plan | None:
+    """Return the plan to start a shard's first node, if that has already been created."""
+    if shard.rebuild is None:
+        return None
+    for node in shard.nodes:
+        running, files = observations.running_named(node.name), observations.files_of(node.name)
+        if running is not None and running.state is NodeState.STARTING:
+            return Plan(
+                steps=(Wait(f"{node.name} has loaded its data", Phase.START),), shards=(shard,)
+            )
+        if files and files.members and files.cluster_id not in shard.rebuild.existing_ids:
+            return Plan(steps=(Start(place_of(node, observations)),), shards=(shard,))
+    return None
+
+
+def _has_more(state: State, last_id: EntryId) -> bool:
+    """Return whether a state has committed entries that a log of its history lacks."""
+    outline = state.source.outline
+    term = outline.term_at(state.index)
+    return EntryId(term, state.index) > last_id if term else state.index > last_id.index
 
 
 @attrs.frozen
@@ -68,12 +122,14 @@ class Remedies:
         all_shards: All shards of the cluster.
         observations: The observations.
         request: The operator's request.
+        histories: The shard's histories.
     """
 
     _shard: Shard
     _all_shards: Sequence[Shard]
     _observations: Observations
     _request: Request
+    _histories: ShardHistories
 
     # --- the choice ------------------------------------------------------------------------
 
@@ -81,7 +137,7 @@ class Remedies:
         """Return the plan that gives the shard a leader, and loses least."""
         problems = (f"{self._shard.label} has no leader", *self._describe_nodes())
         plan = (
-            self._continue_rebuild()
+            self._stop_discarded_leader()
             or self._plan_election()
             or self._advise_on_split()
             or self._plan_with_loss()
@@ -90,42 +146,76 @@ class Remedies:
 
     def plan_rollback(self) -> Plan:
         """Return the plan that takes the shard back to the moment of `--before`."""
-        before_ms, label = self._request.before_ms, self._shard.label
+        before_ms, observations = self._request.before_ms, self._observations
         assert before_ms is not None, "only `--before` asks for a rollback"
-        if (plan := self._continue_rebuild()) is not None:
-            return plan
-        source = self._find_source()
-        logs = [
-            node
-            for node in self._observations.stored_nodes_of(self._shard.shard_id)
-            if not node.is_damaged
-        ]
-        if logs and not (source and source.reaches_cutoff):
-            backups = [other.path for other in self._observations.sources if other.is_backup]
-            arguments = (logs[0].path, *dict.fromkeys(backups), "--before", format_time(before_ms))
-            loss = f"all writes to {label} since {format_time(before_ms)} are lost"
-            return self._rebuild("restore", (*arguments, *self._slots_flag(None)), 0, [loss])
-        if source is not None:
-            return self._restore(source)
+        sources = list(observations.sources)
+        state = self._histories.find_past_state(sources)
+        if state is None or state.loss is not None:
+            present = self._histories.present
+            stored = observations.stored_nodes_of(present.cluster_id) if present else []
+            sources += [
+                observations.files.read_source(node, before_ms)
+                for node in stored
+                if not node.is_damaged
+            ]
+            state = self._histories.find_past_state(sources)
+        if before_ms > observations.unix_ms and (state is None or state.loss or state.warnings):
+            return self._refuse(
+                f"{format_time(before_ms)} lies in the future, since it is now"
+                f" {format_time(observations.unix_ms)}: check the time zone of --before"
+            )
+        if state is not None:
+            return self._restore(state)
+        own = [source for source in sources if source.cluster_id == self._shard.shard_id]
+        reason = f" ({explain_missing_base(own)})" if own else ""
         return self._refuse(
-            f"nothing has the data of {label} from before {format_time(before_ms)}: pass the path"
-            " of an archive or a backup. If there is no archive, stop one follower at once, and"
-            " pass its data directory"
+            f"nothing has the data of {self._shard.label} from before {format_time(before_ms)}{reason}:"
+            " pass the path of an archive or a backup. If there is no archive, stop one follower at"
+            " once, and pass its data directory, which cannot be read while its node runs"
         )
 
-    def _continue_rebuild(self) -> Plan | None:
-        """Return the plan to start the shard's first node, if that has already been created."""
-        rebuild = self._shard.rebuild
-        for node in self._shard.nodes if rebuild is not None else ():
-            running, files = (
-                self._observations.running_named(node.name),
-                self._observations.files_of(node.name),
+    def plan_other_history(self) -> Plan:
+        """Return the plan that gives the shard a history which none of its nodes has now."""
+        history, state = self._histories.present, self._histories.find_own_state()
+        assert history is not None, "a history has been chosen"
+        name, stored = history.names[0], self._observations.stored_nodes_of(history.cluster_id)
+        merged_index = self._observations.files.merge(stored).last_id.index
+        problem = Plan(
+            problems=(f"the nodes of {self._shard.label} do not have the history {name}",)
+        )
+        if state is not None and state.index >= merged_index:
+            return problem + self._restore(state)
+        if not merged_index:
+            return self._refuse(
+                f"no usable data of the history {name} has all slots of {self._shard.label}: stop the"
+                " nodes that have it, and pass their data directories. If that history has other shards,"
+                " stop all nodes, run leto recover --set-aside with each"
+                " data directory, and repeat this command"
             )
-            if running is not None and running.state is NodeState.STARTING:
-                return self._keep(Wait(f"{node.name} has loaded its data", Phase.START))
-            if rebuild and files and files.members and files.cluster_id not in rebuild.existing_ids:
-                return self._keep(Start(self._place(node)))
-        return None
+        loss = f"the history {name} is kept up to entry {merged_index}. Later writes are lost, if there are any"
+        order = RepairOrder(paths=tuple([node.path for node in stored]))
+        return problem + self._rebuild(
+            order, merged_index, [loss, *self._histories.describe_losses()]
+        )
+
+    def _stop_discarded_leader(self) -> Plan | None:
+        """Return the plan to stop the nodes that serve another history than the chosen one."""
+        stops = [
+            Stop(self._place(Node(name=node.name, address=node.address)))
+            for node in self._observations.running
+            if node.cluster_id == self._shard.shard_id
+            and node.leader
+            and node.log in self._observations.discarded
+        ]
+        return (
+            Plan(
+                steps=tuple(stops),
+                losses=tuple(self._histories.describe_losses()),
+                shards=(self._shard,),
+            )
+            if stops
+            else None
+        )
 
     def _plan_election(self) -> Plan | None:
         """Return a plan without any loss, if an intact majority can elect a leader."""
@@ -141,6 +231,12 @@ class Remedies:
             for _, node in self._startable_nodes
             if node in voters and node.name not in stopped_names
         ]
+        last_ids = [node.last_id or _ANY_ENTRY for node in self._survivors]
+        last_ids += [last_id for last_id, _ in self._startable_nodes]
+        # Any majority has every committed entry, unless one of its directories is an old copy.
+        state = self._find_own_state()
+        if state is not None and _has_more(state, max(last_ids, default=_NO_ENTRY)):
+            return None
         if 2 * len(running_voters) > len(voters):
             names = join_names([node.name for node in running_voters])
             return self._keep(Wait(f"a leader is elected among {names}", Phase.ELECT))
@@ -164,13 +260,19 @@ class Remedies:
         """Choose between a forced recovery, a repair and a restore."""
         survivor = next(iter(self._survivors), None)
         survivor_id = (survivor and survivor.last_id) or _NO_ENTRY
-        repair_id, source = self._best_repair_result, self._find_source()
+        repair_id = self._best_repair_result
         stopped_id, stopped_node = max(
             self._startable_nodes, key=lambda item: item[0], default=(_NO_ENTRY, None)
         )
         best_id = max(survivor_id, repair_id, stopped_id)
-        if source is not None and self._is_newer(source, best_id):
-            return self._restore(source)
+        if best_id == _NO_ENTRY:
+            state = self._histories.find_own_state() or self._histories.find_other_state()
+        else:
+            state = self._find_own_state()
+        if state is not None and _has_more(state, best_id):
+            # A damaged node does not say which history it has, so its directory is read first.
+            is_certain = self._histories.is_confirmed or not self._unread_nodes
+            return self._restore(state) if is_certain else self._repair()
         if survivor is not None and survivor_id == best_id:
             return self._force(survivor)
         if repair_id == best_id != _NO_ENTRY:
@@ -180,15 +282,12 @@ class Remedies:
             return Plan(steps=(Start(self._place(stopped_node)),), shards=(shard,))
         return self._refuse(self._describe_missing_data())
 
-    def _is_newer(self, source: Source, entry_id: EntryId) -> bool:
-        """Return whether a source has more of this shard's committed entries than such a log."""
-        if source.cluster_id != self._shard.shard_id:
-            return entry_id == _NO_ENTRY
-        if source.last_id.term:
-            return source.last_id > entry_id
-        return source.last_id.index > entry_id.index
-
     # --- what there is -----------------------------------------------------------------------
+
+    def _find_own_state(self) -> State | None:
+        """Return the shard's latest archived state. An ancestor's terms could not be compared."""
+        state = self._histories.find_own_state()
+        return state if state and state.source.cluster_id == self._shard.shard_id else None
 
     @property
     def _survivors(self) -> list[RunningNode]:
@@ -237,7 +336,8 @@ class Remedies:
 
     @property
     def _merge(self) -> Merge:
-        return self._observations.merges.get(self._shard.shard_id, Merge())
+        stored = self._observations.stored_nodes_of(self._shard.shard_id)
+        return self._observations.files.merge(stored)
 
     @property
     def _best_repair_result(self) -> EntryId:
@@ -259,41 +359,9 @@ class Remedies:
         return [
             (log.last_id, node)
             for node in self._silent_nodes
-            if (log := self._find_log(node)) and not (log.is_damaged or log.is_set_aside)
+            if (log := self._find_log(node))
+            and not (log.is_damaged or log.is_set_aside or log.log.is_excluded)
         ]
-
-    def _find_source(self) -> Source | None:
-        """Return the archive folder or backup with the newest wanted state of the shard's slots."""
-        shard, sources = self._shard, self._observations.sources
-        known_ids = {
-            known_id
-            for other in self._all_shards
-            for known_id in (other.shard_id, *other.former_ids)
-        }
-        known_ids |= {source.store_id for source in sources if source.cluster_id in known_ids}
-        known_ids.discard(0)
-
-        def has_slots(source: Source) -> bool:
-            if not shard.slots:
-                return source.cluster_id == shard.shard_id
-            return shard.slots[0] in source.slots and shard.slots[-1] in source.slots
-
-        def is_outdated(source: Source) -> bool:
-            """Return whether a later term follows it, or has replaced its end in a recovery."""
-            return any(
-                other.cluster_id == source.cluster_id
-                and other.last_id.term > source.last_id.term > 0
-                for other in sources
-            )
-
-        def rank(source: Source) -> tuple[bool, bool, bool, int, int]:
-            is_related = not known_ids.isdisjoint((source.cluster_id, source.store_id))
-            is_own = source.cluster_id == shard.shard_id
-            index = source.last_id.index if is_own else 0
-            return is_related, source.reaches_cutoff, is_own, index, source.unix_ms
-
-        candidates = [source for source in sources if has_slots(source) and not is_outdated(source)]
-        return max(candidates, key=rank, default=None)
 
     # --- the remedies ------------------------------------------------------------------------
 
@@ -306,18 +374,23 @@ class Remedies:
         accepts_loss = any(self._observations.running_named(name) for name in lost_names)
         if not lost:
             return self._keep(Wait(f"{survivor.name} has a leader", Phase.ELECT))
+        report = survivor.report or LogReport()
+        replaced = () if report.lineage is None else self._histories.replaced_ends
+        unix_ms = Sample(*report.last_command).unix_ms if report.last_command else 0
+        keys_text = "" if report.key_count is None else f", with {report.key_count} keys"
         return Plan(
-            steps=(Force(self._place(first), lost_names, accepts_loss), _REJOIN),
+            steps=(Force(self._place(first), lost_names, accepts_loss, replaced), _REJOIN),
             losses=(
                 (
-                    f"{self._shard.label} keeps the log of {survivor.name}, up to entry"
-                    f" {(survivor.last_id or _NO_ENTRY).index}. Later writes that only"
-                    f" {join_names(lost_names)} had are lost, if there are any"
+                    f"{self._shard.label} keeps the log of {survivor.name}, up to"
+                    f" {describe_entry((survivor.last_id or _NO_ENTRY).index, unix_ms)}{keys_text}."
+                    f" Later writes that only {join_names(lost_names)} had are lost, if there are any"
                 ),
+                *self._histories.describe_losses(),
             ),
             notes=self._describe_silent_nodes(),
             excluded_names=tuple([node.name for node in self._silent_nodes]),
-            shards=(attrs.evolve(self._shard, keeps_nodes=True),),
+            shards=(attrs.evolve(self._shard, keeps_nodes=True, is_history_chosen=True),),
         )
 
     def _repair(self) -> Plan:
@@ -333,7 +406,7 @@ class Remedies:
             for node in shard.voters
             if node not in unread and not ((log := self._find_log(node)) and log.has_complete_end)
         ]
-        losses: list[str] = []
+        losses = self._histories.describe_losses()
         if merge.lost_up_to and not unread:
             losses.append(
                 f"the entries {merge.last_id.index + 1} to {merge.lost_up_to} of {shard.label} are"
@@ -350,7 +423,7 @@ class Remedies:
                 " asked before anything is changed"
             )
         index = 0 if unread else merge.last_id.index
-        plan = self._rebuild("repair", (*paths, "--accept-loss"), index, losses)
+        plan = self._rebuild(RepairOrder(paths=tuple(paths)), index, losses)
         notes = [
             f"{log.path} does not have the present log of {log.name}. If you cannot get that, add"
             f" --unreadable {log.name}"
@@ -367,36 +440,34 @@ class Remedies:
             target = f"{COPY_PREFIX}{node.name}-{number}"
         return Copy(self._place(node), target)
 
-    def _restore(self, source: Source) -> Plan:
-        """Return the plan to restore the shard from an archive folder or a backup."""
-        before_ms, label = self._request.before_ms, self._shard.label
-        arguments = [source.path, *self._slots_flag(source)]
-        if source.reaches_cutoff and before_ms is not None:
-            arguments += ["--before", format_time(before_ms)]
+    def _restore(self, state: State) -> Plan:
+        """Return the plan to restore the shard from an archive, a backup or a directory."""
+        before_ms, label, source = self._request.before_ms, self._shard.label, state.source
+        if needs_import(state):
+            return self._refuse(
+                f"{state.base.path} is from a release before 0.5: stop all nodes, run leto recover"
+                " --set-aside with each data directory, and then leto restore on one host"
+            )
+        if before_ms is not None and state.loss is None:
             loss = f"all writes to {label} since {format_time(before_ms)} are lost"
         else:
-            if before_ms is not None and not source.is_backup:
-                arguments += ["--before-index", str(source.last_id.index + 1)]
-            end_text = ", where it is damaged" if source.has_lost_end else ""
+            end_text = ", where it is damaged" if source.damage and state.loss else ""
             loss = (
-                f"{label} returns to {format_time(source.unix_ms)}, the end of {source.path}"
-                f"{end_text}. Later writes are lost, if there are any"
+                f"{label} returns to {describe_entry(state.index, state.last_command.unix_ms)}, in"
+                f" {source.location}{end_text}. Later writes are lost, if there are any"
             )
-        if source.has_lost_end:
-            arguments.append("--accept-loss")
-        plan = self._rebuild("restore", tuple(arguments), source.last_id.index, [loss])
+        slots = self._shard.slots or source.slots
+        order = RestoreOrder(state=state, slots=slots if slots and slots != EVERY_SLOT else None)
+        notes = [*state.warnings, *self._histories.describe_returning_entries(state)]
         if self._shard.shard_id not in {0, source.cluster_id}:
-            note = f"{source.path} is from before a split or a restore, or from another cluster"
-            plan += Plan(notes=(note,))
-        return plan
-
-    def _slots_flag(self, source: Source | None) -> tuple[str, ...]:
-        """Return the flag that makes a restored shard wait until it has met the other shards."""
-        slots = self._shard.slots or (source and source.slots)
-        return ("--slots", format_slot_range(slots)) if slots and slots != EVERY_SLOT else ()
+            notes.append(
+                f"{source.location} is from before a split or a restore, or from another cluster"
+            )
+        losses = [loss, *self._histories.describe_losses(state)]
+        return self._rebuild(order, state.index, losses) + Plan(notes=tuple(notes))
 
     def _rebuild(
-        self, command: str, arguments: tuple[str, ...], index: int, losses: Sequence[str]
+        self, order: RestoreOrder | RepairOrder, index: int, losses: Sequence[str]
     ) -> Plan:
         """Return the plan to stop the shard's nodes, and to create and start a new first node."""
         shard, observations = self._shard, self._observations
@@ -415,11 +486,14 @@ class Remedies:
         ]
         stops += [  # a removed node would make the new first node reject writes
             Stop(self._place(Node(name=running.name, address=running.address)))
-            for running in observations.intact_nodes_of(shard.shard_id)
-            if running.name not in shard.names
+            for running in observations.running
+            if running.cluster_id == shard.shard_id
+            and running.state is NodeState.INTACT
+            and running.name not in shard.names
         ]
         existing_ids = {node.cluster_id for node in observations.running}
         existing_ids |= {node.cluster_id for node in observations.stored}
+        existing_ids |= {source.cluster_id for source in observations.sources}
         if shard.rebuild is not None:
             existing_ids.update(shard.rebuild.existing_ids)
         rebuild = PendingRebuild(
@@ -428,7 +502,7 @@ class Remedies:
         place = self._place(first)
         start = Start(place, Phase.START if place.is_local else Phase.REBUILD)
         return Plan(
-            steps=(*stops, Rebuild(place, command, arguments), start, _REJOIN),
+            steps=(*stops, Rebuild(place, order, self._histories.replaced_ends), start, _REJOIN),
             losses=tuple(losses),
             notes=self._describe_silent_nodes() if self._request.before_ms is None else (),
             excluded_names=tuple([node.name for node in self._silent_nodes]),
@@ -495,7 +569,10 @@ class Remedies:
                     f" {files.last_id.index}"
                 )
             elif node.role:
-                lines.append(f"{node.name} does not answer")
+                lines.append(describe_silence(node, self._observations))
+        if any(not node.address for node in self._silent_nodes):
+            addresses = {node.address for node in self._shard.nodes}
+            lines += [text for at, text in self._observations.silent.items() if at not in addresses]
         return lines
 
     def _describe_silent_nodes(self) -> tuple[str, ...]:

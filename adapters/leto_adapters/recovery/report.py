@@ -4,14 +4,24 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import assert_never
 
+from leto.archive.histories import (
+    Medium,
+)
+from leto.kv.sharding.slots import format_slot_range
+from leto.lineage import (
+    format_ends,
+)
 from leto.server.addresses import parse_address
+from leto_adapters.archive.folders import format_time
 from leto_adapters.recovery.plan import (
+    Candidate,
     Connect,
     Copy,
     Force,
     Place,
     Plan,
     Rebuild,
+    RepairOrder,
     ResumeSwap,
     SetAside,
     Start,
@@ -21,6 +31,9 @@ from leto_adapters.recovery.plan import (
     is_manual,
 )
 from leto_adapters.recovery.remedies import join_names
+from leto_adapters.restoring.reports import (
+    describe_size,
+)
 
 
 def describe_step(step: Step) -> str:
@@ -38,7 +51,7 @@ def describe_step(step: Step) -> str:
         case Copy():
             return f"Copy the data directory of {step.place.name} to this host"
         case Rebuild():
-            return f"Set the files of {step.place.name} aside, and create new ones (leto {step.command})"
+            return f"Set the files of {step.place.name} aside, and create new ones (leto {step.order.command})"
         case Start(join_address=""):
             return f"Start {step.place.name}"
         case Start():
@@ -69,11 +82,35 @@ def shell_commands(step: Step) -> list[list[str]]:
         case Rebuild(place=place):
             rebuilt = f"{place.directory}/rebuilt"
             return [
-                ["leto", step.command, *step.arguments, "-raftdir", rebuilt, "-id", place.name],
+                [
+                    "leto",
+                    step.order.command,
+                    *_rebuild_arguments(step),
+                    "-raftdir",
+                    rebuilt,
+                    "-id",
+                    place.name,
+                ],
                 ["leto", "recover", "--set-aside", place.directory, "--replace-with", rebuilt],
             ]
         case _:
             return []
+
+
+def _rebuild_arguments(step: Rebuild) -> list[str]:
+    """Return the arguments with which another host creates exactly the planned state."""
+    order, flags = step.order, ["--replaces", format_ends(step.replaced)] if step.replaced else []
+    if isinstance(order, RepairOrder):
+        return [*order.paths, "--accept-loss", *flags]
+    source, base = order.state.source, order.state.base
+    paths = [source.location]
+    if not base.path.is_relative_to(source.location):
+        paths.append(str(base.path))
+    if source.medium is not Medium.BACKUP:
+        flags += ["--before-index", str(order.state.index + 1)]
+    if order.slots is not None:
+        flags += ["--slots", format_slot_range(order.slots)]
+    return paths + flags
 
 
 def _host_of(place: Place) -> str:
@@ -96,8 +133,10 @@ def format_plan(plan: Plan) -> list[str]:
     if plan.steps:
         lines += ["Plan:"]
         lines += [f"  {n}. {describe_step(step)}." for n, step in enumerate(plan.steps, 1)]
+        lines += _format_section("Restored data", plan.previews)
         lines += _format_section("Losses", plan.losses or ["none that this plan causes"])
     lines += _format_section("Notes", plan.notes)
+    lines += _format_section("Histories", [candidate.text for candidate in plan.candidates])
     return lines + _format_section("Needed", plan.needs)
 
 
@@ -126,6 +165,23 @@ def plan_to_json(plan: Plan) -> Mapping[str, object]:
         "notes": plan.notes,
         "needs": plan.needs,
         "must_be_stopped": plan.excluded_names,
+        "restored_data": plan.previews,
+        "histories": [_candidate_to_json(candidate) for candidate in plan.candidates],
+    }
+
+
+def _candidate_to_json(candidate: Candidate) -> Mapping[str, object]:
+    history = candidate.history
+    write = history.last_write
+    return {
+        "id": history.names[0],
+        "cluster_id": f"{history.cluster_id:016x}",
+        "nodes": sorted(history.node_names),
+        "locations": [copy.location for copy in history.copies if copy.location],
+        "last_write_index": write.entry_index,
+        "last_write_time": format_time(write.unix_ms) if write.unix_ms else None,
+        "size": describe_size(history),
+        "text": candidate.text,
     }
 
 

@@ -6,29 +6,32 @@ Invariants:
        declared each of its excluded nodes stopped.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import redirect_stdout
+import time
+from collections.abc import Mapping, Sequence
 from enum import Enum
-from io import StringIO
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
 import attrs
 
+from leto.levels import EPOCHS_LEVEL
+from leto.lineage import format_ends
 from leto.resp import ErrorReply
+from leto.server.settings import Settings
 from leto_adapters.cluster_client.connection import Unreachable
-from leto_adapters.commands import repair, restore
 from leto_adapters.errors import Failed
 from leto_adapters.recovery import swap
 from leto_adapters.recovery.directories import DirectoryReader, read_owner_name
 from leto_adapters.recovery.nodes import Network, find_running_nodes
-from leto_adapters.recovery.observations import COPY_PREFIX, Observations, Request, Shard, Source
+from leto_adapters.recovery.observations import COPY_PREFIX, Observations, Request, Shard
 from leto_adapters.recovery.plan import (
     Connect,
     Force,
     Phase,
     Plan,
     Rebuild,
+    RestoreOrder,
     ResumeSwap,
     SetAside,
     Step,
@@ -37,8 +40,13 @@ from leto_adapters.recovery.plan import (
     needs_confirmation,
 )
 from leto_adapters.recovery.planner import make_plan
+from leto_adapters.recovery.previews import Previews, delete_staged
 from leto_adapters.recovery.report import describe_step
-from leto_adapters.recovery.state_file import State, save_state
+from leto_adapters.recovery.sources import SourceReader
+from leto_adapters.recovery.state_file import State, load_state, resume, save_state
+from leto_adapters.restoring.repair import repair
+from leto_adapters.restoring.restore import restore
+from leto_adapters.stored_files.new_node import NO_EPOCH_WARNING
 
 _POLL_S: Final = 0.5
 _ATTEMPTS_MAX: Final = 120  # of one step; RAFT MEET needs ten seconds of silence from a lost shard
@@ -80,22 +88,20 @@ class Observer:
     Attributes:
         network: The connections to the nodes.
         addresses: The client addresses at which to start looking for nodes.
-        directories: The data directories that may only be read.
         local_directories: The data directories of this host's nodes, by name.
-        sources: What the archives and backups contain.
+        paths: The archives, backups and data directories that may only be read.
     """
 
     network: Network
     addresses: Sequence[str]
-    directories: Sequence[Path] = ()
     local_directories: Mapping[str, Path] = attrs.field(factory=dict[str, Path])
-    sources: tuple[Source, ...] = ()
+    paths: SourceReader
     _reader: DirectoryReader = attrs.field(factory=DirectoryReader, init=False)
 
     def observe(self, remembered: tuple[Shard, ...]) -> Observations:
         """Ask all nodes, and read the directories."""
         known_nodes = [node for shard in remembered for node in shard.nodes]
-        running = find_running_nodes(self.network, self.addresses, known_nodes)
+        running, silent = find_running_nodes(self.network, self.addresses, known_nodes)
         reported = {node.name: node.directory for node in known_nodes if node.directory}
         reported |= {node.name: node.directory for node in running if node.directory}
         # All hosts may use the same path, so only the log in it shows whose directory it is.
@@ -104,14 +110,17 @@ class Observer:
             for name, path in reported.items()
             if read_owner_name(Path(path)) == name
         } | dict(self.local_directories)
-        paths = [*local_directories.values(), *self.directories]
+        paths = [*local_directories.values(), *self.paths.directories]
         interrupted = [path for path in dict.fromkeys(paths) if swap.is_interrupted(path)]
-        stored, merges = self._reader.read(() if interrupted else paths)
+        stored = self._reader.read(() if interrupted else paths)
         return Observations(
             running=running,
             stored=stored,
-            merges=merges,
-            sources=self.sources,
+            silent=silent,
+            files=self._reader,
+            sources=self.paths.sources,
+            explicit_ids=self.paths.explicit_ids,
+            unix_ms=time.time_ns() // 1_000_000,
             local_directories={name: str(path) for name, path in local_directories.items()},
             interrupted_directories=tuple(map(str, interrupted)),
             existing_copies=frozenset(map(str, Path().glob(f"{COPY_PREFIX}*"))),
@@ -128,6 +137,7 @@ class Runner:
         operator: Sees the plan and the progress, and confirms.
         request: The operator's request. The names that the operator confirms are added to it.
         state_path: The state file.
+        previews: Stages the restores.
         remembered: The shards in the state file.
         plan: The latest plan.
         last_error: Why the latest step has not succeeded yet, or empty.
@@ -138,10 +148,12 @@ class Runner:
     operator: Operator
     request: Request
     state_path: Path
-    remembered: tuple[Shard, ...] = ()
+    previews: Previews
+    remembered: tuple[Shard, ...] = attrs.field(default=(), init=False)
     plan: Plan = attrs.field(factory=Plan, init=False)
     last_error: str = attrs.field(default="", init=False)
     accepted_losses: list[str] = attrs.field(factory=list[str], init=False)
+    _saved_state: State | None = attrs.field(default=None, init=False)
     _has_consent: bool = attrs.field(default=False, init=False)
 
     def run(self, *, is_dry_run: bool) -> Outcome:
@@ -151,6 +163,7 @@ class Runner:
             Failed: A step has failed.
             OSError: A file cannot be read or written.
         """
+        self._resume(is_dry_run=is_dry_run)
         self._replan()
         shown_plan, was_recovering = self.plan, bool(self.plan.steps or self.remembered)
         self.operator.show(shown_plan)
@@ -166,7 +179,8 @@ class Runner:
                 if not self._is_confirmed():
                     if not self._confirm():
                         return Outcome.UNCONFIRMED
-                    self._replan()  # the operator may have taken a while
+                    self.observer.paths.refresh()  # the operator may have taken a while
+                    self._replan()
                     continue
             self._remember()
             if step is None:
@@ -185,6 +199,8 @@ class Runner:
             return Outcome.REFUSED
         if not is_dry_run:
             self.state_path.unlink(missing_ok=True)
+            for directory in self.observer.observe(()).local_directories.values():
+                delete_staged(directory)  # of a restore that was abandoned
         return Outcome.RECOVERED if was_recovering else Outcome.HEALTHY
 
     @property
@@ -203,16 +219,34 @@ class Runner:
         return [step for step in steps if step.phase <= last_phase and is_manual(step)]
 
     def _replan(self) -> None:
-        self.plan = make_plan(self.observer.observe(self.remembered), self.request)
+        plan = self.previews.add_to(make_plan(self.observer.observe(self.remembered), self.request))
+        warning = self.observer.paths.warning
+        self.plan = plan + Plan(problems=(warning,) if warning else ())
+
+    def _resume(self, *, is_dry_run: bool) -> None:
+        """Take the shards from the state file, unless it was left over from an earlier disaster."""
+        state = load_state(self.state_path)
+        if state is not None:
+            self.remembered = resume(
+                state, self.state_path, self.observer.observe(state.shards), self.request
+            )
+            if not (self.remembered or is_dry_run):
+                self.state_path.unlink()
 
     def _remember(self) -> None:
         """Store the plan's shards, once a recovery has begun that makes nodes forget each other."""
         has_begun = self.remembered or any(
             shard.keeps_nodes or shard.rebuild or shard.repair_limit for shard in self.plan.shards
         )
-        if has_begun and self.plan.shards != self.remembered:
-            self.remembered = self.plan.shards
-            save_state(self.state_path, State(self.request.before_ms, self.remembered))
+        state = State(
+            self.request.before_ms,
+            self.plan.shards,
+            tuple(sorted(self.request.history_names)),
+            is_data_recovered=not self.plan.recovers_data,
+        )
+        if has_begun and state != self._saved_state:
+            self.remembered, self._saved_state = state.shards, state
+            save_state(self.state_path, state)
 
     def _is_confirmed(self) -> bool:
         """Return whether the operator's confirmations cover the latest plan (invariant 2)."""
@@ -248,8 +282,9 @@ class Runner:
             case Connect():
                 self._send(step.leader.address, "RAFT", "MEET", step.other_address)
             case Rebuild():
-                create = _creator(step, self.operator.report)
+                create = partial(self._create_node, step)
                 self._report_swap(swap.swap(Path(step.place.directory), create))
+                delete_staged(step.place.directory)
             case SetAside():
                 self._report_swap(swap.swap(Path(step.place.directory)))
             case ResumeSwap():
@@ -258,15 +293,50 @@ class Runner:
                 assert isinstance(step, Wait), "the other steps are manual"
                 self.observer.network.sleep(_POLL_S)
 
+    def _create_node(self, step: Rebuild, directory: Path) -> None:
+        """Write a shard's new first node. Only now does it get an identity and an epoch."""
+        order, settings = step.order, Settings(name=step.place.name)
+        if isinstance(order, RestoreOrder):
+            staged = self.previews.stage(step.place, order)
+            restored = restore(
+                staged, directory, settings, slots=order.slots, replaced=step.replaced
+            )
+            lines = [f"Restored {staged}.", *restored.warnings]
+        else:
+            repaired = repair(
+                list(map(Path, order.paths)),
+                directory,
+                settings,
+                is_loss_accepted=True,
+                replaced=step.replaced,
+            )
+            lines = [
+                f"Repaired the log up to entry {repaired.last_index}.",
+                *[f"warning: {loss}" for loss in repaired.losses],
+                *repaired.warnings,
+            ]
+        for line in lines:
+            self.operator.report(line)
+
     def _force(self, step: Force) -> None:
         """Send RAFT RECOVER. ACCEPT-LOSS is added only on demand, since older releases lack it."""
         address = step.survivor.address
+        args = ["REPLACES", format_ends(step.replaced)] if step.replaced else []
+        args += ["LOST", *step.lost_names]
         try:
-            self._send(address, "RAFT", "RECOVER", "LOST", *step.lost_names)
+            self._send(address, "RAFT", "RECOVER", *args)
         except Failed as error:
             if not (step.accepts_loss and "ACCEPT-LOSS" in str(error)):
                 raise
-            self._send(address, "RAFT", "RECOVER", "ACCEPT-LOSS", "LOST", *step.lost_names)
+            self._send(address, "RAFT", "RECOVER", "ACCEPT-LOSS", *args)
+        survivor = self.observer.observe(self.remembered).running_named(step.survivor.name)
+        if (
+            survivor
+            and survivor.is_leader
+            and survivor.slots
+            and survivor.command_level < EPOCHS_LEVEL
+        ):
+            self.operator.report(NO_EPOCH_WARNING)
 
     def _send(self, address: str, *args: str) -> None:
         """Send a command. If it may succeed later, the next plan has the same step again."""
@@ -287,20 +357,3 @@ class Runner:
     def _report_swap(self, set_aside: Path | None) -> None:
         if set_aside is not None:
             self.operator.report(f"The old files are in {set_aside}.")
-
-
-def _creator(step: Rebuild, report: Callable[[str], None]) -> Callable[[Path], None]:
-    """Return the function that runs a step's subcommand, with a given directory as its target."""
-
-    def create(directory: Path) -> None:
-        main = repair.main if step.command == "repair" else restore.main
-        with redirect_stdout(StringIO()) as output:
-            exit_code = main([*step.arguments, "-raftdir", str(directory), "-id", step.place.name])
-        # The rest of the output advises the steps that this command takes anyway.
-        for line in output.getvalue().splitlines():
-            if line.startswith(("warning", "note")) or "have expired" in line:
-                report(line)
-        if exit_code:
-            raise Failed(f"leto {step.command} has failed, and {step.place.directory} is unchanged")
-
-    return create

@@ -1,15 +1,18 @@
 """The derivation of a cluster's shards and their nodes from the observations.
 
 The evidence is used in the order of its reliability: what earlier rounds have found, running nodes,
-data directories, and finally archives and backups. Each kind adds only the shards that are still
-unknown. A shard's nodes come from the most up-to-date log, because any other may be that of a node
-that has been removed.
+and data directories. Each kind adds only the shards that are still unknown; `choices` adds those
+that only archives and backups know. A shard's nodes come from the most up-to-date log, because any
+other may be that of a node that has been removed.
 """
 
 from collections.abc import Iterator, Sequence
 
 import attrs
 
+from leto.archive.histories import (
+    overlap,
+)
 from leto.raft.types import EntryId
 from leto_adapters.recovery.observations import (
     EVERY_SLOT,
@@ -25,7 +28,7 @@ _SPLITTING_ROLE = "dividing"
 
 def find_shards(observations: Observations) -> tuple[list[Shard], list[str]]:
     """Return the shards in the order of their slots, and a message for each conflict."""
-    shards = [_follow_rebuild(shard, observations) for shard in observations.remembered]
+    shards = [follow_rebuild(shard, observations) for shard in observations.remembered]
     conflicts: list[str] = []
     speakers = _find_speakers(observations)
     for speaker in speakers:
@@ -37,16 +40,7 @@ def find_shards(observations: Observations) -> tuple[list[Shard], list[str]]:
         for speaker in speakers:
             for row in speaker.other_shards:
                 _add_if_unknown(shards, row)
-        for candidate in _shards_in_sources(observations):
-            _add_if_unknown(shards, candidate)
     return sorted(shards, key=lambda shard: shard.slots.start if shard.slots else 0), conflicts
-
-
-def overlap(slots: range | None, other_slots: range | None) -> bool:
-    """Return whether two ranges are known, and have a slot in common."""
-    if slots is None or other_slots is None:
-        return False
-    return max(slots.start, other_slots.start) < min(slots.stop, other_slots.stop)
 
 
 def _find_speakers(observations: Observations) -> list[RunningNode]:
@@ -133,7 +127,7 @@ def _is_restored_for(shard: Shard, node: RunningNode, observations: Observations
     return is_lost and node.slots == shard.slots and (node.is_held or is_lone_shard)
 
 
-def _follow_rebuild(shard: Shard, observations: Observations) -> Shard:
+def follow_rebuild(shard: Shard, observations: Observations) -> Shard:
     """Return a remembered shard under its new id, if its rebuilt first node is running."""
     rebuild = shard.rebuild
     for node in observations.running if rebuild is not None else ():
@@ -163,12 +157,24 @@ def _with_new_id(shard: Shard, first_node: RunningNode) -> Shard:
         former_ids=tuple(filter(None, (*shard.former_ids, shard.shard_id))),
         is_rolled_back=shard.rebuild is not None,
         keeps_nodes=True,
+        is_history_chosen=True,
     )
 
 
 def _shards_in_files(observations: Observations) -> Iterator[Shard]:
     """Yield a shard for each cluster of which there are stopped or damaged nodes."""
-    stored = [node for node in observations.stored if node.cluster_id and node.members]
+    replaced_ids = {
+        history_id
+        for log in observations.present_logs
+        for branch in log.lineage
+        if not branch.is_forced
+        for history_id, _ in branch.replaced
+    }
+    stored = [
+        node
+        for node in observations.stored
+        if node.cluster_id and node.members and node.log.history_id not in replaced_ids
+    ]
     current = [node for node in stored if not node.is_set_aside]
     # Files were set aside because they were unwanted, so they count only if there is nothing else.
     is_last_resort = not (current or observations.running or observations.sources)
@@ -179,18 +185,6 @@ def _shards_in_files(observations: Observations) -> Iterator[Shard]:
     for running in observations.running:
         if running.state is NodeState.DAMAGED and running.cluster_id:
             yield Shard(shard_id=running.cluster_id, slots=None, nodes=(Node(name=running.name),))
-
-
-def _shards_in_sources(observations: Observations) -> Iterator[Shard]:
-    """Yield a shard for each archive folder and backup, the newest first."""
-    for source in sorted(observations.sources, key=lambda source: source.unix_ms, reverse=True):
-        names = {
-            other.node_name
-            for other in observations.sources
-            if other.cluster_id == source.cluster_id
-        }
-        nodes = tuple([Node(name=name) for name in sorted(names) if name])
-        yield Shard(shard_id=source.cluster_id, slots=source.slots, nodes=nodes)
 
 
 def _update_nodes(shard: Shard, observations: Observations) -> Shard:
@@ -242,4 +236,5 @@ def _with_report(node: Node, shard: Shard, observations: Observations) -> Node:
         directory=running.directory or node.directory,
         has_log=has_log,
         last_id=running.last_id if has_log else None,
+        report=running.report if has_log else None,
     )

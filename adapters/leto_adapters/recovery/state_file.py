@@ -11,17 +11,37 @@ from pathlib import Path
 import attrs
 from cattrs import BaseValidationError, Converter
 
+from leto.lineage import (
+    related_cluster_ids,
+)
 from leto.raft.types import EntryId
+from leto_adapters.archive.folders import format_time
 from leto_adapters.errors import Failed
-from leto_adapters.recovery.observations import Shard
+from leto_adapters.recovery.observations import (
+    Observations,
+    Request,
+    Shard,
+)
+from leto_adapters.recovery.planner import make_plan
+from leto_adapters.recovery.shards import follow_rebuild
 
 
 @attrs.frozen
 class State:
-    """The contents of the file: the value of `--before`, and the shards."""
+    """The contents of the file.
+
+    Attributes:
+        before_ms: The value of `--before`.
+        shards: The shards.
+        history_names: The values of `--history`.
+        is_data_recovered: Whether it only remains to start nodes. The operator may well do that
+            without running the command again, so the file must not steer a later recovery.
+    """
 
     before_ms: int | None
     shards: tuple[Shard, ...]
+    history_names: tuple[str, ...] = ()
+    is_data_recovered: bool = False
 
 
 _CONVERTER = Converter()
@@ -62,3 +82,49 @@ def save_state(path: Path, state: State) -> None:
         partial.replace(path)
     except OSError as error:
         raise Failed(f"cannot write {path}: {error.strerror}; choose another --state") from error
+
+
+def resume(
+    state: State, path: Path, observations: Observations, request: Request
+) -> tuple[Shard, ...]:
+    """Return the shards to remember from the file at `path`; none if its recovery is over.
+
+    A new `--before` applies to all shards, and so does a new `--history` after a recovery.
+
+    Raises:
+        Failed: A rollback has not restored all shards yet, and the request lacks its moment.
+    """
+    shards = tuple([follow_rebuild(shard, observations) for shard in state.shards])
+    is_over = state.is_data_recovered or all(
+        _has_been_rebuilt(shard, observations) for shard in shards
+    )
+    has_new_moment = request.before_ms not in {None, state.before_ms}
+    has_new_history = is_over and not request.history_names.issubset(state.history_names)
+    if request.before_ms is not None and not (has_new_moment or has_new_history):
+        return shards
+    if is_over and make_plan(observations, Request()).recovers_data:
+        return ()  # there has been another disaster since
+    if has_new_moment or has_new_history:
+        return tuple(
+            [
+                attrs.evolve(shard, is_rolled_back=False, is_history_chosen=False, rebuild=None)
+                for shard in shards
+            ]
+        )
+    if state.before_ms is not None and not is_over:
+        raise Failed(
+            f"a recovery with --before {format_time(state.before_ms)} is unfinished. With that flag,"
+            f" it continues, and loses all later writes. If you have finished or abandoned it, delete {path}"
+        )
+    return shards
+
+
+def _has_been_rebuilt(shard: Shard, observations: Observations) -> bool:
+    """Return whether a shard's new first node runs, or has run long enough to be archived."""
+    if shard.rebuild is None:
+        return shard.is_rolled_back
+    return any(
+        source.cluster_id not in shard.rebuild.existing_ids
+        and shard.shard_id in related_cluster_ids(source.lineage)
+        for source in observations.sources
+    )

@@ -1,5 +1,10 @@
 """The creation of a new cluster from backups, archives and the data directories of stopped nodes.
 
-- `sources` reads those files, and `point_in_time` replays a log up to a past moment.
-- `disk_backup` restores a state machine that lives on disk.
+A restore has three steps: `selection` finds the state that the operator means, `staging` reproduces
+it, and `restore` installs it. `repair` merges damaged logs instead. None of them prints anything.
+
+- `sources` reads the files, and `bases` the backups and snapshots among them.
+- `point_in_time` finds the entry at a moment, and the source that gets closest to it.
+- `new_log` writes a log that its node replays, and the record of the new history.
+- `reports` describes histories. `leto.archive.choice` chooses among them.
 """

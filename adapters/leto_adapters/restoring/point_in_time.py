@@ -1,257 +1,216 @@
-"""Point-in-time recovery for `leto restore`: it replays a log up to a past moment (the *cutoff*).
+"""The state that a history had at a past moment, and the files that can reproduce it.
 
-`histories` reads the sources. They are never combined, but if one of them has a gap or a damaged
-file, that of another node is tried.
+Nothing here depends on the kind of state machine. Logs are never combined, but if one of them has a
+gap or a damaged file, that of another node is used.
 
 Invariants:
-    1. A replay that may lack writes from before the cutoff is used only if the operator has
-       accepted the loss.
+    1. A state that may lack writes from before the moment says so in its `loss`.
+    2. If the cluster's clock has shown the moment twice, the operator must name the entry.
 """
 
-import tempfile
-import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from pathlib import Path
-from typing import Final
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 import attrs
 
-from leto.archive.replay import Cutoff, ReplayEnd, replay
-from leto.kv import KeyValueMachine
+from leto.archive.histories import EVERY_INDEX, History, LogCopy, Medium
+from leto.archive.outline import Crossing, Sample
+from leto.archive.replay import Cutoff
+from leto.lineage import lineage_at
+from leto.raft.entries import Entry
 from leto.raft.types import Index
-from leto.server.log.machine import CannotApply
-from leto.steps import run_to_end
-from leto_adapters.archive.folders import build_backup_description, format_time
+from leto_adapters.archive.folders import format_time
 from leto_adapters.errors import Failed
-from leto_adapters.restoring.sources import (
-    History,
-    add_bases,
-    drop_superseded,
-    group_by_cluster,
-    read_histories,
-)
-from leto_adapters.stored_files.backup_file import Backup, read_backup, write_backup
-from leto_adapters.stored_files.new_node import create_empty_directory
-
-_CHUNK_BYTES: Final = 1 << 20
+from leto_adapters.restoring.bases import Base
+from leto_adapters.restoring.reports import describe_entry
+from leto_adapters.restoring.sources import Source
 
 
-@attrs.frozen(kw_only=True)
-class Selection:
-    """The state that the operator wants to restore.
+@attrs.frozen(kw_only=True, eq=False)
+class State:
+    """The state after one entry.
 
     Attributes:
-        sources: Backup files, archives, and data directories of stopped nodes.
-        cutoff: The moment.
-        slot: A slot of the shard, if there are several.
-        is_loss_accepted: Whether an earlier state will do if that of the moment is not available.
+        source: The log that has the entry.
+        base: The intact state from which that log is replayed.
+        index: The entry.
+        loss: Why the state is older than the wanted one, or None if it is not.
+        warnings: What else the operator should know about it.
     """
 
-    sources: Sequence[Path]
-    cutoff: Cutoff
-    slot: int | None
-    is_loss_accepted: bool
-
-
-@attrs.frozen(kw_only=True)
-class _Replayed:
-    """The state after entry `index`, and the reason why it is older than wanted, if it is."""
-
-    history: History
-    machine: KeyValueMachine
+    source: Source
+    base: Base
     index: Index
-    loss: str | None
+    loss: str | None = None
+    warnings: tuple[str, ...] = ()
 
+    @property
+    def last_command(self) -> Sample:
+        """The last position up to the state whose time is known."""
+        samples = [
+            s for s in self.source.outline.samples if s.unix_ms and s.entry_index <= self.index
+        ]
+        return samples[-1] if samples else self.base.sample
 
-@contextmanager
-def open_backups(
-    selection: Selection, raftdir: Path, report: Callable[[str], object]
-) -> Iterator[Sequence[Backup]]:
-    """Yield the backups of the selected state: those in a file, or a replayed one.
-
-    A replayed backup is a temporary file below the new data directory `raftdir`, whose disk is
-    meant to hold this much data. `report` receives progress and warnings.
-
-    Raises:
-        Failed: The selected moment cannot be restored.
-    """
-    files = [path for path in selection.sources if not path.is_dir()]
-    directories = [path for path in selection.sources if path.is_dir()]
-    backups = [backup for path in files for backup in read_backup(path)]
-    if not directories:
-        if selection.cutoff.is_set or len(files) > 1:
+    def read_entries(self) -> Iterator[Entry]:
+        """Yield the entries that lead from the base to the state, or raise `Failed`."""
+        index = self.base.index
+        for entry in self.source.read_entries_after(index) if index < self.index else ():
+            if entry.id.index == index + 1:
+                index += 1
+                yield entry
+            if index == self.index:
+                break
+        if index < self.index:
             raise Failed(
-                "a backup file has no log to replay: also pass an archive or a data directory"
+                f"{self.source.location} no longer has entry {index + 1}: repeat the command"
             )
-        yield backups
-        return
-    warnings: set[str] = set()
-
-    def warn(problem: object) -> None:
-        if str(problem) not in warnings:
-            warnings.add(str(problem))
-            report(f"warning: {problem}")
-
-    with ExitStack() as exit_stack:
-        histories = [
-            add_bases(history, backups)
-            for path in directories
-            for history in read_histories(path, exit_stack, warn)
-        ]
-        with create_empty_directory(raftdir):
-            replayed = _replay_best_history(_select_cluster(histories, selection), selection, warn)
-        history, machine, index = replayed.history, replayed.machine, replayed.index
-        temporary_directory = exit_stack.enter_context(tempfile.TemporaryDirectory(dir=raftdir))
-        description = build_backup_description(
-            machine, history.cluster_id, "replay", index, machine.unix_ms
-        )
-        chunks = ((0, chunk) for chunk in machine.snapshot(_CHUNK_BYTES))
-        replayed_backups = write_backup(
-            Path(temporary_directory) / "replayed.backup", [description], chunks
-        )
-        if replayed.loss is not None:
-            warn(f"{history.path}: {replayed.loss}, so later writes are lost")
-        report(
-            f"{history.path}: replayed up to entry {index}, written at"
-            f" {format_time(machine.unix_ms)}"
-        )
-        _report_expired_keys(machine, report)
-        del replayed, machine  # the caller may load the data again
-        yield replayed_backups
 
 
-def _select_cluster(histories: Sequence[History], selection: Selection) -> Sequence[History]:
-    """Return the histories of the one cluster or shard that served the slot at the cutoff.
+def cut_sources(
+    sources: Sequence[Source], cutoff: Cutoff, answers: Collection[Index] = ()
+) -> list[Source]:
+    """Return the sources as they were at the cutoff, without those that cannot go back so far.
 
-    Raises:
-        Failed: There is no such cluster, or there are several.
+    `answers` has the entries that the operator means, where a log crosses the time more than once.
     """
-    cutoff, slot = selection.cutoff, selection.slot
-    if not any(history.bases for history in histories):
-        raise Failed("there is no backup or snapshot from which the log could be replayed")
-    candidates = [history for history in histories if history.bases_before(cutoff)]
-    if not candidates:
-        oldest_text = _describe_oldest_base(histories)
-        raise Failed(f"there is no backup from before that point: the oldest is at {oldest_text}")
-    if len({history.cluster_id for history in candidates}) == 1:
-        return candidates
-    clusters = group_by_cluster(candidates, cutoff)
-    owners = [cluster for cluster in clusters if slot is None or slot in cluster.slots]
-    matches = drop_superseded(owners, cutoff)
-    if not matches:
-        raise Failed(f"no shard had the slot {slot} at that moment")
-    if len(matches) > 1:
-        choices = [
-            f"{match.histories[0].path} (from {_describe_oldest_base(match.histories)})"
-            for match in matches
-        ]
-        has_several_shards = slot is None and len({match.slots for match in matches}) > 1
-        remedy = "Select a shard with --slot, or name" if has_several_shards else "Name"
-        raise Failed(
-            "the folders belong to several clusters or shards (a cluster that was restored counts"
-            f" as a new one). {remedy} one of these folders: {', '.join(choices)}"
-        )
-    return matches[0].histories
+    cut = [_cut_source(source, cutoff, answers) for source in sources]
+    return [source for source in cut if source.bases]
 
 
-def _describe_oldest_base(histories: Sequence[History]) -> str:
-    """Return the index of the histories' oldest base, and its time if that is known."""
-    bases = [base for history in histories for base in history.bases]
-    oldest = min(bases, key=lambda base: (base.unix_ms, base.index))
-    time_text = f", written at {format_time(oldest.unix_ms)}" if oldest.unix_ms else ""
-    return f"entry {oldest.index}{time_text}"
-
-
-def _replay_best_history(
-    histories: Sequence[History], selection: Selection, warn: Callable[[object], None]
-) -> _Replayed:
-    """Replay the longest history that reaches the cutoff, or else the one that gets closest.
-
-    Raises:
-        Failed: No history reaches the cutoff, and the loss is not accepted.
-    """
-    cutoff = selection.cutoff
-    current = [each for each in histories if not any(map(each.was_discarded_by, histories))]
-    last_index = max([history.last_index for history in current])
-    failures: list[str] = []
-    closest: tuple[Index, History] | None = None
-    for history in sorted(
-        histories if cutoff.is_set else current,
-        key=lambda history: (history not in current, -history.last_index),
-    ):
-        try:
-            replayed = _replay_history(history, cutoff, last_index, warn)
-        except Failed as failure:
-            failures.append(f"{history.path}: {failure}")
-            continue
-        if replayed.loss is None or (selection.is_loss_accepted and len(histories) == 1):
-            return replayed
-        failures.append(f"{history.path}: {replayed.loss}")
-        if closest is None or (replayed.index > closest[0] and history in current):
-            closest = replayed.index, history
-        del replayed  # keep only one copy of the data in memory
-    if closest is None:
-        raise Failed("; ".join(failures))
-    if selection.is_loss_accepted:
-        return _replay_history(closest[1], cutoff, last_index, warn)
-    raise Failed(
-        f"{'; '.join(failures)}. To restore the state as of entry {closest[0]}, without any later"
-        " writes, add --accept-loss"
+def _cut_source(source: Source, cutoff: Cutoff, answers: Collection[Index]) -> Source:
+    index, moment_ms, outline = cutoff.index, cutoff.unix_ms, source.outline
+    bases = [base for base in source.bases if index is None or base.index < index]
+    if moment_ms is not None:
+        usable = [c for c in outline.crossings if any(_precedes(b, c, moment_ms) for b in bases)]
+        usable = [c for c in usable if _index_of(c, source) in answers] or usable
+        if not usable:
+            return source.with_bases(())
+        crossing = _plausible(usable)[-1]
+        bases = [base for base in bases if _precedes(base, crossing, moment_ms)]
+        index, outline = crossing.index, attrs.evolve(outline, crossings=tuple(usable))
+    if index is None:
+        return attrs.evolve(source.with_bases(bases), outline=outline)
+    return attrs.evolve(
+        source.with_bases(bases),
+        outline=outline.before(index),
+        lineage=lineage_at(source.lineage, source.cluster_id, index - 1),
+        cutoff_index=index,
     )
 
 
-def _replay_history(
-    history: History, cutoff: Cutoff, last_index: Index, warn: Callable[[object], None]
-) -> _Replayed:
-    """Replay a history up to the cutoff. `last_index` is the last entry that any node has had."""
-    base_index, machine = _load_newest_base(history, cutoff, warn)
-    try:
-        index, end_reason = replay(
-            machine, base_index, history.read_entries_after(base_index), cutoff
-        )
-    except CannotApply as error:
-        raise Failed(f"an entry cannot be applied ({error.__cause__!r})") from error
-    record, loss = history.record, None
-    complete_until_ms = record.complete_until_ms if record and record.complete_index <= index else 0
-    if cutoff.unix_ms is not None:
-        is_complete = cutoff.unix_ms <= complete_until_ms
-    else:
-        is_complete = cutoff.index is None and index >= last_index
-    if end_reason is not ReplayEnd.CUTOFF and not is_complete:
-        has_gap = end_reason is ReplayEnd.GAP or index < history.last_index
-        loss = (
-            f"the log {'has a gap' if has_gap else 'ends'} after entry {index}, written at"
-            f" {format_time(machine.unix_ms)}"
-        )
-        if complete_until_ms > machine.unix_ms:
-            loss += f", and is complete only until {format_time(complete_until_ms)}"
-    return _Replayed(history=history, machine=machine, index=index, loss=loss)
+def _precedes(base: Base, crossing: Crossing, moment_ms: int) -> bool:
+    """Return whether a base has nothing from after a crossing. Its time may be that of a jump."""
+    if crossing.index is not None and base.index >= crossing.index:
+        return False
+    if not base.unix_ms:
+        return base.index <= crossing.before.entry_index
+    return base.unix_ms < moment_ms or base.index < crossing.jump_index
 
 
-def _load_newest_base(
-    history: History, cutoff: Cutoff, warn: Callable[[object], None]
-) -> tuple[Index, KeyValueMachine]:
-    """Load the newest intact base that lies before the cutoff; return its index and its state."""
-    failure = Failed("the snapshot is newer than the restore point: also pass an older backup file")
-    for base in history.bases_before(cutoff):
-        try:
-            machine = base.load()
-        except (Failed, OSError) as error:
-            warn(error)
-            failure = Failed(str(error))
+def _plausible(crossings: Sequence[Crossing]) -> Sequence[Crossing]:
+    """Return the crossings at which the clock has shown the moment, if there are any."""
+    return [crossing for crossing in crossings if not crossing.is_jump] or crossings
+
+
+def _index_of(crossing: Crossing, source: Source) -> Index:
+    return source.last_index + 1 if crossing.index is None else crossing.index
+
+
+def find_state(history: History, sources: Sequence[Source], cutoff: Cutoff) -> State | None:
+    """Return the history's state at the cutoff, or the closest one before it, or None.
+
+    `sources` come from `cut_sources`. Those of an ancestor are used as far as the branch.
+
+    Raises:
+        Failed: The log crosses the moment more than once.
+    """
+    own = [s for s in sources if s in history.copies and not _is_overwritten(s, history)]
+    warnings = [text for source in own for text in (*source.damage, *_check_crossings(source))]
+    states: list[State] = []
+    for source in sources:
+        if (shared_index := history.last_shared_index(source)) is None:
             continue
-        if cutoff.admits(base.index, machine.unix_ms):
-            return base.index, machine
-    raise failure
+        last_index = min(shared_index, (source.cutoff_index or EVERY_INDEX) - 1)
+        for base in [base for base in source.bases if base.index <= last_index]:
+            if (damage := base.find_damage()) is None:
+                index = min(last_index, source.outline.reach_from(base.index))
+                state = State(source=source, base=base, index=index)
+                states.append(attrs.evolve(state, loss=_find_loss(state, own, cutoff)))
+                break
+            warnings.append(damage)
+    best = max(
+        states,
+        key=lambda state: (
+            not _is_overwritten(state.source, history),
+            state.loss is None,
+            state.index,
+            state.source in own,
+            state.base.index,
+        ),
+        default=None,
+    )
+    return best and attrs.evolve(best, warnings=tuple(dict.fromkeys(warnings)))
 
 
-def _report_expired_keys(machine: KeyValueMachine, report: Callable[[str], object]) -> None:
-    """Advance the machine to the present, and report how many keys have expired meanwhile."""
-    key_count = machine.key_count
-    run_to_end(machine.advance_time(time.time_ns() // 1_000_000 - machine.correction_ms))
-    if expired_count := key_count - machine.key_count:
-        report(
-            f"{expired_count} of the {key_count} restored keys have expired in the meantime, and"
-            " will be deleted"
+def _is_overwritten(source: Source, history: History) -> bool:
+    """Return whether a node's log ends with entries that a later leader has replaced."""
+    last_id = source.outline.last_id
+    return source.medium is Medium.DIRECTORY and any(
+        sample.term > last_id.term and sample.entry_index <= last_id.index
+        for sample in history.samples
+    )
+
+
+def _check_crossings(source: Source) -> list[str]:
+    """Return a warning for each jump of the clock past the moment; raise `Failed` if in doubt."""
+    crossings = source.outline.crossings
+    indexes = [str(_index_of(crossing, source)) for crossing in _plausible(crossings)]
+    if len(indexes) > 1:
+        raise Failed(
+            "the cluster's clock was set back, so the log reaches that time at the entries"
+            f" {' and '.join(indexes)}. Look at them with leto inspect {source.location}, and pass"
+            " the one that you mean to --before-index"
         )
+    return [
+        f"the cluster's clock jumped past that time at entry {crossing.index}"
+        + (
+            ""
+            if len(crossings) == 1
+            else f", was set back, and reached it at entry {indexes[0]}, which is used"
+        )
+        for crossing in crossings
+        if crossing.is_jump and source.cutoff_index is not None
+    ]
+
+
+def _find_loss(state: State, own: Sequence[Source], cutoff: Cutoff) -> str | None:
+    """Return why a state is older than the cutoff, given all sources of its history."""
+    source, index, record = state.source, state.index, state.source.record
+    complete_until_ms = record.complete_until_ms if record and record.complete_index <= index else 0
+    if cutoff.is_set:
+        is_idle = cutoff.unix_ms is not None and cutoff.unix_ms <= complete_until_ms
+        # This node may have stopped while the clock was ahead.
+        wanted = [c.before.entry_index for s in own for c in _plausible(s.outline.crossings)]
+        is_complete = source.cutoff_index == index + 1 or (is_idle and source in own)
+    else:
+        wanted, is_complete = [each.received_index for each in own], True
+    if is_complete and index >= max(wanted, default=0):
+        return None
+    unix_ms = state.last_command.unix_ms
+    loss = f"the log {'has a gap' if index < source.received_index else 'ends'} after {describe_entry(index, unix_ms)}"
+    if complete_until_ms > unix_ms:
+        loss += f", and is complete only until {format_time(complete_until_ms)}"
+    return loss
+
+
+def describe_returning_entries(state: State, copies: Iterable[LogCopy]) -> list[str]:
+    """Return a warning if the state has entries that a recovery has discarded since."""
+    return [
+        f"the entries {branch.index + 1} to {state.index} return, which the recovery of"
+        f" {format_time(branch.unix_ms)} had discarded"
+        for copy in copies
+        for branch in copy.lineage
+        if branch.replaced
+        and branch.parent_id == state.source.history_id
+        and branch.index < state.index
+    ][:1]

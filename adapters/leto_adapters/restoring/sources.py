@@ -1,387 +1,318 @@
-"""The sources of a restore: what each can restore, and which of them belong to a given moment.
-
-A *base* is a backup or snapshot from which a replay can start. A *history* is one node's log of one
-cluster with its bases, from a folder of an archive or from the data directory of a stopped node.
-
-A split or a restore creates a cluster with a new id, which *supersedes* its predecessor in the
-slots that it takes over. An archive keeps the folders of both.
-"""
+"""The sources of a restore: folders of archives, backups, and directories of stopped nodes."""
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import ExitStack, suppress
-from functools import partial
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
 import attrs
 
 from leto.archive.folder_record import FolderRecord
-from leto.archive.periods import Period, Restorable
-from leto.archive.replay import Cutoff
-from leto.kv import KeyValueMachine
-from leto.kv.sharding.slots import SLOT_COUNT, parse_slots
-from leto.machine import SnapshotUnreadable
-from leto.raft.entries import Entry, SnapshotMark
+from leto.archive.histories import LogCopy, Medium, have_diverged
+from leto.archive.log_files import Batch
+from leto.archive.outline import Outline, OutlineBuilder, Sample
+from leto.archive.replay import Cutoff, correction_after, replay
+from leto.lineage import Lineage, decode_lineage, history_id_of, lineage_at
+from leto.raft.configuration import EMPTY_CONFIGURATION
+from leto.raft.entries import Command, Entry, SnapshotMark
 from leto.raft.types import EntryId, Index
-from leto.wal import Corrupt, has_file
-from leto_adapters.archive.folders import Folder, OnDamage, find_folders
+from leto.salvage.scan import LogScan
+from leto.server.log.entries import decode_entry_requests
+from leto.server.log.machine import CannotApply
+from leto.server.log.machine_files import MACHINE_DIRECTORY
+from leto.server.log.members.exclusion import EXCLUSION_FILE, parse_exclusion
+from leto.wal import Corrupt, Owner, has_file
+from leto_adapters.archive.folders import Folder, find_folders
 from leto_adapters.archive.verification import (
-    end_time_ms,
     last_index_of,
     last_index_outside_log,
-    verify_folder,
 )
 from leto_adapters.errors import Failed
+from leto_adapters.restoring.bases import (
+    Base,
+    archived_base,
+    backup_base,
+    empty_base,
+    parse_id,
+    slots_in,
+    snapshot_base,
+)
 from leto_adapters.stored_files.backup_file import (
     Backup,
-    Description,
     read_backup,
-    read_first_description,
 )
-from leto_adapters.stored_files.stored_node import open_stopped_directory, read_log, read_snapshot
+from leto_adapters.stored_files.damaged_logs import last_intact_configuration
+from leto_adapters.stored_files.stored_node import (
+    latest_configuration,
+    open_stopped_directory,
+    read_log,
+)
 
-_ALL_SLOTS: Final = range(SLOT_COUNT)
-
-
-@attrs.frozen(kw_only=True)
-class Base:
-    """A stored state from which a replay can start.
-
-    Attributes:
-        index: The last entry that the state includes.
-        unix_ms: When the state was stored, or 0 if that is unknown.
-        load: Returns the state, or raises `Failed`.
-        description: The header of a backup; empty for a snapshot.
-    """
-
-    index: Index
-    unix_ms: int
-    load: Callable[[], KeyValueMachine]
-    description: Description = attrs.field(factory=dict[str, str | int])
+_COUNTED_BYTES_MAX: Final = 32 << 20  # a larger source is not replayed only to count its keys
+_PROGRAM_REQUESTS: Final = frozenset({b"OPEN", b"VERSION", b"NAMED"})
 
 
-@attrs.frozen(kw_only=True)
-class History:
-    """One node's log of one cluster, with the states from which it can be replayed.
+@attrs.frozen(kw_only=True, eq=False)
+class Source(LogCopy):
+    """A copy of a log, with the states from which it can be replayed.
 
     Attributes:
-        path: The folder or data directory.
-        cluster_id: The id of the cluster or shard.
-        last_index: The last entry that the history has received, even if it is now damaged.
-        last_entry: The last intact entry, if there is any.
-        end_ms: The latest time at which an archiving node was seen alive; None for a directory.
-        record: The record of a folder, if it has one.
         bases: The stored states.
         read_entries_after: Returns the entries after an index, and perhaps some earlier ones.
+        received_index: The last entry that the copy has received, even if it is now damaged.
+        record: The record of a folder, if it has one.
+        damage: A description of each damaged log file.
+        cutoff_index: The first entry after the wanted moment, or None if there is none.
     """
 
-    path: Path
-    cluster_id: int
-    last_index: Index
-    last_entry: EntryId | None
-    end_ms: int | None = None
-    record: FolderRecord | None = None
-    bases: Sequence[Base]
+    bases: tuple[Base, ...]
     read_entries_after: Callable[[Index], Iterable[Entry]]
+    received_index: Index
+    record: FolderRecord | None = None
+    damage: tuple[str, ...] = ()
+    cutoff_index: Index | None = None
 
-    @property
-    def store_id(self) -> int:
-        """The id that all shards of the cluster have in common, or 0 if no backup names it."""
-        ids = [_parse_id(base.description.get("store_id")) for base in self.bases]
-        return next(filter(None, reversed(ids)), 0)
-
-    @property
-    def related_ids(self) -> frozenset[int]:
-        """The cluster's own id, and those of the clusters from which it descends."""
-        predecessor_id = 0 if self.record is None else self.record.predecessor_id
-        return frozenset({self.cluster_id, predecessor_id, self.store_id} - {0})
-
-    def bases_before(self, cutoff: Cutoff) -> list[Base]:
-        """Return the bases that lie before the cutoff, the newest first."""
-        bases = [base for base in self.bases if cutoff.admits(base.index, base.unix_ms)]
-        return sorted(bases, key=lambda base: (base.index, base.unix_ms), reverse=True)
-
-    def slots_at(self, cutoff: Cutoff) -> range:
-        """Return the shard's slots in its last readable base before the cutoff, if it has one."""
-        for base in self.bases_before(cutoff):
-            if base.description:
-                return slots_in(base.description)
-            with suppress(Failed, OSError):
-                shard_map = base.load().shard_map
-                return _ALL_SLOTS if shard_map is None else shard_map.own_slots
-        return range(0)
-
-    def was_discarded_by(self, other: "History") -> bool:
-        """Return whether `other` shows that the end of this log is not part of the cluster's.
-
-        That is so after a forced recovery, or if a data directory ends with uncommitted entries.
-        """
-        own_entry, other_entry = self.last_entry, other.last_entry
-        if own_entry is None or other_entry is None:
-            return False
-        return other_entry.term > own_entry.term and other_entry.index <= own_entry.index
+    def with_bases(self, bases: Iterable[Base]) -> "Source":
+        """Return a copy with these bases, the newest first, and with the slots that they show."""
+        ordered = sorted(bases, key=lambda base: (base.index, base.unix_ms), reverse=True)
+        newest = next((base for base in ordered if base.description), None)
+        store_ids = [parse_id(base.description.get("store_id")) for base in ordered]
+        return attrs.evolve(
+            self,
+            bases=tuple(ordered),
+            slots=None if newest is None else slots_in(newest.description),
+            slots_index=0 if newest is None else newest.index,
+            store_id=next(filter(None, store_ids), self.store_id),
+        )
 
 
-@attrs.frozen(kw_only=True)
-class ClusterHistories:
-    """The histories of one cluster or shard, with its slots at the moment that is wanted."""
-
-    histories: Sequence[History]
-    slots: range
-
-    @property
-    def related_ids(self) -> frozenset[int]:
-        """The cluster's own id, and those of the clusters from which it descends."""
-        return frozenset[int]().union(*[history.related_ids for history in self.histories])
-
-
-def slots_in(description: Description) -> range:
-    """Return the hash slots that a shard's backup covers; none if the shard had been replaced."""
-    if "slots" not in description:
-        return _ALL_SLOTS
-    return parse_slots(str(description["slots"])) or range(0)
-
-
-def _parse_id(hex_id: object) -> int:
-    try:
-        return int(str(hex_id), 16)
-    except ValueError:
-        return 0
-
-
-# --- what can be restored --------------------------------------------------------------------
-
-
-def survey(paths: Iterable[Path], *, before_ms: int | None = None) -> list[Restorable]:
-    """Verify archives and backup files, and describe what each folder and each shard can restore.
-
-    This loads no data. It leaves out the folders that begin after `before_ms`, and those of
-    clusters that had been superseded by then. The default is the present.
+def read_sources(paths: Iterable[Path], moment_ms: int | None = None) -> list[Source]:
+    """Read archives, backups and data directories, and find out where their logs pass a moment.
 
     Raises:
-        Failed: A path is neither an archive nor an intact backup.
+        Failed: A path is none of these, is damaged, or belongs to a running node.
         OSError: A file cannot be read.
     """
-    cutoff = Cutoff(unix_ms=before_ms)
-    restorables: list[Restorable] = []
-    histories: list[History] = []
+    sources: list[Source] = []
     for path in paths:
         if not path.is_dir():
-            restorables += map(_describe_backup, read_backup(path))
+            sources += [_describe_backup(backup, moment_ms) for backup in read_backup(path)]
         elif folders := find_folders(path):
-            histories += [read_archive_history(folder, lambda _: None) for folder in folders]
+            sources += [
+                attrs.evolve(
+                    read_folder(folder, moment_ms), is_reverted=any(map(folder.follows, folders))
+                )
+                for folder in folders
+            ]
         else:
-            raise Failed(f"{path} is not an archive: it has no folder of a node")
-    for cluster in drop_superseded(group_by_cluster(histories, cutoff), cutoff):
-        restorables += [describe_folder(history, cluster.slots) for history in cluster.histories]
-    return restorables
+            sources.append(read_directory(path, moment_ms))
+    return sources
 
 
-def describe_folder(history: History, slots: range) -> Restorable:
-    """Verify the folder of an archived history, and describe what it can restore."""
-    report = verify_folder(Folder(history.path))
-    return Restorable(
-        path=str(history.path),
-        cluster_id=history.cluster_id,
-        store_id=history.store_id,
-        slots=slots,
-        periods=report.periods,
-        damage=tuple(map(str, report.damage)),
-        has_lost_end=report.has_lost_end,
-    )
+def share_backups(sources: Sequence[Source]) -> list[Source]:
+    """Return the sources, in which each log can also start from the backups of its history."""
 
-
-def _describe_backup(backup: Backup) -> Restorable:
-    description = backup.description
-    index, unix_ms = int(description["index"]), int(description["unix_ms"])
-    return Restorable(
-        path=str(backup.path),
-        cluster_id=_parse_id(description["cluster_id"]),
-        store_id=_parse_id(description.get("store_id")),
-        slots=slots_in(description),
-        periods=(Period(first_index=index, last_index=index, start_ms=unix_ms, end_ms=unix_ms),),
-    )
-
-
-# --- which clusters belong to a moment -------------------------------------------------------
-
-
-def group_by_cluster(histories: Sequence[History], cutoff: Cutoff) -> list[ClusterHistories]:
-    """Group the histories that have a base before the cutoff.
-
-    A shard's newest base decides its slots. A node that has left in a split has only earlier ones,
-    with all the slots of both shards.
-    """
-    by_cluster: dict[int, list[History]] = {}
-    for history in histories:
-        if history.bases_before(cutoff):
-            by_cluster.setdefault(history.cluster_id, []).append(history)
-    return [
-        ClusterHistories(
-            histories=group,
-            slots=max(group, key=lambda each: each.bases_before(cutoff)[0].index).slots_at(cutoff),
+    def fits(backup: Source, log: Source) -> bool:
+        lineage = lineage_at(log.lineage, log.cluster_id, backup.last_index)
+        return backup.history_id == history_id_of(lineage, log.cluster_id) and not have_diverged(
+            backup, log
         )
-        for group in by_cluster.values()
+
+    backups = [source for source in sources if source.medium is Medium.BACKUP]
+    return [
+        log
+        if log in backups
+        else log.with_bases([*log.bases, *[each.bases[0] for each in backups if fits(each, log)]])
+        for log in sources
     ]
 
 
-def drop_superseded(clusters: Sequence[ClusterHistories], cutoff: Cutoff) -> list[ClusterHistories]:
-    """Return the clusters without those that a related one had superseded before the cutoff."""
-    return [
-        cluster
-        for cluster in clusters
-        if not any(
-            _supersedes(relative, cluster, cutoff)
-            for relative in _find_relatives(cluster, clusters)
-        )
-    ]
+def _describe_backup(backup: Backup, moment_ms: int | None) -> Source:
+    base, cluster_id = backup_base(backup), parse_id(backup.description["cluster_id"])
+    source = Source(
+        medium=Medium.BACKUP,
+        location=str(backup.path),
+        node_name=str(backup.description.get("node", "")),
+        cluster_id=cluster_id,
+        lineage=_lineage_in(base, cluster_id),
+        outline=OutlineBuilder(moment_ms).finish().with_states([base.sample]),
+        lifetime_ms=(base.unix_ms,),
+        bases=(),
+        read_entries_after=lambda _index: (),
+        received_index=base.index,
+    )
+    return _with_size(source.with_bases([base]), 0)
 
 
-def _find_relatives(
-    cluster: ClusterHistories, clusters: Sequence[ClusterHistories]
-) -> list[ClusterHistories]:
-    """Return the other clusters that a chain of splits and restores connects with this one."""
-    ids = cluster.related_ids
-    while True:
-        relatives = [other for other in clusters if not ids.isdisjoint(other.related_ids)]
-        all_ids = ids.union(*[relative.related_ids for relative in relatives])
-        if all_ids == ids:
-            return [relative for relative in relatives if relative is not cluster]
-        ids = all_ids
-
-
-def _supersedes(later: ClusterHistories, earlier: ClusterHistories, cutoff: Cutoff) -> bool:
-    """Return whether `later` took over slots of `earlier`, and began after that had ended.
-
-    A cluster that was restored for a test runs beside the original, and does not supersede it. A
-    restored cluster uses the indexes of the discarded entries again, so an index that both have is
-    ambiguous.
-    """
-    if earlier.slots and not (
-        earlier.slots.start < later.slots.stop and later.slots.start < earlier.slots.stop
-    ):
-        return False
-    start_ms = min([base.unix_ms for history in later.histories for base in history.bases])
-    return all(
-        history.end_ms is not None
-        and history.end_ms < start_ms
-        and (cutoff.index is None or history.last_index + 1 < cutoff.index)
-        for history in earlier.histories
+def _lineage_in(base: Base, cluster_id: int) -> Lineage:
+    """Return a backup's lineage, without a recovery that its node had not applied yet."""
+    return lineage_at(
+        decode_lineage(str(base.description.get("lineage", ""))), cluster_id, base.index
     )
 
 
-# --- reading histories -----------------------------------------------------------------------
-
-
-def read_histories(path: Path, exit_stack: ExitStack, on_damage: OnDamage) -> list[History]:
-    """Return the histories in an archive or data directory, which `exit_stack` keeps locked."""
-    folders = find_folders(path)
-    if folders:
-        return [read_archive_history(folder, on_damage) for folder in folders]
-    return [_read_node_history(path, exit_stack.enter_context(open_stopped_directory(path)))]
-
-
-def read_archive_history(folder: Folder, on_damage: OnDamage) -> History:
-    """Return the history in a folder of an archive. Only its newest log files are read now."""
-    record = folder.read_record(on_damage)  # first, so that the files are at least as new
+def read_folder(folder: Folder, moment_ms: int | None = None) -> Source:
+    """Read the log in a folder of an archive, and the headers of its backups."""
+    damage: list[object] = []
+    record = folder.read_record(damage.append)  # first, so that the files are at least as new
     catalog = folder.read_catalog()
-    bases = [
-        Base(
-            index=backup.index,
-            unix_ms=backup.unix_ms,
-            load=partial(_load_backup_file, folder.path / backup.file_name),
-            description=read_first_description(folder.path / backup.file_name),
-        )
-        for backup in catalog.backups
+    bases = [archived_base(folder.path, backup) for backup in catalog.backups]
+    builder, received_index = OutlineBuilder(moment_ms), last_index_outside_log(catalog, record)
+    for log in catalog.logs:
+        log_file = folder.scan_log(log, damage.append)
+        received_index = max(received_index, last_index_of(log, log_file))
+        builder.add_file(log_file.batches)
+    if damage:  # a file may have holes, which a later one may fill
+        builder = OutlineBuilder(moment_ms)
+        for batch in folder.read_batches(0, lambda _damage: None):
+            builder.add_batch(batch)
+    outline = builder.finish().with_states([base.sample for base in bases])
+    lineages = [
+        (base.index, _lineage_in(base, folder.cluster_id)) for base in bases if base.description
     ]
-    last_index, last_entry = last_index_outside_log(catalog, record), None
-    times_ms = [0 if record is None else record.complete_until_ms, *[b.unix_ms for b in bases]]
-    for log in reversed(catalog.logs):
-        log_file = folder.scan_log(log, on_damage)
-        last_index = max(last_index, last_index_of(log, log_file))
-        if log_file.batches:
-            last_entry = log_file.batches[-1].decode().entries[-1].id
-            times_ms.append(end_time_ms(log_file.batches))
-            break
-    return History(
-        path=folder.path,
+    if builder.configuration is not None:
+        lineages.append(
+            (builder.configuration_index, decode_lineage(builder.configuration.lineage))
+        )
+    times_ms = [base.unix_ms for base in bases]
+    times_ms += [
+        each.unix_ms for each in outline.samples if each.unix_ms > min(times_ms, default=0)
+    ][-1:]
+    times_ms += [record.complete_until_ms] if record and record.complete_until_ms else []
+    source = Source(
+        medium=Medium.FOLDER,
+        location=str(folder.path),
+        node_name=unquote(folder.node_name),
         cluster_id=folder.cluster_id,
-        last_index=last_index,
-        last_entry=last_entry,
-        end_ms=max(times_ms),
-        record=record,
-        bases=bases,
+        predecessor_id=0 if record is None else record.predecessor_id,
+        lineage=max(lineages, key=lambda item: item[0], default=(0, ()))[1],
+        outline=outline,
+        lifetime_ms=tuple(times_ms),
+        bases=(),
         read_entries_after=lambda index: (
-            entry for batch in folder.read_batches(index, on_damage) for entry in batch.entries
+            entry
+            for batch in folder.read_batches(index, lambda _damage: None)
+            for entry in batch.entries
         ),
+        received_index=received_index,
+        record=record,
+        damage=tuple(map(str, damage)),
     )
+    logs = catalog.logs_after(bases[-1].index if bases else 0)
+    return _with_size(source.with_bases(bases), sum([log.size_bytes for log in logs]))
 
 
-def _read_node_history(path: Path, directory_descriptor: int) -> History:
-    """Return the history in the open data directory of a stopped node."""
-    recovered = read_log(directory_descriptor).outcome
-    if isinstance(recovered, Corrupt):
-        raise Failed(f"{path} is damaged, so run `leto repair` first: {recovered.reason}")
-    if recovered.head is None:
-        raise Failed(f"{path} is neither an archive nor the data directory of a node")
-    snapshot, entries = recovered.head.snapshot, recovered.entries
-    bases: list[Base] = []
-    if snapshot is not None and has_file(snapshot):
-        load = partial(_load_snapshot, directory_descriptor, snapshot)
-        bases.append(Base(index=snapshot.last_included.index, unix_ms=0, load=load))
+def read_directory(path: Path, moment_ms: int | None = None) -> Source:
+    """Read the log and the snapshot of a stopped node.
+
+    Raises:
+        Failed: The directory has no intact log, or its node is running.
+    """
+    with open_stopped_directory(path) as descriptor:
+        recovered = read_log(descriptor).outcome
+        if isinstance(recovered, Corrupt):
+            raise Failed(f"{path} is damaged, so run `leto repair` first: {recovered.reason}")
+        if recovered.head is None:
+            raise Failed(f"{path} is neither an archive nor the data directory of a node")
+        head, entries = recovered.head, recovered.entries
+        is_on_disk = (path / MACHINE_DIRECTORY).exists()
+        has_snapshot = head.snapshot is not None and has_file(head.snapshot) and not is_on_disk
+        bases = [snapshot_base(path, head.snapshot)] if head.snapshot and has_snapshot else []
+    correction_ms = int(bases[0].description.get("correction_ms", 0)) if bases else 0
+    snapshot_id = head.snapshot.last_included if head.snapshot else EntryId(0, 0)
     if entries and entries[0].id.index == 1:
-        bases.append(Base(index=0, unix_ms=0, load=KeyValueMachine))
-    return History(
-        path=path,
-        cluster_id=recovered.head.cluster_id,
-        last_index=recovered.head.last_index,
-        last_entry=entries[-1].id if entries else None,
-        bases=bases,
+        bases.append(empty_base(path, is_store=not (is_on_disk or _is_of_program(entries))))
+    source = Source(
+        medium=Medium.DIRECTORY,
+        location=str(path),
+        node_name=head.identity.name,
+        cluster_id=head.cluster_id,
+        lineage=decode_lineage(latest_configuration(recovered).lineage),
+        outline=_outline_entries(entries, snapshot_id, correction_ms, moment_ms),
+        committed_index=snapshot_id.index,
+        is_excluded=_is_excluded(path, head.identity),
+        bases=(),
         read_entries_after=lambda _index: entries,
+        received_index=head.last_index,
+    )
+    return _with_size(source.with_bases(bases), sum([entry.size_bytes for entry in entries]))
+
+
+def describe_scan(path: Path, scan: LogScan) -> LogCopy:
+    """Describe a log that may be damaged, without loading its snapshot."""
+    snapshot = max(
+        scan.snapshots,
+        key=lambda mark: mark.last_included,
+        default=SnapshotMark(configuration=EMPTY_CONFIGURATION),
+    )
+    snapshot_id, entries = snapshot.last_included, list[Entry]()
+    for entry_id in sorted(scan.entries, reverse=True):  # leave out those that were truncated
+        is_replaced = bool(entries) and (
+            entry_id.index >= entries[-1].id.index
+            or entry_id > scan.predecessors.get(entries[-1].id, entry_id)
+        )
+        if not is_replaced and entry_id.term >= snapshot_id.term:
+            entries.append(scan.entries[entry_id])
+    size_bytes = snapshot.size_bytes + sum([entry.size_bytes for entry in entries])
+    return LogCopy(
+        medium=Medium.DIRECTORY,
+        location=str(path),
+        node_name=scan.owner.name if scan.owner else "",
+        cluster_id=scan.cluster_id,
+        lineage=decode_lineage(last_intact_configuration(scan).lineage),
+        outline=_outline_entries(entries[::-1], snapshot_id, 0, None),
+        committed_index=snapshot_id.index,
+        is_excluded=scan.owner is not None and _is_excluded(path, scan.owner),
+        describe_size=lambda: f"{size_bytes} bytes",
     )
 
 
-def add_bases(history: History, backups: Sequence[Backup]) -> History:
-    """Return a copy of `history` with those `backups` as bases that belong to its cluster."""
-    added_bases = [
-        Base(
-            index=int(backup.description["index"]),
-            unix_ms=int(backup.description["unix_ms"]),
-            load=partial(load_backup, backup),
-            description=backup.description,
-        )
-        for backup in backups
-        if _parse_id(backup.description["cluster_id"]) == history.cluster_id
-    ]
-    return attrs.evolve(history, bases=[*history.bases, *added_bases])
+def _is_excluded(path: Path, owner: Owner) -> bool:
+    notice = path / EXCLUSION_FILE
+    return notice.is_file() and bool(parse_exclusion(notice.read_bytes(), owner.node_id))
 
 
-def _load_backup_file(path: Path) -> KeyValueMachine:
-    """Verify an archived backup, which has one shard, and load it."""
-    return load_backup(read_backup(path)[0])
+def _outline_entries(
+    entries: Sequence[Entry], snapshot_id: EntryId, correction_ms: int, moment_ms: int | None
+) -> Outline:
+    """Return the outline of a node's log. `correction_ms` is that of its snapshot."""
+    builder = OutlineBuilder(moment_ms)
+    builder.add_batch(
+        Batch(tuple([e for e in entries if e.id.index <= snapshot_id.index]), correction_ms)
+    )
+    for entry in entries:
+        if entry.id.index > snapshot_id.index:
+            correction_ms = correction_after(entry, correction_ms)
+            builder.add_batch(Batch((entry,), correction_ms))
+    return builder.finish().with_states([Sample(snapshot_id.index, snapshot_id.term)])
 
 
-def load_backup(backup: Backup) -> KeyValueMachine:
-    """Load a backup into a new key-value store, or raise `Failed`."""
-    machine = KeyValueMachine()
-    machine.begin_restore()
-    try:
-        for chunk in backup.read_chunks():
-            machine.restore_chunk(chunk)
-        machine.finish_restore()
-    except SnapshotUnreadable as error:
-        raise Failed(f"{backup.path}: {error}") from error
-    return machine
+def _is_of_program(entries: Sequence[Entry]) -> bool:
+    """Return whether a log begins with requests that only a program's state machine has."""
+    commands = [entry.payload for entry in entries if isinstance(entry.payload, Command)]
+    return any(
+        request[0] in _PROGRAM_REQUESTS
+        for command in commands[:16]
+        for request in decode_entry_requests(command.data)
+    )
 
 
-def _load_snapshot(directory_descriptor: int, snapshot: SnapshotMark) -> KeyValueMachine:
-    """Load the snapshot of a data directory into a new key-value store."""
-    machine = read_snapshot(directory_descriptor, snapshot)
-    if isinstance(machine, Corrupt):
-        raise Failed(f"{machine.file}: {machine.reason}")
-    if machine is None:
-        raise Failed(
-            "the data belongs to a replicated Python object, and only the program that defines"
-            " that object can replay the log"
-        )
-    return machine
+def _with_size(source: Source, log_bytes: int) -> Source:
+    """Return the source with the function that measures its latest state."""
+
+    @cache
+    def describe_size() -> str:
+        base = next(iter(source.bases), None)
+        size_bytes = log_bytes + (base.size_bytes if base else 0)
+        with suppress(Failed, OSError, CannotApply):
+            if base is not None and base.is_store():
+                if size_bytes > _COUNTED_BYTES_MAX:
+                    return f"{size_bytes} bytes, and {base.description.get('keys', 0)} keys at entry {base.index}"
+                machine = base.load_store()
+                replay(machine, base.index, source.read_entries_after(base.index), Cutoff())
+                return f"{machine.key_count} keys"
+        return f"{size_bytes} bytes"
+
+    return attrs.evolve(source, describe_size=describe_size)

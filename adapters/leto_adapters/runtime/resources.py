@@ -29,6 +29,20 @@ def memory_bytes() -> int:
     return min(_memory_limits())
 
 
+def available_memory_bytes() -> int:
+    """Return how much more memory this process can use, beside the others on its host or cgroup."""
+    amounts = [memory_bytes()]
+    with suppress(OSError, ValueError):
+        words = Path("/proc/meminfo").read_text().split()
+        amounts.append(1024 * int(words[words.index("MemAvailable:") + 1]))
+    for file in cgroup_limit_files(_OWN_CGROUPS, _CGROUPS):
+        with suppress(OSError, ValueError):
+            words = file.with_name("memory.stat").read_text().split()
+            used_bytes = int(words[words.index("anon" if "anon" in words else "total_rss") + 1])
+            amounts.append(int(file.read_text()) - used_bytes)
+    return min(amounts)
+
+
 def _memory_limits() -> Iterator[int]:
     """Yield each memory limit in bytes: physical memory, address space, and cgroups."""
     yield os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")

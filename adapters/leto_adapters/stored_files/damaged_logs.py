@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from leto.raft.entries import SnapshotMark
 from leto.salvage.scan import LogScan
 from leto.wal import SnapshotReader, has_file, segment_name, segment_number
@@ -76,3 +77,14 @@ def has_intact_snapshot(directory: Path, snapshot: SnapshotMark) -> bool:
     except OSError:
         return False
     return True
+
+
+def last_intact_configuration(scan: LogScan) -> Configuration:
+    """Return the latest configuration in a scanned log or in the metadata of its snapshots."""
+    configurations = {mark.last_included: mark.configuration for mark in scan.snapshots}
+    configurations |= {
+        entry_id: entry.payload
+        for entry_id, entry in scan.entries.items()
+        if isinstance(entry.payload, Configuration)
+    }
+    return configurations[max(configurations)] if configurations else EMPTY_CONFIGURATION

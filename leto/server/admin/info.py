@@ -467,7 +467,7 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     yield "configuration_index", status.configuration_index
     yield "configuration_is_joint", int(configuration.is_joint)
     yield "configuration_is_forced", int(configuration.is_forced)
-    yield from _history_fields(cluster_view)
+    yield from _history_fields(server, cluster_view)
     yield "lease_ms", configuration.lease_us // 1000
     yield "reads", server.settings.reads.value
     match_indexes = {follower.node_id: follower.match_index for follower in status.followers}
@@ -475,11 +475,13 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
         yield f"member{position}", _format_member(cluster_view, member, match_indexes)
 
 
-def _history_fields(cluster_view: ClusterView) -> InfoFields:
+def _history_fields(server: ServerStatus, cluster_view: ClusterView) -> InfoFields:
     """Yield the fields by which `leto recover` tells this node's history from others."""
     status = cluster_view.raft
     lineage = decode_lineage(status.configuration.lineage)
+    yield "command_level", server.machine.command_level
     yield "history_id", f"{history_id_of(lineage, cluster_view.identity.cluster_id):016x}"
+    yield "is_excluded", int(bool(cluster_view.identity.excluded_by))
     yield "lineage", encode_lineage(lineage)
     yield (
         "forced_entries",

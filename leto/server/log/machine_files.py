@@ -16,6 +16,7 @@ from typing import Final
 
 import attrs
 
+from leto.lineage import decode_lineage, related_cluster_ids
 from leto.raft.boot import check_restored
 from leto.raft.entries import SnapshotMark
 from leto.raft.errors import InvalidRestored, LetoError
@@ -102,7 +103,15 @@ def resume_after_applied(files: MachineFiles, opened: Opened) -> Opened | Corrup
     Return `Corrupt` if the machine's data is known to be wrong, or if its last applied entry does
     not fit the log. Return an error message if its files belong to another cluster.
     """
-    if files.cluster_id not in (NO_CLUSTER, opened.log.cluster_id):
+    # A restored snapshot names the cluster that has taken it, until the next commit.
+    snapshot = opened.restored.snapshot
+    is_just_installed = (
+        snapshot is not None
+        and snapshot.size_bytes > 0
+        and files.applied == snapshot.last_included
+        and files.cluster_id in related_cluster_ids(decode_lineage(snapshot.configuration.lineage))
+    )
+    if files.cluster_id not in (NO_CLUSTER, opened.log.cluster_id) and not is_just_installed:
         return (
             f"the files in the subdirectory {MACHINE_DIRECTORY!r} belong to another cluster"
             f" ({files.cluster_id:016x}), or this node's log was deleted: put back the files that"

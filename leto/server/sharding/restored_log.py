@@ -19,6 +19,7 @@ from leto.kv.sharding import changes
 from leto.kv.sharding.slots import first_session_id
 from leto.kv.storage.snapshot import MAGIC_PREFIX, change_sessions
 from leto.levels import EPOCHS_LEVEL, HELD_SHARDS_LEVEL, SHARDING_LEVEL
+from leto.lineage import Lineage
 from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Command, Entry, SnapshotMark
@@ -41,12 +42,14 @@ class RestoredLog:
         command_level: The command level of the log from which the backup was taken.
         held: The slots to take after RAFT MEET or SERVE; None to serve the backup's slots at once.
         store_id: The cluster that a held shard may join; 0 for any.
+        lineage: The records of the new history; see `bootstrap_log`.
     """
 
     index: Index
     command_level: int
     held: changes.HeldSlots | None = None
     store_id: int = 0
+    lineage: Lineage = ()
 
     def create(
         self, snapshot: Iterable[bytes], settings: Settings, rng: Rng, unix_ms: int
@@ -76,7 +79,7 @@ class RestoredLog:
             size_bytes=size_bytes,
             checksum=checksum,
         )
-        bootstrapped = bootstrap_log(Recovered(), settings, rng, mark)
+        bootstrapped = bootstrap_log(Recovered(), settings, rng, mark, self.lineage)
         yield from bootstrapped.steps
         if is_store:
             requests = self._shard_requests(bootstrapped.log.cluster_id, unix_ms)

@@ -301,7 +301,7 @@ def test_an_empty_cluster_in_place_of_a_lost_one_is_pointed_out(new_site):
         site.start(machine)
     site.world.run_until(lambda: len(site.world.leader().members) == 3)
 
-    assert "started an empty cluster, stop them all" in site.run()[1]
+    assert "started an empty cluster" in site.run()[1]
     for machine in site.machines:
         site.stop(machine)
         assert 0 == recover.main(["--set-aside", str(site.directory(machine))])

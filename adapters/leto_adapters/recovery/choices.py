@@ -1,0 +1,489 @@
+"""The history with which each shard continues. `leto.archive.choice` has the rules.
+
+This module says which files belong to the cluster at all. Its nodes and their directories show that
+best, then the paths that the operator has passed, and last the archive in the settings.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+import attrs
+
+from leto.archive.choice import Undecided, choose_history, find_replacements
+from leto.archive.histories import (
+    EVERY_INDEX,
+    History,
+    LogCopy,
+    Medium,
+    find_related_ids,
+    group_into_histories,
+    have_diverged,
+    overlap,
+)
+from leto.archive.replay import Cutoff
+from leto.kv.sharding.slots import format_slot_range
+from leto.lineage import HistoryEnds, merge_ends
+from leto_adapters.recovery.observations import EVERY_SLOT, Node, Observations, Request, Shard
+from leto_adapters.recovery.plan import Candidate, Plan
+from leto_adapters.restoring.point_in_time import (
+    State,
+    cut_sources,
+    describe_returning_entries,
+    find_state,
+)
+from leto_adapters.restoring.reports import (
+    describe_history,
+    describe_left_out,
+    describe_passed_over,
+    find_kept_index,
+)
+from leto_adapters.restoring.sources import Source, share_backups
+
+_CLOCK_SKEW_MS: Final = 60_000
+
+
+class ChoiceNeeded(Exception):
+    """The signal that the files do not settle a choice. Its `plan` asks the operator."""
+
+    def __init__(
+        self, reason: str, candidates: Sequence[History], others: Sequence[History]
+    ) -> None:
+        super().__init__(reason)
+        self.plan = Plan(
+            needs=(f"{reason}: pass the id of the history with your data to --history",),
+            candidates=tuple(
+                [Candidate(each, describe_history(each, others)) for each in candidates]
+            ),
+        )
+
+
+def find_archived_shards(
+    known: Sequence[Shard], observations: Observations, request: Request
+) -> list[Shard]:
+    """Return the shards that only archives and backups know, for the slots that `known` lacks.
+
+    Raises:
+        ChoiceNeeded: Several histories fit.
+    """
+    if not all(shard.slots for shard in known):
+        return []
+    sources = observations.sources
+    histories = group_into_histories(sources)
+    named = [each for each in histories if not request.history_names.isdisjoint(each.names)]
+    ids = {shard.shard_id for shard in known} | {each.cluster_id for each in named}
+    ids = set(find_related_ids(sources, ids or observations.explicit_ids))
+    histories = [each for each in histories if not ids or each.cluster_id in ids]
+    ranges = [each.slots for each in histories] + [shard.slots for shard in known]
+    bounds = sorted({bound for slots in ranges if slots for bound in (slots.start, slots.stop)})
+    shards: list[Shard] = []
+    for slots in map(range, bounds, bounds[1:]):
+        if any(overlap(shard.slots, slots) for shard in known):
+            continue
+        history = _choose_for_slots(histories, slots, observations, request)
+        if history is None:
+            continue
+        if (
+            shards
+            and shards[-1].slots
+            and (shards[-1].shard_id, shards[-1].slots.stop) == (history.cluster_id, slots.start)
+        ):
+            shards[-1] = attrs.evolve(shards[-1], slots=range(shards[-1].slots.start, slots.stop))
+        elif all(shard.shard_id != history.cluster_id for shard in (*known, *shards)):
+            shards.append(
+                Shard(shard_id=history.cluster_id, slots=slots, nodes=_nodes_of(history, histories))
+            )
+    if shards and not ids:
+        _check_ownership(shards, histories, observations)
+    return shards
+
+
+def _choose_for_slots(
+    histories: Sequence[History], slots: range, observations: Observations, request: Request
+) -> History | None:
+    # A folder without any backup has no slots, and counts only by its records.
+    histories = [each if each.slots else attrs.evolve(each, slots=range(0)) for each in histories]
+    owner_ids = {each.cluster_id for each in histories if overlap(each.slots, slots)}
+    passed_ids = owner_ids & observations.explicit_ids
+    # A backup from before a split also stands for the shards that were split off.
+    passed_ids |= {
+        c.cluster_id for each in histories for c in each.copies if c.store_id in passed_ids
+    }
+    choice = choose_history(
+        histories,
+        slots=slots,
+        names=request.history_names,
+        cluster_ids=passed_ids,
+        node_names=observations.local_directories.keys(),
+    )
+    if isinstance(choice, History):
+        return choice
+    if choice.candidates:
+        what = "the cluster" if slots == EVERY_SLOT else f"the slots {format_slot_range(slots)}"
+        raise ChoiceNeeded(
+            f"the files do not show which history is that of {what}", choice.candidates, histories
+        )
+    return None
+
+
+def _nodes_of(history: History, histories: Sequence[History]) -> tuple[Node, ...]:
+    """Return the nodes that have archived a history, without those that have left in a split."""
+    names = {copy.node_name for copy in history.copies if copy.medium is Medium.FOLDER}
+    moved = {
+        name
+        for other in histories
+        if history.slots
+        and other.slots
+        and other.slots.start > history.slots.start
+        and any(history.cluster_id in copy.ancestor_ids for copy in other.copies)
+        for name in other.node_names
+    }
+    return tuple([Node(name=name) for name in sorted((names - moved) or names)])
+
+
+def _check_ownership(
+    shards: Sequence[Shard], histories: Sequence[History], observations: Observations
+) -> None:
+    """Ask before an archive from the settings is used in which none of our nodes appears."""
+    own_names = {*observations.local_directories, *[node.name for node in observations.running]}
+    ids = {shard.shard_id for shard in shards}
+    chosen = [each for each in histories if each.cluster_id in ids]
+    if not ids <= find_related_ids(observations.sources, [shards[0].shard_id]):
+        raise ChoiceNeeded("the archive has shards of several clusters", chosen, histories)
+    if own_names and all(own_names.isdisjoint(each.node_names) for each in chosen):
+        raise ChoiceNeeded(
+            f"the archive has no folder of {', '.join(sorted(own_names))}, so it may be that of another cluster",
+            chosen,
+            histories,
+        )
+
+
+class ShardHistories:
+    """The histories that concern one shard.
+
+    Attributes:
+        present: The one with which it continues, or None if nothing of the shard is left.
+    """
+
+    def __init__(
+        self,
+        shard: Shard,
+        all_shards: Sequence[Shard],
+        observations: Observations,
+        request: Request,
+    ) -> None:
+        """Choose the shard's history, or raise `ChoiceNeeded`."""
+        self._shard = shard
+        self._observations = observations
+        self._request = request
+        self._shard_ids = {each for s in all_shards for each in (s.shard_id, *s.former_ids)} - {0}
+        self._other_ids = {other.shard_id for other in all_shards} - {shard.shard_id}
+        self._leader = observations.leader_of(shard.shard_id)
+        is_answered = shard.is_history_chosen and (
+            self._leader is not None or bool(shard.former_ids)
+        )
+        self._names = frozenset[str]() if is_answered else request.history_names
+        self._node_logs = [
+            log for log in observations.present_logs if log.cluster_id == shard.shard_id
+        ]
+        self._node_logs += [  # the nodes were stopped for a rebuild, perhaps on other hosts
+            node.report.to_copy(node.name, shard.shard_id, node.last_id)
+            for node in shard.nodes
+            if shard.rebuild
+            and node.report
+            and node.last_id
+            and observations.running_named(node.name) is None
+        ]
+        logs = [
+            *self._node_logs,
+            *observations.present_logs,
+            *[n.log for n in observations.stored if n.cluster_id],
+        ]
+        self._copies = [*dict.fromkeys(logs), *observations.sources]
+        histories = group_into_histories(self._copies)
+        own_slots = [each.slots for each in histories if each.cluster_id == shard.shard_id]
+        self._slots = shard.slots or next(filter(None, own_slots), EVERY_SLOT)
+        self._histories = [self._with_slots(each) for each in histories]
+        self.present = self._choose_present()
+
+    def _with_slots(self, history: History) -> History:
+        """Fill in slots that no file shows. A history without slots counts only by its records."""
+        if history.cluster_id == self._shard.shard_id:
+            return attrs.evolve(history, slots=self._slots)
+        if history.cluster_id in self._other_ids:
+            return attrs.evolve(history, slots=range(0))
+        if history.slots is None:
+            is_here = history.has_medium(Medium.DIRECTORY) and self._shares_nodes(history)
+            return attrs.evolve(history, slots=self._slots if is_here else range(0))
+        return history
+
+    def _shares_nodes(self, history: History) -> bool:
+        return not history.node_names.isdisjoint(self._shard.names)
+
+    def _choose(
+        self, histories: Sequence[History], names: Collection[str], cluster_ids: Collection[int]
+    ) -> History | Undecided:
+        return choose_history(
+            histories,
+            slots=self._slots,
+            names=names,
+            cluster_ids=cluster_ids,
+            node_names=self._shard.names,
+        )
+
+    def _decide(self, choice: History | Undecided) -> History | None:
+        if isinstance(choice, History):
+            return choice
+        if choice.candidates:
+            raise ChoiceNeeded(
+                f"the files do not show which history is that of {self._shard.label}",
+                choice.candidates,
+                self._histories,
+            )
+        return None
+
+    # --- the present -------------------------------------------------------------------------
+
+    def _choose_present(self) -> History | None:
+        choice = self._choose(self._histories, self._names, [self._shard.shard_id])
+        candidates = [choice] if isinstance(choice, History) else list(choice.candidates)
+        if any(not self._names.isdisjoint(each.names) for each in candidates):
+            return self._decide(choice)
+        serving = next(
+            (each for each in self._histories if self._leader and self._leader.log in each.copies),
+            None,
+        )
+        if serving is not None:
+            if rivals := [each for each in candidates if self._challenges(each, serving)]:
+                raise ChoiceNeeded(
+                    f"{self._shard.label} may be running with outdated files",
+                    [serving, *rivals],
+                    self._histories,
+                )
+            choice = serving
+        history = self._decide(choice)
+        are_all_excluded = all(log.is_excluded for log in self._node_logs)
+        if history and are_all_excluded and not set(self._node_logs).isdisjoint(history.copies):
+            raise ChoiceNeeded(
+                "a forced recovery has excluded these nodes, so their data may be outdated",
+                [history],
+                self._histories,
+            )
+        if history is not None and (rivals := self._find_lost_clusters(history)):
+            raise ChoiceNeeded(
+                "the nodes may have lost their disks and started an empty cluster, since another"
+                " cluster had nodes with their names",
+                [history, *rivals],
+                self._histories,
+            )
+        return history
+
+    def _challenges(self, other: History, serving: History) -> bool:
+        """Return whether a history has replaced the serving one, or shows that it was reverted."""
+        if other is serving or self._shard.keeps_nodes:
+            return False
+        if other.history_id == serving.history_id:
+            return not serving.forced_ids - other.forced_ids
+        return bool(find_replacements(serving, [other], self._slots))
+
+    def _find_lost_clusters(self, history: History) -> list[History]:
+        """Return the earlier clusters of these nodes, if they have bootstrapped the present one."""
+        has_origin = any(not branch.is_forced for branch in history.lineage) or any(
+            copy.store_id for copy in history.copies
+        )
+        if has_origin or self._shard.keeps_nodes or not self._node_logs:
+            return []
+        start_ms, now_ms = min(history.lifetime_ms, default=EVERY_INDEX), self._observations.unix_ms
+        earlier = [
+            each
+            for each in self._histories
+            if each.cluster_id != history.cluster_id
+            and each.slots
+            and each.lifetime_ms
+            and each.last_write.entry_index
+            and self._shares_nodes(each)
+            # A cluster that runs beside this one only happens to use the same names.
+            and not start_ms < each.lifetime_ms[-1] < now_ms + _CLOCK_SKEW_MS
+        ]
+        choice = choose_history([history, *earlier], slots=self._slots)
+        return (
+            []
+            if isinstance(choice, History)
+            else [each for each in choice.candidates if each is not history]
+        )
+
+    @property
+    def discarded_logs(self) -> list[LogCopy]:
+        """The shard's logs that have entries outside the present history."""
+        present = self.present
+        return [
+            copy
+            for copy in self._copies
+            if present
+            and copy.cluster_id in {self._shard.shard_id, present.cluster_id}
+            and (not present.contains(copy) or (copy.is_excluded and copy.medium is Medium.NODE))
+        ]
+
+    @property
+    def needs_other_files(self) -> bool:
+        """True if the shard's nodes are in another history than the one that it continues with."""
+        if self.present is None:
+            return False
+        usable = {log for log in self._node_logs if not log.is_excluded}
+        is_elsewhere = bool(self._node_logs) and usable.isdisjoint(self.present.copies)
+        return is_elsewhere or self.present.cluster_id != self._shard.shard_id
+
+    @property
+    def is_confirmed(self) -> bool:
+        """True if the operator or a node's own log has shown which history is the present one."""
+        return bool(self._names or self._node_logs)
+
+    # --- what can be restored ----------------------------------------------------------------
+
+    def find_own_state(self) -> State | None:
+        """Return the latest state of the present history in an archive or a backup."""
+        if self.present is None:
+            return None
+        return find_state(
+            self.present, self._covering(self._observations.sources, self.present), Cutoff()
+        )
+
+    def find_other_state(self) -> State | None:
+        """Return the latest state of the shard's slots from before a split or a restore."""
+        return (
+            self._find_elsewhere(self._observations.sources, Cutoff())
+            if self._shard.slots
+            else None
+        )
+
+    def find_past_state(self, sources: Sequence[Source]) -> State | None:
+        """Return the state at the moment of `--before`, or the closest one before it."""
+        cutoff = Cutoff(unix_ms=self._request.before_ms)
+        cut, present = (
+            cut_sources(share_backups(sources), cutoff, self._request.before_indexes),
+            self.present,
+        )
+        if present is None or all(source.cluster_id != present.cluster_id for source in cut):
+            return self._find_elsewhere(cut, cutoff)
+        # A copy of an unrecorded branch can be used if the moment lies before that branch.
+        own = [
+            source
+            for source in cut
+            if source.history_id == present.history_id
+            and not any(have_diverged(source, copy) for copy in present.copies)
+        ]
+        history = attrs.evolve(present, copies=(*present.copies, *own))
+        return find_state(
+            history,
+            [s for s in self._covering(cut, history) if s.cluster_id == present.cluster_id],
+            cutoff,
+        )
+
+    def _covering(self, sources: Sequence[Source], history: History | None = None) -> list[Source]:
+        """Return the sources with all the shard's slots, and those of the shard's own `history`."""
+        return [
+            source
+            for source in sources
+            if (history and source in history.copies and source.cluster_id == self._shard.shard_id)
+            or self._covers(source.slots)
+        ]
+
+    def _covers(self, slots: range | None) -> bool:
+        return bool(slots and self._slots[0] in slots and self._slots[-1] in slots)
+
+    def _find_elsewhere(self, sources: Sequence[Source], cutoff: Cutoff) -> State | None:
+        """Look among the ancestors, then the other relatives, and then the operator's paths."""
+        # The folder of a node that has left in a split ends with that split.
+        outdated = {
+            copy
+            for each in group_into_histories(sources)
+            if not self._covers(each.slots)
+            for copy in each.copies
+            if copy.medium is not Medium.BACKUP
+        }
+        usable = [
+            s
+            for s in self._covering(sources)
+            if s not in outdated and s.cluster_id != self._shard.shard_id
+        ]
+        histories = group_into_histories(usable)
+        witnesses = [s for s in (sources if cutoff.is_set else self._copies) if s not in usable]
+        records = [attrs.evolve(each, slots=range(0)) for each in group_into_histories(witnesses)]
+        ancestor_ids = {
+            each
+            for copy in (self.present.copies if self.present else ())
+            for each in copy.ancestor_ids
+        }
+        for ids in (
+            ancestor_ids,
+            find_related_ids(self._copies, self._shard_ids),
+            self._observations.explicit_ids,
+        ):
+            if any(each.cluster_id in ids for each in histories):
+                history = self._decide(self._choose([*histories, *records], self._names, ids))
+                return None if history is None else find_state(history, usable, cutoff)
+        return None
+
+    # --- what is given up --------------------------------------------------------------------
+
+    @property
+    def _replaced(self) -> list[History]:
+        """The histories that this shard's nodes have had. Equal names alone do not prove that."""
+        ids = [self._shard.shard_id, *([self.present.cluster_id] if self.present else [])]
+        related_ids = find_related_ids(self._copies, ids)
+        return [
+            each
+            for each in self._histories
+            if each.cluster_id == self._shard.shard_id
+            or (
+                overlap(each.slots, self._slots)
+                and self._shares_nodes(each)
+                and (each.cluster_id in related_ids or each.has_medium(Medium.DIRECTORY))
+            )
+        ]
+
+    @property
+    def replaced_ends(self) -> HistoryEnds:
+        """The histories that a recovery of the shard replaces, with their last known entries."""
+        ends = [(each.history_id, each.last_index) for each in self._replaced]
+        ends += [
+            end
+            for each in self._replaced
+            for branch in each.lineage[-1:]
+            if branch.cluster_id == each.cluster_id
+            for end in branch.replaced
+        ]
+        return merge_ends([*ends, (self._shard.shard_id, 0)] if self._shard.shard_id else ends)
+
+    def describe_losses(self, state: State | None = None) -> list[str]:
+        """Name the writes that the present history lacks, or else a restored `state`.
+
+        Those that an earlier recovery has knowingly discarded are not named again.
+        """
+        kept = self.present if state is None else group_into_histories([state.source])[0]
+        if kept is None:
+            return []
+        losses: list[str] = []
+        for other in self._replaced:
+            if state is None:
+                index = EVERY_INDEX if other is kept else find_kept_index(kept, other)
+            elif any(copy.location == state.source.location for copy in other.copies):
+                index = state.index
+            else:
+                index = min(
+                    state.index, max(find_kept_index(kept, other), find_kept_index(other, kept))
+                )
+            records = find_replacements(other, [self.present or kept, kept], self._slots)
+            known_index = max([index, *[dict(each.replaced)[other.history_id] for each in records]])
+            if other.last_write.entry_index > known_index:
+                losses.append(f"{describe_left_out(other, index)} are lost")
+        return losses
+
+    def describe_alternatives(self) -> list[str]:
+        """Return a note about each history of the shard with writes that nobody has given up."""
+        return describe_passed_over(self.present, self._histories) if self.present else []
+
+    def describe_returning_entries(self, state: State) -> list[str]:
+        """Return a note if a state has entries that an earlier recovery has discarded."""
+        return describe_returning_entries(
+            state, [c for each in self._replaced for c in each.copies]
+        )

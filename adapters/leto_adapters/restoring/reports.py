@@ -1,0 +1,112 @@
+"""The sentences with which the commands describe histories, and ask the operator to choose."""
+
+from collections.abc import Collection, Sequence
+
+from leto.archive.choice import find_replacements
+from leto.archive.histories import History, Medium
+from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
+from leto.raft.types import Index
+from leto_adapters.archive.folders import format_time
+from leto_adapters.errors import Failed
+
+
+def describe_history(history: History, others: Sequence[History] = ()) -> str:
+    """Describe a history by its nodes, last write and size, and by what `others` say about it."""
+    parts = [f"nodes {', '.join(sorted(history.node_names)) or 'unknown'}"]
+    if running := sorted(
+        [c.node_name for c in history.copies if c.medium is Medium.NODE and c.location]
+    ):
+        parts[0] += f" (running: {', '.join(running)})"
+    if history.slots and len(history.slots) < SLOT_COUNT:
+        parts.append(f"slots {format_slot_range(history.slots)}")
+    write = history.last_write
+    parts.append(
+        f"last write in {describe_entry(write.entry_index, write.unix_ms)}"
+        if write.entry_index
+        else "no writes"
+    )
+    parts.append(describe_size(history))
+    for branch in history.lineage[-1:]:
+        if branch.history_id == history.history_id:
+            operation = "recovered" if branch.replaced else "restored"
+            parts.append(
+                f"{operation} at {format_time(branch.unix_ms)} from entry {branch.index} of {branch.parent_id:016x}"
+            )
+    if any(copy.is_excluded for copy in history.copies):
+        parts.append("some of these nodes were excluded by a forced recovery")
+    if history.forced_ids and not history.lineage:
+        parts.append(f"forced recovery in entry {max(history.forced_ids).index}")
+    parts += [
+        f"replaced by {branch.history_id:016x}" for branch in find_replacements(history, others)[:1]
+    ]
+    parts += [f"in {copy.location}" for copy in history.copies if copy.medium is not Medium.NODE][
+        :1
+    ]
+    return f"{history.names[0]}: {'; '.join(parts)}"
+
+
+def describe_size(history: History) -> str:
+    """Return the amount of data in the longest copy that can tell."""
+    return next(filter(None, (copy.describe_size() for copy in history.copies)), "unknown size")
+
+
+def describe_entry(index: Index, unix_ms: int) -> str:
+    """Name an entry, with its time if that is known."""
+    return f"entry {index}" + (f", written at {format_time(unix_ms)}" if unix_ms else "")
+
+
+def describe_left_out(history: History, kept_index: Index) -> str:
+    """Name the entries of a history that follow `kept_index`."""
+    write = history.last_write
+    time_text = f", written until {format_time(write.unix_ms)}" if write.unix_ms else ""
+    return (
+        f"the entries {kept_index + 1} to {write.entry_index} of the history {history.names[0]}"
+        f" ({', '.join(sorted(history.node_names))}{time_text})"
+    )
+
+
+def find_kept_index(chosen: History, other: History) -> Index:
+    """Return up to which entry another history is known to be part of the chosen one."""
+    if other.history_id == chosen.history_id:
+        common = set(chosen.samples) & set(other.samples)
+        return max([each.entry_index for each in common if each.stamp_ms], default=0)
+    return min([chosen.last_shared_index(copy) or 0 for copy in other.copies])
+
+
+def describe_passed_over(chosen: History, histories: Sequence[History]) -> list[str]:
+    """Return a note about each related history with writes that no record has given up."""
+    ancestor_ids = {each for copy in chosen.copies for each in copy.ancestor_ids}
+    return [
+        f"{describe_left_out(other, find_kept_index(chosen, other))} are not part of the history"
+        f" {chosen.names[0]}. To continue with them instead, pass --history {other.names[0]}"
+        for other in histories
+        if other is not chosen
+        and (
+            other.cluster_id == chosen.cluster_id
+            or (other.cluster_id in ancestor_ids and other.slots == chosen.slots)
+        )
+        and other.last_write.entry_index
+        > max(
+            [
+                find_kept_index(chosen, other),
+                *[dict(b.replaced)[other.history_id] for b in find_replacements(other, [chosen])],
+            ]
+        )
+    ]
+
+
+def ask_for_history(
+    question: str, candidates: Sequence[History], others: Sequence[History]
+) -> Failed:
+    """Return the error that lists the histories among which the operator must choose."""
+    return Failed(question, details=[describe_history(each, others) for each in candidates])
+
+
+def check_names(names: Collection[str], histories: Sequence[History]) -> None:
+    """Raise `Failed` if the operator has named a history that was not found."""
+    if unknown := set(names).difference(*[history.names for history in histories]):
+        raise ask_for_history(
+            f"no data of the history {min(unknown)} was found. These histories have some:",
+            histories,
+            histories,
+        )
