@@ -26,7 +26,7 @@ from zlib import crc32
 import attrs
 
 from leto.control_commands import DATABASE, LEVEL
-from leto.levels import DISK_MACHINE_LEVEL
+from leto.levels import LINEAGE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.raft.entries import SnapshotMark
 from leto.raft.errors import LetoError
@@ -69,7 +69,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
     """
 
     summary = "a state machine on disk"
-    newest_level = DISK_MACHINE_LEVEL
+    newest_level = LINEAGE_LEVEL
     supports_levels = True
     raises_level_automatically = True
     run_in_next_turn: Callable[[Callable[[], None]], None]

@@ -23,7 +23,7 @@ from typing import Final
 
 import attrs
 
-from leto.levels import DISK_MACHINE_LEVEL
+from leto.levels import DISK_MACHINE_LEVEL, LINEAGE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.raft.types import BEFORE_LOG, EntryId
 from leto.server.program.session_machine import TEXT_CODEC
@@ -34,7 +34,7 @@ from leto.wire import NO_CLUSTER, ClusterId
 FIRST_LEVEL: Final = 7
 """The command level at which a state machine on disk starts."""
 
-_FORMAT_BY_LEVEL: Final = {FIRST_LEVEL: 1, DISK_MACHINE_LEVEL: 2}
+_FORMAT_BY_LEVEL: Final = {FIRST_LEVEL: 1, DISK_MACHINE_LEVEL: 2, LINEAGE_LEVEL: 3}
 _LEVEL_BY_FORMAT: Final = {number: level for level, number in _FORMAT_BY_LEVEL.items()}
 _CHECKSUM_KEY: Final = b"checksum"
 _EPOCH_KEY: Final = b"epoch"
