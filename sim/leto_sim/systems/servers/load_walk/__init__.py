@@ -2,5 +2,6 @@
 
 - `walk`: the steps, none of which takes away a healthy quorum.
 - `load`: the clients, with the rules for their replies.
+- `mixed_load`: the clients of a step in which nothing justifies an error or a long wait.
 - `limits`: the settings and costs that a seed may choose.
 """

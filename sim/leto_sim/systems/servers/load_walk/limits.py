@@ -19,6 +19,7 @@ from leto_sim.world.time import MS
 VOTER_COUNT: Final = 3
 WORK_PER_STEP: Final = 4_000  # far more than an ordinary operation counts
 STEP_US: Final = 100 * MS
+LARGE_KEY: Final = b"{b}large"  # a list that takes one step to search
 _FIRST_MOVED_SLOT: Final = 7_366
 _CONFIG: Final = Config(
     heartbeat_interval_us=250 * MS,  # fewer heartbeats make the walk faster
@@ -50,7 +51,7 @@ def load_scenario(walk: WalkScenario) -> ServerScenario:
         seed=walk.seed,
         nodes=VOTER_COUNT,
         config=walk.settings("raft", _CONFIG),
-        limits=Limits(log_ahead_bytes=4 * KIB),
+        limits=Limits(log_ahead_bytes=4 * KIB, output_soft_bytes=8 * KIB),
         writes=WriteMode.FORWARD,
         standalone=bool(walk.option("is_standalone")),
         secret="secret" * walk.option("has_secret"),

@@ -8,7 +8,7 @@ Invariants:
     2. Under overload with `overload-policy wait`, it gets its real result, however late.
     3. Under overload with the default policy, it may be rejected instead. Its outcome may be
        unknown if it arrived before the nodes could measure the load. Later, that happens only to
-       the few writes whose log entry is slower than their node has estimated.
+       the few writes whose log entry takes longer than the time that they have left.
 """
 
 from functools import partial
@@ -24,7 +24,7 @@ from leto_sim.runs.clients import ClientGroup
 from leto_sim.systems.servers.checks.reply_checker import RequestOutcome
 from leto_sim.systems.servers.cluster import ServerMachine
 from leto_sim.systems.servers.key_value_system import KeyValueSystem
-from leto_sim.systems.servers.load_walk.limits import STEP_US, WORK_PER_STEP
+from leto_sim.systems.servers.load_walk.limits import LARGE_KEY, STEP_US, WORK_PER_STEP
 from leto_sim.systems.servers.model.client import ModelClient, outcome_of
 from leto_sim.systems.servers.model.clients import ModelClients
 from leto_sim.systems.servers.model.operations import ModelOperation, Wrapping
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
 GETS_REAL_RESULT: Final = "a healthy cluster answers every request with its real result"
 OVERLOAD_REJECTS_CLEANLY: Final = "an overloaded node executes only what it can answer in time"
 
-_LARGE_KEY: Final = b"{b}large"  # a list that takes one step to search
 _PUSHED_AT_ONCE: Final = 1_000
 _SLOW_COMMAND: Final = "LREM k 0 v"
 _THINK_US: Final = 600 * MS
@@ -92,7 +91,7 @@ class Load(ClientGroup):
     def start(self) -> None:
         system = self._system
         for _ in range(WORK_PER_STEP // _PUSHED_AT_ONCE):
-            system.execute((b"RPUSH", _LARGE_KEY, *[b"x"] * _PUSHED_AT_ONCE))
+            system.execute((b"RPUSH", LARGE_KEY, *[b"x"] * _PUSHED_AT_ONCE))
         system.run_until(lambda: system.are_nodes_caught_up, "the nodes do not converge")
         self._take_turn()
 
@@ -162,7 +161,7 @@ class Load(ClientGroup):
             write = (
                 self._clients.draw_operation(rng, client, Wrapping.PLAIN, writes=True)
                 if number % 3
-                else self._clients.create_write(client, "DEL k2", _LARGE_KEY, 1)
+                else self._clients.create_write(client, "DEL k2", LARGE_KEY, 1)
             )
             self._send(client, machine, write)
 
@@ -173,7 +172,7 @@ class Load(ClientGroup):
 
         def send() -> None:
             count = each_us // STEP_US
-            write = self._clients.create_write(client, _SLOW_COMMAND, _LARGE_KEY, count)
+            write = self._clients.create_write(client, _SLOW_COMMAND, LARGE_KEY, count)
             self._send(client, machine, write)
             poll()
 

@@ -10,6 +10,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
+import attrs
+
 from leto.raft.config import KIB
 from leto.raft.types import Micros
 from leto_sim import faults
@@ -22,6 +24,7 @@ from leto_sim.systems.servers.cluster import ServerMachine
 from leto_sim.systems.servers.key_value_system import KeyValueSystem
 from leto_sim.systems.servers.load_walk.limits import LOAD_LIMITS, VOTER_COUNT, load_scenario
 from leto_sim.systems.servers.load_walk.load import GETS_REAL_RESULT, Load
+from leto_sim.systems.servers.load_walk.mixed_load import NO_NEEDLESS_ERROR, TOTAL_MAX_US, MixedLoad
 from leto_sim.systems.servers.model.clients import ModelClients
 from leto_sim.systems.servers.server_walk.faults import create_servers
 from leto_sim.systems.servers.server_walk.turns import TurnRecorder
@@ -46,7 +49,13 @@ class LoadWalk(Walk):
     """A walk with impaired followers, planned changes, and more load than the cluster can take."""
 
     level = "load-walk"
-    main_checks = (GETS_REAL_RESULT, ANSWERS_IN_TIME, BACKLOG_IS_BOUNDED, BOUNDED_TRAFFIC)
+    main_checks = (
+        GETS_REAL_RESULT,
+        NO_NEEDLESS_ERROR,
+        ANSWERS_IN_TIME,
+        BACKLOG_IS_BOUNDED,
+        BOUNDED_TRAFFIC,
+    )
     system: KeyValueSystem
     node_counts = (VOTER_COUNT,)
     step_counts = (4, 6)
@@ -150,6 +159,25 @@ class LoadWalk(Walk):
         timeout_us += max(0, first_writes_end_at - self.scheduler.now)
         self._await(BACKLOG_IS_BOUNDED, self._has_no_backlog, timeout_us, "entries are unapplied")
         load.end_overload()
+
+    @action(share=0.8, weight=4)
+    def mix_loads(self, rng: Random) -> None:
+        """Mix cheap and slow commands, with any round trip, sync time and socket buffer."""
+        cluster = self._cluster
+        usual_network, usual_disk = cluster.network.conditions, cluster.disk_timing
+        network = attrs.evolve(
+            usual_network,
+            delay_least_us=rng.choice((100, MS, 15 * MS, 40 * MS)),
+            window_bytes=rng.choice((8 * KIB, 8 * KIB, 256 * KIB)),
+            bytes_per_second=0,
+        )
+        disk = attrs.evolve(usual_disk, sync_least_us=rng.choice((200, 2 * MS, 20 * MS)))
+        one_way_us = network.delay_least_us + network.delay_tail_us + cluster.scenario.round_us
+        self._nemesis.set_speeds(network, disk)
+        self._load.wait_max_us += TOTAL_MAX_US
+        MixedLoad(self.system, rng, 2 * one_way_us + disk.sync_least_us + disk.sync_tail_us).run()
+        self._load.wait_max_us -= TOTAL_MAX_US
+        self._nemesis.set_speeds(usual_network, usual_disk)
 
     def _has_no_backlog(self) -> bool:
         nodes = filter(None, (machine.incarnation for machine in self._cluster.machines))

@@ -109,6 +109,11 @@ class RawConnection:
         """The sockets of the server that has accepted the connection, once that is known."""
         return None if self._socket is None else self._socket.peer.sockets
 
+    @property
+    def has_unsent_bytes(self) -> bool:
+        """True while a real client would be blocked in `send`."""
+        return bool(self._unwritten if self._socket is None else self._socket.outgoing.unsent)
+
     def write(self, encoded: bytes) -> None:
         """Write to the socket, as soon as the connection is established."""
         self._unwritten += encoded
@@ -120,6 +125,11 @@ class RawConnection:
         """Record requests for the run's page. Return the function that takes the result."""
         text = repr(b"; ".join(map(b" ".join, requests))[:_TEXT_LENGTH_MAX])[2:-1]
         return self._journal.begin_operation(f"at {self.machine.name}", text)
+
+    def pause_reading(self) -> None:
+        """Stop reading from the socket, until a later `stop_reading` ends."""
+        if self._socket is not None:
+            self._network.pause(self._sockets, self._socket.connection)
 
     def stop_reading(self, for_us: Micros) -> None:
         """Stop reading from the socket for `for_us`, so that the server's output backs up."""
