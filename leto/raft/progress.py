@@ -72,6 +72,8 @@ class Progress:
     is_gone: bool = False  # the driver has reported `PeerGone` since the follower's last response
     has_lost_entries: bool = False  # the follower lacks entries that it acknowledged in this term
     acked_round: int = 0
+    reader_incarnation: int | None = None  # the follower's process that last sent a `ReadIndex`
+    reader_round: int = 0  # the leader's heartbeat round at the first request of that process
     mode: Mode = Mode.PROBE
     # The last index and the size in bytes of the entries in the probe that is in flight, if any.
     probe: tuple[Index, int] | None = None

@@ -3,11 +3,11 @@
 A leader waits until it has committed an entry of its term, records its commit index as the *read
 index*, and confirms its leadership with a new heartbeat round. A follower requests the read index
 from the leader. Both batch their reads, and answer `Readable` once the state machine has applied
-that index.
+that index. If the leader and the follower are a quorum, the request takes the place of the round.
 
 Invariants:
     1. A read index is a leader's commit index at some time after the read was requested.
-    2. It is used only after a quorum has acknowledged a round that began after that time.
+    2. It is used only after a quorum has been in that leader's term since the read was requested.
 """
 
 from typing import Final
@@ -16,10 +16,11 @@ from leto.raft.actions import Answer, Readable, Refusal, Refused
 from leto.raft.events import ReadPolicy, ReadRequested
 from leto.raft.leases import lease_expiry
 from leto.raft.messages import ReadIndex, ReadIndexResponse
+from leto.raft.progress import Progress
 from leto.raft.read_queue import ReadableAt, ReadRound, RemoteReader
-from leto.raft.replication import send_heartbeats
+from leto.raft.replication import send_commit_index, send_heartbeats
 from leto.raft.roles import Follower, Leader
-from leto.raft.state import State
+from leto.raft.state import State, incarnation_of
 from leto.raft.traces.reads import ReadIndexAsked, ReadReleased, ReadsConfirmed, ReadsIssued
 from leto.raft.types import Index, Micros, NodeId, RequestId
 
@@ -63,21 +64,51 @@ def _try_lease_read(state: State, leader: Leader, request_id: RequestId) -> bool
 
 
 def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
-    """Queue a follower's ReadIndex request, or reject it if this node is not the leader.
+    """Answer or queue a follower's ReadIndex request; reject it if this node is not the leader.
 
     A follower has only one request in flight, so a new one replaces its queued one.
     """
     leader = state.role
-    if isinstance(leader, Leader):
-        leader.waiting_reads = [
-            reader
-            for reader in leader.waiting_reads
-            if not (isinstance(reader, RemoteReader) and reader.node_id == sender)
-        ]
-        leader.waiting_reads.append(RemoteReader(sender, message.read_id))
-    else:
-        response = ReadIndexResponse(term=state.current_term, read_id=message.read_id, index=None)
-        state.send(sender, response)
+    if not isinstance(leader, Leader):
+        _respond(state, sender, message.read_id, None)
+        return
+    progress = leader.progress.get(sender)
+    if progress is not None:
+        incarnation = incarnation_of(message.read_id)
+        if incarnation != progress.reader_incarnation:
+            progress.reader_incarnation, progress.reader_round = incarnation, leader.round
+        if _request_confirms_leader(state, leader, progress):
+            send_commit_index(state, leader, progress)
+            _respond(state, sender, message.read_id, state.commit_index)
+            return
+    leader.waiting_reads = [
+        reader
+        for reader in leader.waiting_reads
+        if not (isinstance(reader, RemoteReader) and reader.node_id == sender)
+    ]
+    leader.waiting_reads.append(RemoteReader(sender, message.read_id))
+
+
+def _request_confirms_leader(state: State, leader: Leader, progress: Progress) -> bool:
+    """Return whether this follower's ReadIndex request needs no heartbeat round.
+
+    Departure: the request has the leader's term, and was sent after its reads began. So if the two
+    nodes are a quorum, no later leader had been elected when the reads began.
+    """
+    # A restarted follower may have lost a later term along with its data. Only its response to a
+    # heartbeat shows that, so each of its processes must first acknowledge a new round.
+    is_follower_intact = progress.acked_round > progress.reader_round
+    pair = state.node_id, progress.node_id
+    return (
+        is_follower_intact
+        and not progress.has_lost_entries
+        and state.commit_index >= leader.noop_index
+        and state.configuration.has_quorum(pair.__contains__)
+    )
+
+
+def _respond(state: State, follower: NodeId, read_id: int, index: Index | None) -> None:
+    state.send(follower, ReadIndexResponse(term=state.current_term, read_id=read_id, index=index))
 
 
 def on_read_index_response(state: State, _: NodeId, message: ReadIndexResponse) -> None:
@@ -157,10 +188,7 @@ def finish_confirmed_reads(state: State, leader: Leader) -> None:
         state.trace(ReadsConfirmed, confirmation.round, confirmation.index, reader_count)
     for reader in confirmation.readers:
         if isinstance(reader, RemoteReader):
-            response = ReadIndexResponse(
-                term=state.current_term, read_id=reader.read_id, index=confirmation.index
-            )
-            state.send(reader.node_id, response)
+            _respond(state, reader.node_id, reader.read_id, confirmation.index)
         else:
             _wait_for_apply(state, confirmation.index, reader)
 
@@ -211,10 +239,7 @@ def reject_unconfirmed_reads(state: State, leader: Leader, refusal: Refusal) -> 
     readers = leader.confirmation.readers if leader.confirmation is not None else []
     for reader in (*readers, *leader.waiting_reads):
         if isinstance(reader, RemoteReader):
-            response = ReadIndexResponse(
-                term=state.current_term, read_id=reader.read_id, index=None
-            )
-            state.send(reader.node_id, response)
+            _respond(state, reader.node_id, reader.read_id, None)
         else:
             _reject(state, reader, refusal)
     leader.confirmation, leader.waiting_reads, leader.reads_deadline = None, [], None

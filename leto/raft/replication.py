@@ -290,6 +290,12 @@ def send_heartbeats(state: State, leader: Leader, recipients: Collection[NodeId]
             _send_heartbeat(state, leader, progress)
 
 
+def send_commit_index(state: State, leader: Leader, progress: Progress) -> None:
+    """Send one follower the commit index now, unless it has been sent already."""
+    if progress.commit_sent < state.commit_index:
+        _send_heartbeat(state, leader, progress)
+
+
 def reset_probes(leader: Leader) -> None:
     """Forget each probe that a later heartbeat has overtaken, so that it is sent again.
 

@@ -184,3 +184,8 @@ class State:
             self.actions.append(Send(to, message))
         else:
             self.write_queue.delay_message(Send(to, message), seq)
+
+
+def incarnation_of(issued_id: int) -> int:
+    """Return the incarnation of the node whose `State.new_id` has returned this id."""
+    return issued_id >> 32

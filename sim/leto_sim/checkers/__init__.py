@@ -40,6 +40,7 @@ from leto.raft.messages import (
     InstallSnapshotResponse,
     Message,
     PreVote,
+    ReadIndex,
     RequestVote,
     TimeoutNow,
 )
@@ -140,6 +141,7 @@ class Checkers:
         self.send_listeners: dict[type[Message], tuple[SendListener, ...]]
         self.send_listeners = dict.fromkeys(get_args(Message), ()) | {
             AppendEntriesResponse: (self._on_append_response,),
+            ReadIndex: (self.requests.on_leader_acknowledged,),
             TimeoutNow: (self._on_timeout_now,),
         }
         for checker in (
@@ -321,7 +323,7 @@ class Checkers:
         """
         if self.leases.has_seen_lease:
             self.leases.on_send(node, send)
-        self.requests.on_append_response(node, send)
+        self.requests.on_leader_acknowledged(node, send)
 
     def _on_timeout_now(self, node: ObservedNode, send: Send) -> None:
         """Check and count the leadership transfer that an outgoing TimeoutNow starts."""

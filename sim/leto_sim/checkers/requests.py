@@ -126,7 +126,7 @@ class RequestChecker(Checker):
             if isinstance(change, AddMember | ChangeRole)
         )
 
-    def on_append_response(self, node: ObservedNode, send: Send) -> None:
+    def on_leader_acknowledged(self, node: ObservedNode, send: Send) -> None:
         """Record that a follower has acknowledged its leader after all requests made so far."""
         leader_and_term = send.to, send.message.term
         followers = self._request_count_at_ack.pop(leader_and_term, {})

@@ -1,12 +1,18 @@
 """Linearizable reads without a log entry (§6.4)."""
 
-from leto.raft.actions import Readable, Refusal, Refused, RoleName
+import copy
+
+import pytest
+
+from leto.raft.actions import Committed, Readable, Refusal, Refused, RoleName
 from leto.raft.config import Config
+from leto.raft.configuration import RemoveMember
 from leto.raft.events import TimerFired
 from leto.raft.messages import (
     AppendEntries,
     ReadIndex,
     ReadIndexResponse,
+    RequestVoteResponse,
     TimeoutNow,
 )
 from leto.raft.types import EntryId, NodeId
@@ -245,3 +251,69 @@ def test_a_repeated_question_replaces_what_the_leader_has_waiting(cluster):
 
     assert [8] == [answer.read_id for answer in leader.sent(ReadIndexResponse, to=2)]
     assert [9] == [answer.read_id for answer in leader.sent(ReadIndexResponse, to=3)]
+
+
+# --- a follower's request as the confirmation ----------------------------------------
+
+
+def is_answered_at_once(leader, follower):
+    """Send one request, acknowledge a round but no entry, and report on a second request."""
+    leader.receive(follower, ReadIndex(term=leader.term, read_id=1))
+    leader.tick()
+    round_ = leader.sent(AppendEntries, to=follower)[-1].round
+    leader.receive(follower, matched(0, term=leader.term, round_=round_))
+    leader.outbox.clear()
+    leader.receive(follower, ReadIndex(term=leader.term, read_id=2))
+    return bool(leader.sent(ReadIndexResponse, to=follower))
+
+
+@pytest.mark.parametrize("voter_count, expected", [(2, True), (3, True), (4, False), (5, False)])
+def test_a_request_needs_no_round_if_the_two_nodes_are_a_quorum(make, voter_count, expected):
+    cluster = make.cluster(*range(1, voter_count + 1))
+    cluster.elect(1)
+
+    assert expected == is_answered_at_once(cluster[1], 2)
+
+
+def test_a_request_needs_a_round_if_only_the_new_voters_have_a_quorum(make):
+    cluster = make.cluster(1, 2, 3, 4, 5)
+    cluster.elect(1)
+
+    cluster[1].change(RemoveMember(4), RemoveMember(5))
+    cluster[1].written()
+
+    assert cluster[1].status.configuration.is_joint
+    assert not is_answered_at_once(cluster[1], 2)
+
+
+def test_a_request_waits_for_the_first_commit_of_a_new_leader(cluster):
+    successor = cluster[2]
+    successor.receive(1, TimeoutNow(term=1))
+    successor.written()
+    successor.receive(3, RequestVoteResponse(term=2, vote_granted=True))
+    successor.written()
+
+    assert RoleName.LEADER is successor.role
+    assert not is_answered_at_once(successor, 3)
+
+
+def test_a_follower_that_has_forgotten_a_term_does_not_confirm_the_deposed_leader(cluster):
+    old_disk = copy.deepcopy(cluster[2].disk)
+    cluster[1].propose(b"old")
+    cluster[2].read()
+    cluster.settle()
+    cluster.cut_off = {1}
+    cluster[3].receive(1, TimeoutNow(term=1))
+    cluster.settle()
+    write = cluster[3].propose(b"new")
+    cluster.settle()
+    cluster[2].disk = old_disk
+    follower = cluster[2].restarted()
+
+    follower.receive(1, append())
+    follower.read()
+    cluster[1].receive(2, *follower.take_sent(ReadIndex))
+
+    assert isinstance(cluster[3].answers[write], Committed)
+    assert RoleName.LEADER is cluster[1].role
+    assert [] == cluster[1].sent(ReadIndexResponse)
