@@ -7,7 +7,8 @@ import attrs
 
 _WIDTH, _LABELS, _LINE = 720, 170, 18
 _COLOURS = ("#3b6ea5", "#d98032", "#6a9a58", "#8e5ea2", "#333333")
-_CHART_HEIGHT, _CHART_SHARE_MAX = 150, 1.4
+_CHART_WIDTH, _CHART_HEIGHT, _CHART_SHARE_MAX = 380, 130, 1.4  # as wide as a phone
+_LEGEND_COLUMNS = 2
 
 
 @attrs.frozen
@@ -41,21 +42,23 @@ def picture(title: str, groups: Mapping[str, Sequence[Bar]]) -> str:
 def curves(
     title: str, labels: Sequence[str], charts: Mapping[str, Mapping[str, Sequence[float]]]
 ) -> str:
-    """Return line charts side by side. Each series of a chart has one share for each label."""
+    """Return line charts one below the other. Each series has one share for each label."""
     names = list(dict.fromkeys(name for series in charts.values() for name in series))
     colours = {name: _COLOURS[place % len(_COLOURS)] for place, name in enumerate(names)}
     lines = [_text(0, 16, title, "bold")]
     for place, name in enumerate(names):
-        lines += [_bar(place * 140, 28, 10, colours[name]), _text(place * 140 + 16, 39, name)]
-    width, bottom = _WIDTH / len(charts), 4 * _LINE + _CHART_HEIGHT
+        x, y = place % _LEGEND_COLUMNS * 150, 28 + place // _LEGEND_COLUMNS * _LINE
+        lines += [_bar(x, y, 10, colours[name]), _text(x + 16, y + 11, name)]
+    bottom, left = (len(names) // _LEGEND_COLUMNS + 2) * _LINE, 30
+    step = (_CHART_WIDTH - 2 * left) / max(1, len(labels) - 1)
+    xs = [left + index * step for index in range(len(labels))]
 
     def height_of(share: float) -> float:
         return bottom - _CHART_HEIGHT * min(share, _CHART_SHARE_MAX) / _CHART_SHARE_MAX
 
-    for place, (heading, series) in enumerate(charts.items()):
-        left = place * width + 30
-        xs = [left + index * (width - 70) / (len(labels) - 1) for index in range(len(labels))]
-        lines.append(_text(left, 4 * _LINE - 4, heading, "bold"))
+    for heading, series in charts.items():
+        lines.append(_text(left, bottom + 3 * _LINE - 8, heading, "bold"))
+        bottom += 3 * _LINE + _CHART_HEIGHT - 8
         lines += [_text(x - 8, bottom + _LINE, label) for x, label in zip(xs, labels, strict=True)]
         for share in (0, 0.5, 1):
             y = height_of(share)
@@ -65,13 +68,13 @@ def curves(
             ]
         for name, shares in series.items():
             lines.append(_line(list(zip(xs, map(height_of, shares), strict=True)), colours[name]))
-    return _document(lines, bottom + 2 * _LINE)
+    return _document(lines, bottom + 2 * _LINE, _CHART_WIDTH)
 
 
-def _document(lines: Sequence[str], height: float) -> str:
-    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {height}"'
+def _document(lines: Sequence[str], height: float, width: int = _WIDTH) -> str:
+    head = f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" viewBox="0 0 {width} {height}"'
     style = 'font-family="sans-serif" font-size="12" fill="#333"'
-    background = f'<rect width="{_WIDTH}" height="{height}" fill="#fff"/>'
+    background = f'<rect width="{width}" height="{height}" fill="#fff"/>'
     return "\n".join([f"{head} {style}>", background, *lines, "</svg>", ""])
 
 
