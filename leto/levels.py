@@ -170,10 +170,24 @@ QUOTED_XREAD_ERRORS_LEVEL: Final = 8
 LINEAGE_LEVEL: Final = 9
 """A recovery records its history in the Raft configuration; see `leto.lineage`."""
 
-PROGRAMS_LEVEL: Final = 8
+EXACT_EFFECTS_LEVEL: Final = 9
+"""A command has the effect that it has in Python in further cases (`leto.replicated`).
+
+Heaps and attrs classes with validators are rolled back, a change to an object that was just stored
+takes effect, and a removed collection keeps its identity. Values keep the limit of a deque, fields
+with `init=False`, and which fields of a pydantic model are unset.
+"""
+
+DESCRIBED_TYPES_LEVEL: Final = 9
+"""A replicated object's data is stored with a description of its types, and the nodes compare it.
+
+In a cluster that starts at this level, the positions of the change feed identify the cluster.
+"""
+
+PROGRAMS_LEVEL: Final = 9
 """The last level that affects application state machines. Their logs need no higher level."""
 
-PROGRAM_LEVELS: Final = (3, 4, 7, PROGRAMS_LEVEL)
+PROGRAM_LEVELS: Final = (3, 4, 7, 8, PROGRAMS_LEVEL)
 """All levels that the log of a replicated object can have, in ascending order."""
 
 _LAST_MINOR_VERSION_OF_LEVEL_1: Final = 2

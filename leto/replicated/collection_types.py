@@ -20,6 +20,7 @@ from itertools import repeat
 from types import NoneType
 from typing import Any, Final, TypeAlias
 
+from leto.levels import EXACT_EFFECTS_LEVEL
 from leto.replicated.changes import FrozenView, UndoLog
 from leto.replicated.codec import NotPlain
 from leto.replicated.contents import SharedDict, SharedList, SharedSet
@@ -27,7 +28,7 @@ from leto.replicated.copiers import MISSING
 from leto.replicated.copying_contents import CopyingDict, CopyingList
 from leto.replicated.encoding import to_bytes
 from leto.replicated.value_types import ValueType
-from leto.replicated.working_copies import RUNNING_COMMAND
+from leto.replicated.working_copies import RUNNING_COMMAND, stored_type_of
 
 CHUNK_ELEMENTS: Final = 100
 CHUNK_BYTES: Final = 64 << 10  # a larger chunk is split into single elements
@@ -46,6 +47,7 @@ class CollectionType(ABC):
         is_nested: Whether the elements are collections.
         is_encoding_independent: Whether the content is the same in all encodings.
         may_have_mutable_part: Whether the innermost elements may have one; see `working_copies`.
+        signature: A value that is equal for types with the same rules.
     """
 
     def __init__(self, name: str, element: StoredType) -> None:
@@ -54,6 +56,7 @@ class CollectionType(ABC):
         self.is_nested = isinstance(element, CollectionType)
         self.is_encoding_independent: bool = element.is_encoding_independent
         self.may_have_mutable_part: bool = element.may_have_mutable_part
+        self.signature: object = type(self), element.signature
         self._copies_elements = self.may_have_mutable_part and not self.is_nested
 
     @abstractmethod
@@ -72,10 +75,24 @@ class CollectionType(ABC):
         """Return what another collection stores if `value` is inserted in the place of `old`."""
         if value is old:  # the end of `+=` or `|=`, which has already changed the collection
             return value
-        stored = self.to_stored(value, undo_log)
-        if (running := RUNNING_COMMAND.get()) is not None:
+        stored = self.move_or_copy(value, undo_log)
+        if stored is not value and (running := RUNNING_COMMAND.get()) is not None:
             running.watch_source(value)
         return stored
+
+    def move_or_copy(self, value: Any, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
+        """Return the result of `to_stored`, but do not validate the machine's own data again.
+
+        A collection that the running command has removed from the machine is not even copied.
+        """
+        source_type, running = stored_type_of(value), RUNNING_COMMAND.get()
+        has_same_type = source_type is not None and source_type.signature == self.signature
+        if has_same_type and running is not None and running.level >= EXACT_EFFECTS_LEVEL:
+            if running.detached.pop(id(value), None) is not None:
+                return value
+            if not self.may_have_mutable_part:
+                return self.clone(value, undo_log)
+        return self.to_stored(value, undo_log)
 
     @abstractmethod
     def encode_chunks(self, stored: Any, view: FrozenView) -> Chunks:  # noqa: ANN401 - a collection
@@ -96,7 +113,14 @@ class CollectionType(ABC):
         self, stored: Iterable[Any], undo_log: UndoLog, *, normalizes: bool = False
     ) -> Iterable[object]:
         """Return the `clone` of each collection."""
-        return [self.clone(collection, undo_log, normalizes=normalizes) for collection in stored]
+        return [
+            self.clone(self.tracked(collection), undo_log, normalizes=normalizes)
+            for collection in stored
+        ]
+
+    def tracked(self, stored: object) -> object:
+        """Convert an ordinary list, which `heapq` has inserted below `EXACT_EFFECTS_LEVEL`."""
+        return stored if hasattr(stored, "stored_copy") else self.to_stored(stored, UndoLog())
 
     def values_in(self, stored: Iterable[Any]) -> Iterator[object]:
         """Yield the frozen values in these collections, at any depth, without dict keys."""
@@ -160,7 +184,7 @@ class SetType(ListType):
         self._backing_type = DictType(name, element, ValueType(NoneType, level))
 
     def empty(self, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
-        return SharedSet(self._backing_type.empty(undo_log))
+        return SharedSet(self._backing_type.empty(undo_log), self)
 
     def _elements_of(self, value: object) -> Iterable[object]:
         source: Iterable[object] = self._require(value, set | frozenset | SharedSet)
@@ -183,6 +207,7 @@ class DictType(CollectionType):
     def __init__(self, name: str, key: ValueType, element: StoredType) -> None:
         super().__init__(name, element)
         self.key = key
+        self.signature = self.signature, key.signature
         self.is_encoding_independent &= key.is_encoding_independent
 
     def empty(self, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
@@ -254,7 +279,7 @@ def _encode_collections(
     chunk: list[object] = []
     size = 0.0
     for position, element in enumerate(elements):
-        inner_chunks = element_type.encode_chunks(element, view)
+        inner_chunks = element_type.encode_chunks(element_type.tracked(element), view)
         first, first_size = next(inner_chunks, ([], 0.0))
         size += first_size + 1 / CHUNK_ELEMENTS
         place: dict[str, object] = {}

@@ -19,10 +19,10 @@ from operator import call, itemgetter
 from operator import index as as_index
 from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex, TypeVar, cast
 
-from leto.levels import EXACT_KEY_ROLLBACK_LEVEL, ORDERED_SET_OPERATIONS_LEVEL
+from leto.levels import EXACT_EFFECTS_LEVEL, EXACT_KEY_ROLLBACK_LEVEL, ORDERED_SET_OPERATIONS_LEVEL
 from leto.replicated.changes import UndoLog
 from leto.replicated.copiers import MISSING
-from leto.replicated.working_copies import RUNNING_COMMAND
+from leto.replicated.working_copies import is_command_below, note_detached
 
 if TYPE_CHECKING:
     from leto.replicated.collection_types import DictType, ListType
@@ -53,6 +53,10 @@ class SharedDict(dict[K, V]):
 
     __slots__ = ("stored_type", "undo_log")
 
+    def __new__(cls, *arguments: Any) -> Any:  # noqa: ANN401 - see below
+        """Return an ordinary dict for `type(field)(content)`, which `dataclasses.asdict` calls."""
+        return super().__new__(cls) if len(arguments) > 1 else dict(*arguments)
+
     def __init__(self, stored_type: "DictType", undo_log: UndoLog) -> None:
         self.stored_type = stored_type
         self.undo_log = undo_log
@@ -80,12 +84,14 @@ class SharedDict(dict[K, V]):
         else:
             self.undo_log.record(self, _restore_dict, self, *self.stored_copy())
         dict.__delitem__(self, key)
+        if self.stored_type.is_nested:
+            note_detached(value)
 
     def _stored_key(self, key: object) -> object:
         """Return the key in this dict that equals `key`, such as 1 for 1.0."""
         if type(key) is self.stored_type.key.codec.kind and type(key) in (int, str, bytes):
             return key
-        if _is_command_below(EXACT_KEY_ROLLBACK_LEVEL):
+        if is_command_below(EXACT_KEY_ROLLBACK_LEVEL):
             return key
         probe = _KeyProbe(key)
         return probe.found if dict.__contains__(self, probe) else key
@@ -201,20 +207,24 @@ class SharedList(list[T]):
 
     __slots__ = ("stored_type", "undo_log")
 
+    def __new__(cls, *arguments: Any) -> Any:  # noqa: ANN401 - see below
+        """Return an ordinary list for `type(field)(content)`, which `dataclasses.asdict` calls."""
+        return super().__new__(cls) if len(arguments) > 1 else list(*arguments)
+
     def __init__(self, stored_type: "ListType", undo_log: UndoLog) -> None:
         self.stored_type = stored_type
         self.undo_log = undo_log
 
     def __setitem__(self, index: Any, value: Any) -> None:  # noqa: ANN401 - an index or a slice
         if isinstance(index, slice):
-            values = [self._to_element(element) for element in value]
+            values = [self.to_element(element) for element in value]
             self._record_slice(index, len(values))
             list.__setitem__(self, index, values)
             return
         try:
             old_value = list.__getitem__(self, index)
         except (IndexError, TypeError):
-            self._to_element(value)  # an invalid value is reported before an invalid index
+            self.to_element(value)  # an invalid value is reported before an invalid index
             raise
         value = self.stored_type.element.to_element(value, self.undo_log, old_value)
         self.undo_log.record(self, list.__setitem__, self, index, old_value)
@@ -235,7 +245,7 @@ class SharedList(list[T]):
         if self.stored_type.is_nested and as_index(times) > 1:
             self.extend(list(self) * (as_index(times) - 1))  # each place needs its own collection
             return self
-        self._record_full_copy()
+        self.record_full_copy()
         list.__imul__(self, times)
         return self
 
@@ -267,7 +277,7 @@ class SharedList(list[T]):
             self.append(value)
 
     def insert(self, index: SupportsIndex, value: T) -> None:
-        value = self._to_element(value)
+        value = self.to_element(value)
         position, _, _ = slice(as_index(index), None).indices(len(self))
         self.undo_log.prepare_change(self)
         list.insert(self, index, value)
@@ -286,7 +296,7 @@ class SharedList(list[T]):
         del self[index]
 
     def clear(self) -> None:
-        self._record_full_copy()
+        self.record_full_copy()
         list.clear(self)
 
     def reverse(self) -> None:
@@ -294,10 +304,11 @@ class SharedList(list[T]):
         list.reverse(self)
 
     def sort(self, *, key: Any = None, reverse: bool = False) -> None:  # noqa: ANN401 - same as `list`
-        self._record_full_copy()
+        self.record_full_copy()
         super().sort(key=key, reverse=reverse)
 
-    def _to_element(self, value: object) -> T:
+    def to_element(self, value: object) -> T:
+        """Return what this list stores for `value`."""
         return cast("T", self.stored_type.element.to_element(value, self.undo_log))
 
     def _record_removal(self, index: SupportsIndex) -> None:
@@ -307,7 +318,10 @@ class SharedList(list[T]):
             position = range(len(self))[index]
         except (IndexError, TypeError):
             return
-        self.undo_log.record(self, list.insert, self, position, list.__getitem__(self, position))
+        value = list.__getitem__(self, position)
+        self.undo_log.record(self, list.insert, self, position, value)
+        if self.stored_type.is_nested:
+            note_detached(value)
 
     def _record_slice(self, index: slice, new_length: int) -> None:
         """Record how to put back the elements of a slice, which `new_length` others replace."""
@@ -316,9 +330,9 @@ class SharedList(list[T]):
             replaced = slice(start, start + new_length), list.__getitem__(self, index)
             self.undo_log.record(self, list.__setitem__, self, *replaced)
         else:
-            self._record_full_copy()
+            self.record_full_copy()
 
-    def _record_full_copy(self) -> None:
+    def record_full_copy(self) -> None:
         """Save a copy of the whole list for rollback, before an operation that is O(n) anyway."""
         self.undo_log.record(self, list.__setitem__, self, slice(None), list.copy(self))
 
@@ -326,9 +340,10 @@ class SharedList(list[T]):
 class SharedSet(MutableSet[T]):
     """A set that keeps insertion order. In a field, its backing `SharedDict` records changes."""
 
-    __slots__ = ("elements",)
+    __slots__ = ("elements", "stored_type")
 
-    def __init__(self, elements: dict[T, None]) -> None:
+    def __init__(self, elements: dict[T, None], stored_type: "ListType | None" = None) -> None:
+        self.stored_type = stored_type
         self.elements = elements
 
     def __contains__(self, element: object) -> bool:
@@ -417,6 +432,13 @@ class SharedSet(MutableSet[T]):
     def copy(self) -> "SharedSet[T]":
         return self._from_iterable(self)
 
+    def __copy__(self) -> "SharedSet[T]":
+        return SharedSet(self.elements) if is_command_below(EXACT_EFFECTS_LEVEL) else self.copy()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle and deep-copy as a set that records no changes."""
+        return SharedSet, (dict.fromkeys(self),)
+
     def union(self, *others: Iterable[T]) -> "SharedSet[T]":
         result = self.copy()
         result.update(*others)
@@ -431,8 +453,15 @@ class SharedSet(MutableSet[T]):
         containers = [
             other if isinstance(other, AbstractSet | Mapping) else list(other) for other in others
         ]
+        candidates: Any = self
+        if len(self) > ORDERED_UNDO_ELEMENTS_MAX and not is_command_below(EXACT_EFFECTS_LEVEL):
+            # As in Python, the smallest set determines the cost and the order.
+            containers.insert(0, self)
+            candidates = min(containers, key=len)
+            containers = [other for other in containers if other is not candidates]
+            candidates = in_deterministic_order(candidates)
         return self._from_iterable(
-            element for element in self if all(element in other for other in containers)
+            element for element in candidates if all(element in other for other in containers)
         )
 
     def issubset(self, other: Iterable[Any]) -> bool:
@@ -450,11 +479,5 @@ def in_deterministic_order(elements: Any) -> Any:  # noqa: ANN401 - anything tha
 
 def _in_deterministic_order_if_upgraded(elements: Any) -> Any:  # noqa: ANN401 - see above
     """Sort a builtin set in the operations for which earlier releases have not done so."""
-    is_old = _is_command_below(ORDERED_SET_OPERATIONS_LEVEL)
+    is_old = is_command_below(ORDERED_SET_OPERATIONS_LEVEL)
     return elements if is_old else in_deterministic_order(elements)
-
-
-def _is_command_below(level: int) -> bool:
-    """Return whether a command is running, and must behave as before that command level."""
-    running = RUNNING_COMMAND.get()
-    return running is not None and running.level < level

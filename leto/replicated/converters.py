@@ -12,8 +12,8 @@ written at one level can be read at all higher ones.
 
 import ipaddress
 from base64 import b85decode
-from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Mapping, MutableMapping
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Mapping, MutableMapping, Sequence
 from datetime import datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
@@ -27,12 +27,12 @@ from zoneinfo import ZoneInfo
 from cattrs import Converter
 from cattrs.preconf.json import make_converter
 
-from leto.levels import PYDANTIC_LEVEL, TAGGED_VALUES_LEVEL
+from leto.levels import EXACT_EFFECTS_LEVEL, PYDANTIC_LEVEL, TAGGED_VALUES_LEVEL
 from leto.replicated.codec import SCALARS, Convert, DecodeHook, Type, origin_of
 
 LEGACY_LEVEL: Final = 3
-CURRENT_LEVEL: Final = PYDANTIC_LEVEL
-ENCODING_LEVELS: Final = (LEGACY_LEVEL, TAGGED_VALUES_LEVEL, CURRENT_LEVEL)
+CURRENT_LEVEL: Final = EXACT_EFFECTS_LEVEL
+ENCODING_LEVELS: Final = (LEGACY_LEVEL, TAGGED_VALUES_LEVEL, PYDANTIC_LEVEL, CURRENT_LEVEL)
 """The command levels that changed the encoding. All higher levels use that of `CURRENT_LEVEL`."""
 
 # Values of these types are encoded with `str`, and decoded by calling the type.
@@ -48,6 +48,46 @@ _TYPES_ENCODED_AS_TEXT: Final = (
     ipaddress.IPv4Interface,
     ipaddress.IPv6Interface,
 )
+
+
+def encoding_level(level: int) -> int:
+    """Return the command level that introduced the encoding which `level` uses."""
+    return CURRENT_LEVEL if level >= CURRENT_LEVEL else min(level, PYDANTIC_LEVEL)
+
+
+# --- sequences -------------------------------------------------------------------------------
+
+
+def _is_deque(annotation: Type) -> bool:
+    return origin_of(annotation) is deque
+
+
+def _is_deque_or_sequence(annotation: Type) -> bool:
+    return origin_of(annotation) in (deque, Sequence)
+
+
+def _make_deque_encoder(annotation: Type, converter: Converter) -> Convert:
+    """Return a hook that encodes a deque as a list, or as `{"maxlen": ..., "items": ...}`."""
+    element_type = (*get_args(annotation), Any)[0]
+
+    def encode_deque(value: deque[object]) -> object:
+        items = [converter.unstructure(item, element_type) for item in value]
+        maxlen = getattr(value, "maxlen", None)
+        return items if maxlen is None else {"maxlen": maxlen, "items": items}
+
+    return encode_deque
+
+
+def _make_sequence_decoder(annotation: Type, converter: Converter) -> DecodeHook:
+    """Return a hook for a deque, or a `Sequence`, which some versions of cattrs make a list."""
+    element_type = (*get_args(annotation), Any)[0]
+
+    def decode(plain: Any, _: Type) -> object:  # noqa: ANN401 - plain data
+        items, maxlen = (plain["items"], plain["maxlen"]) if type(plain) is dict else (plain, None)
+        elements = [converter.structure(item, element_type) for item in items]
+        return deque(elements, maxlen) if _is_deque(annotation) else tuple(elements)
+
+    return decode
 
 
 # --- mappings: encoded as pairs, because JSON objects allow only string keys -----------------
@@ -149,6 +189,9 @@ def create_converter(level: int) -> Converter:
     converter.register_unstructure_hook(bytes, lambda value: value)
     converter.register_unstructure_hook_factory(_is_dict_subclass, _make_mapping_encoder)
     converter.register_structure_hook_factory(_is_dict_subclass, _make_mapping_decoder)
+    if level >= EXACT_EFFECTS_LEVEL:
+        converter.register_unstructure_hook_factory(_is_deque, _make_deque_encoder)
+        converter.register_structure_hook_factory(_is_deque_or_sequence, _make_sequence_decoder)
     return converter
 
 

@@ -14,7 +14,7 @@ Invariants:
 import dataclasses
 import typing
 from collections.abc import Iterator, Sequence
-from itertools import compress, count, islice
+from itertools import compress, count, islice, repeat
 from operator import is_, is_not, length_hint, not_
 from types import NoneType
 from typing import Annotated, Any, Final, TypeAlias, get_args
@@ -40,15 +40,16 @@ class _NeedsCodec(Exception):
 class Copier:
     """The copier of a type that is always encoded as a whole, and the base class of the others."""
 
-    def __init__(self, annotation: Type) -> None:
-        self.is_mutable = may_have_mutable_part(annotation)
+    def __init__(self, annotation: Type, level: int) -> None:
+        self.is_mutable = may_have_mutable_part(annotation, level)
+        self._level = level
         self.scalar_type = annotation if annotation in SCALARS else None  # needs no conversion
         self._annotation = annotation
-        self._normalize_list = codec_of(list[annotation]).normalize
+        self._normalize_list = codec_of(list[annotation], level).normalize
 
     def copy(self, stored: Any) -> Any:  # noqa: ANN401 - any value
         """Return a copy of a stored value that shares only the immutable parts with it."""
-        if self.is_mutable and has_mutable_part(stored):
+        if self.is_mutable and has_mutable_part(stored, self._level):
             return self._normalize_list([stored])[0]
         return stored
 
@@ -64,7 +65,7 @@ class Copier:
         """Return a list with the `copy` of each value."""
         if not self.is_mutable:
             return list(stored)
-        positions = list(compress(count(), map(has_mutable_part, stored)))
+        positions = list(compress(count(), map(has_mutable_part, stored, repeat(self._level))))
         return _replaced(stored, self._normalize_at(stored, positions))
 
     def normalize_new(self, values: Elements, old: Elements) -> dict[int, Any]:
@@ -133,8 +134,8 @@ class _CompositeCopier(Copier):
 class _SequenceCopier(_CompositeCopier):
     """The copier of `list[T]` and `tuple[T, ...]`."""
 
-    def __init__(self, annotation: Type, element: Copier) -> None:
-        super().__init__(annotation)
+    def __init__(self, annotation: Type, level: int, element: Copier) -> None:
+        super().__init__(annotation, level)
         self._class: type[Any] = origin_of(annotation)
         self._element = element
 
@@ -156,8 +157,8 @@ class _SequenceCopier(_CompositeCopier):
 class _DictCopier(_CompositeCopier):
     """The copier of `dict[K, V]`."""
 
-    def __init__(self, annotation: Type, key: Copier, value: Copier) -> None:
-        super().__init__(annotation)
+    def __init__(self, annotation: Type, level: int, key: Copier, value: Copier) -> None:
+        super().__init__(annotation, level)
         self._key = key
         self._value = value
 
@@ -184,8 +185,8 @@ class _DictCopier(_CompositeCopier):
 class _OptionalCopier(_CompositeCopier):
     """The copier of `T | None`."""
 
-    def __init__(self, annotation: Type, member: Copier) -> None:
-        super().__init__(annotation)
+    def __init__(self, annotation: Type, level: int, member: Copier) -> None:
+        super().__init__(annotation, level)
         self._member = member
 
     def copy(self, stored: Any) -> Any:  # noqa: ANN401 - any value
@@ -198,8 +199,10 @@ class _OptionalCopier(_CompositeCopier):
 class _RecordCopier(_CompositeCopier):
     """The copier of a dataclass or an attrs class. Like the codec, it calls the constructor."""
 
-    def __init__(self, annotation: Type, fields: dict[str, Copier], parameters: list[str]) -> None:
-        super().__init__(annotation)
+    def __init__(
+        self, annotation: Type, level: int, fields: dict[str, Copier], parameters: list[str]
+    ) -> None:
+        super().__init__(annotation, level)
         self._class: type[Any] = origin_of(annotation)
         self._fields = fields
         self._parameters = parameters
@@ -208,7 +211,9 @@ class _RecordCopier(_CompositeCopier):
         if type(stored) is not self._class or not self.is_mutable:
             return super().copy(stored)
         parts = [field.copy(getattr(stored, name)) for name, field in self._fields.items()]
-        if self._has_parts(stored, parts) and not is_mutable_class(origin_of(self._annotation)):
+        if self._has_parts(stored, parts) and not is_mutable_class(
+            origin_of(self._annotation), self._level
+        ):
             return stored
         return self._construct(parts)
 
@@ -232,37 +237,44 @@ class _RecordCopier(_CompositeCopier):
         return all(map(is_, map(record.__getattribute__, self._fields), parts))
 
 
-def copier_of(annotation: Type) -> Copier | None:
+def copier_of(annotation: Type, level: int) -> Copier | None:
     """Return the copier for a type, or None if a copier would be no faster than the codec."""
     try:
-        copier = _build_copier(annotation, ())
+        copier = _build_copier(annotation, level, ())
     except (NameError, TypeError):  # a part of the type has no codec of its own
         return None
     return copier if isinstance(copier, _CompositeCopier) else None
 
 
-def _build_copier(annotation: Type, enclosing: tuple[Type, ...]) -> Copier:
+def _build_copier(annotation: Type, level: int, enclosing: tuple[Type, ...]) -> Copier:
     """Build the copier of a type. `enclosing` ends the recursion in a type that contains itself."""
     if annotation in enclosing:
-        return Copier(annotation)
+        return Copier(annotation, level)
     origin, arguments, enclosing = (
         origin_of(annotation),
         get_args(annotation),
         (*enclosing, annotation),
     )
     if (origin is list and arguments) or (origin is tuple and arguments[1:] == (...,)):
-        return _SequenceCopier(annotation, _build_copier(arguments[0], enclosing))
+        return _SequenceCopier(annotation, level, _build_copier(arguments[0], level, enclosing))
     if origin is dict and arguments:
-        return _DictCopier(annotation, Copier(arguments[0]), _build_copier(arguments[1], enclosing))
+        return _DictCopier(
+            annotation,
+            level,
+            Copier(arguments[0], level),
+            _build_copier(arguments[1], level, enclosing),
+        )
     members = [member for member in arguments if member is not NoneType]
     if is_union(annotation) and len(members) == 1:
-        member = _build_copier(members[0], enclosing)
+        member = _build_copier(members[0], level, enclosing)
         if isinstance(member, _CompositeCopier):
-            return _OptionalCopier(annotation, member)
-    return _build_record_copier(annotation, enclosing) or Copier(annotation)
+            return _OptionalCopier(annotation, level, member)
+    return _build_record_copier(annotation, level, enclosing) or Copier(annotation, level)
 
 
-def _build_record_copier(annotation: Type, enclosing: tuple[Type, ...]) -> Copier | None:
+def _build_record_copier(
+    annotation: Type, level: int, enclosing: tuple[Type, ...]
+) -> Copier | None:
     """Return a copier for a record that contains a collection, and otherwise None."""
     cls = origin_of(annotation)
     declared: Sequence[Any] = ()
@@ -278,11 +290,11 @@ def _build_record_copier(annotation: Type, enclosing: tuple[Type, ...]) -> Copie
     variables = dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))
     fields = {
         field.name: _build_copier(
-            substitute_type_variables(hints[field.name], variables), enclosing
+            substitute_type_variables(hints[field.name], variables), level, enclosing
         )
         for field in declared
     }
     if not any(isinstance(field, _CompositeCopier) for field in fields.values()):
         return None
     parameters = [getattr(field, "alias", field.name) for field in declared]
-    return _RecordCopier(annotation, fields, parameters)
+    return _RecordCopier(annotation, level, fields, parameters)

@@ -24,7 +24,7 @@ from leto.replicated.pydantic_support import is_validation_error, rebuild_valida
 from leto.replicated.tagged import find_class
 from leto.replicated.values import codec_of
 
-_ANY_CODEC: Final = codec_of(Any)
+_ANY_CODEC: Final = codec_of(Any, PYDANTIC_LEVEL)
 _LEGACY_ARGS_CODEC: Final = codec_of(list[str | int | float | bool | None], LEGACY_LEVEL)
 # Tags of encoded values. `_ENCLOSING` is a reference to an enclosing exception.
 _ERROR, _ENCLOSING, _LIST, _TUPLE, _DICT, _VALUE = (

@@ -9,10 +9,12 @@ from collections.abc import Collection
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cache
+from itertools import repeat
 from typing import Any, Final, Literal, get_args
 
 import attrs
 
+from leto.levels import EXACT_EFFECTS_LEVEL
 from leto.replicated.codec import Type, origin_of
 from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.tagged import is_union
@@ -21,15 +23,22 @@ from leto.replicated.values import check_immutable, parts_of, substitute_type_va
 _ATOMS: Final = (str, bytes, int, float, type(None), Enum)
 
 
-def has_mutable_part(value: object) -> bool:
+@attrs.frozen
+class _Frozen:
+    """A class with the `__setattr__` that all frozen attrs classes share."""
+
+
+def has_mutable_part(value: object, level: int) -> bool:
     """Return whether a value, or anything inside it, can be changed in place."""
     if isinstance(value, _ATOMS):
         return False
     value_type: Type = type(value)
-    return is_mutable_class(value_type) or any(map(has_mutable_part, parts_of(value)))
+    return is_mutable_class(value_type, level) or any(
+        map(has_mutable_part, parts_of(value), repeat(level))
+    )
 
 
-def may_have_mutable_part(annotation: Type, enclosing: tuple[Type, ...] = ()) -> bool:
+def may_have_mutable_part(annotation: Type, level: int, enclosing: tuple[Type, ...] = ()) -> bool:
     """Return whether `has_mutable_part` can be true for a value of a type or of its subclasses.
 
     `enclosing` holds the types that contain this one, which ends the search in a recursive type.
@@ -48,13 +57,14 @@ def may_have_mutable_part(annotation: Type, enclosing: tuple[Type, ...] = ()) ->
             return True
     else:
         inner_types = []
-    return (not is_union(annotation) and is_mutable_class(origin)) or any(
-        may_have_mutable_part(inner_type, (*enclosing, annotation)) for inner_type in inner_types
+    return (not is_union(annotation) and is_mutable_class(origin, level)) or any(
+        may_have_mutable_part(inner_type, level, (*enclosing, annotation))
+        for inner_type in inner_types
     )
 
 
 @cache
-def is_mutable_class(cls: Type) -> bool:
+def is_mutable_class(cls: Type, level: int) -> bool:
     """Return whether the instances of a class can be changed, whatever they contain.
 
     That is true of a pydantic model that allows extra attributes, of a record (such as a dataclass)
@@ -62,6 +72,9 @@ def is_mutable_class(cls: Type) -> bool:
     """
     if is_pydantic_model(cls) and cls.model_config.get("extra") == "allow":
         return True
+    if attrs.has(cls) and level >= EXACT_EFFECTS_LEVEL:
+        # Fields accept a class whose `__setattr__` only runs validators or converters.
+        return cls.__setattr__ is not _Frozen.__setattr__
     if _is_record(cls):
         return check_immutable(cls) is not None
     return issubclass(cls, Collection) and not issubclass(cls, (*_ATOMS, tuple))

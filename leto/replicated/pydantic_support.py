@@ -1,18 +1,22 @@
 """The conversion of pydantic's models and `ValidationError` to and from plain data.
 
-`PYDANTIC_LEVEL` added support for field aliases.
+`PYDANTIC_LEVEL` added support for field aliases. From `EXACT_EFFECTS_LEVEL` on, the key `UNSET` of
+each model lists the fields that were not set explicitly, if there are any.
 
 Leto does not depend on pydantic, so this module recognizes its classes without importing it.
 """
 
 import inspect
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
-from leto.levels import PYDANTIC_LEVEL
+from leto.levels import EXACT_EFFECTS_LEVEL, PYDANTIC_LEVEL
 from leto.replicated.codec import Type
+
+UNSET: Final = "__unset__"
+_CONTAINERS: Final = (dict, list)
 
 
 def is_pydantic_model(cls: Type) -> bool:
@@ -26,7 +30,14 @@ def write_model(level: int, model: Any) -> object:  # noqa: ANN401 - any model
         return model.model_dump(mode="json")
     model_class: Type = type(model)
     options = {} if _can_validate_by_name(model_class) else {"by_alias": True}
-    return model.model_dump(mode="json", round_trip=True, **options)
+    plain = model.model_dump(mode="json", round_trip=True, **options)
+    if level >= EXACT_EFFECTS_LEVEL:
+        for inner_model, fields in _models_in(model, plain):
+            explicit = inner_model.__pydantic_fields_set__
+            if not explicit.issuperset(vars(inner_model)):
+                declared = type(inner_model).model_fields
+                fields[UNSET] = [name for name in declared if name not in explicit]
+    return plain
 
 
 def read_model(level: int, plain: object, model_class: Type) -> object:
@@ -34,7 +45,47 @@ def read_model(level: int, plain: object, model_class: Type) -> object:
     if level < PYDANTIC_LEVEL:
         return model_class.model_validate(plain)
     options = {"by_name": True} if _can_validate_by_name(model_class) else {}
-    return model_class.model_validate(plain, strict=False, **options)
+    stripped = _without_unset(plain) if level >= EXACT_EFFECTS_LEVEL else plain
+    model = model_class.model_validate(stripped, strict=False, **options)
+    if stripped is not plain:
+        for inner_model, fields in _models_in(model, plain):
+            inner_model.__pydantic_fields_set__.difference_update(fields.get(UNSET, ()))
+    return model
+
+
+def _models_in(value: Any, plain: Any) -> Iterator[tuple[Any, dict[str, Any]]]:  # noqa: ANN401 - any value
+    """Yield each model in a value, together with its part of the value's plain data."""
+    if getattr(value, "__pydantic_root_model__", False):
+        yield from _models_in(value.root, plain)
+    elif type(plain) is dict and not isinstance(value, Mapping):
+        for name, part in plain.items():
+            if type(part) in _CONTAINERS and name != UNSET:
+                yield from _models_in(getattr(value, name, None), part)
+        if hasattr(value, "__pydantic_fields_set__"):
+            yield value, plain
+    elif type(plain) in _CONTAINERS and isinstance(value, list | tuple | Mapping):
+        elements = value.values() if isinstance(value, Mapping) else value
+        for element, part in zip(
+            elements, plain.values() if type(plain) is dict else plain, strict=False
+        ):
+            if type(part) in _CONTAINERS:
+                yield from _models_in(element, part)
+
+
+def _without_unset(plain: Any) -> Any:  # noqa: ANN401 - plain data
+    """Return a copy of plain data without the keys `UNSET`, or the data itself if it has none."""
+    if type(plain) not in _CONTAINERS:
+        return plain
+    result = plain
+    for key, part in plain.items() if type(plain) is dict else enumerate(plain):
+        if type(part) in _CONTAINERS:
+            stripped = None if key == UNSET else _without_unset(part)
+            if stripped is not part:
+                result = plain.copy() if result is plain else result
+                result[key] = stripped
+                if key == UNSET:
+                    del result[key]
+    return result
 
 
 @cache

@@ -27,6 +27,7 @@ from leto.replicated.changes import UndoLog
 from leto.replicated.contents import SharedDict, in_deterministic_order, isolated
 from leto.replicated.copiers import MISSING
 from leto.replicated.value_types import ValueType
+from leto.replicated.working_copies import note_detached
 
 if TYPE_CHECKING:
     from leto.replicated.sorted_types import SortedDictType, SortedListType, SortedSetType
@@ -66,6 +67,7 @@ class _RecordingList:
     """The methods that change a sorted list. `_plain` is the class of sortedcontainers."""
 
     _plain: Any
+    _len: int
     key: Any
 
     if TYPE_CHECKING:
@@ -108,8 +110,16 @@ class _RecordingList:
 
     def _undo_pop(self, position: int, value: object) -> None:
         """Put an element back at its position, before the later elements that sort equally."""
-        later = [self._plain.pop(self, position) for _ in range(position, self.bisect_right(value))]
-        self.fill([value, *later])
+        if position == self.bisect_right(value):
+            self._plain.add(self, value)
+            return
+        # sortedcontainers cannot insert at a position. No sublist gets a new maximum here.
+        sublist, offset = self._pos(position)
+        self._lists[sublist].insert(offset, value)
+        if self.key is not None:
+            self._keys[sublist].insert(offset, self.key(value))
+        self._expand(sublist)
+        self._len += 1
 
     def _prepare_change(self) -> None:
         self.undo_log.prepare_change(None if self._is_index else self)
@@ -286,6 +296,10 @@ class SharedSortedSet(SortedSet):  # type: ignore[misc]  # the base has no types
         ordered = chain(self, in_deterministic_order(values - self._set))
         return _build_sorted_set([value for value in ordered if value in values], key)
 
+    def _from_iterable(self, values: Iterable[object]) -> Any:
+        """Build the result of `other - self`."""
+        return self._fromset(set(values), self.key)
+
     def union(self, *iterables: Iterable[object]) -> Any:
         return self._fromset(self._set.union(*iterables), self.key)
 
@@ -351,6 +365,8 @@ class SharedSortedDict(SharedDict[Any, Any], SortedDict):  # type: ignore[misc] 
         stored_key = self._list.pop(self.index(key))
         self.undo_log.record(self, dict.__setitem__, self, stored_key, value)
         dict.__delitem__(self, key)
+        if self.stored_type.is_nested:
+            note_detached(value)
 
     def clear(self) -> None:
         self.undo_log.record(self, dict.update, self, list(dict.items(self)))

@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 
 from sortedcontainers import SortedDict, SortedList, SortedSet
 
+from leto.levels import PARTIAL_COPIES_LEVEL
 from leto.replicated.changes import UndoLog
 from leto.replicated.codec import NotPlain, Type
 from leto.replicated.collection_types import DictType, ListType, StoredType
@@ -34,11 +35,13 @@ class SortableType(ValueType):
     def __init__(self, annotation: Type, level: int, sort_key: SortKey) -> None:
         super().__init__(annotation, level)
         self.sort_key = sort_key
+        self.signature = annotation, sort_key
 
     def to_element(self, value: object, _undo_log: UndoLog, _old: object = MISSING) -> Any:  # noqa: ANN401 - any value
         """Normalize a value, and raise `NotPlain` if it would have no fixed place in the order."""
         value = self.codec.normalize(value)
-        if self.may_have_mutable_part and has_mutable_part(value):
+        # Later levels find more mutable parts, but must accept what this one has accepted.
+        if self.may_have_mutable_part and has_mutable_part(value, PARTIAL_COPIES_LEVEL):
             raise NotPlain(
                 f"{value!r:.100} has a mutable part, so it cannot be kept in order: make that part"
                 " a tuple, or store this as a value of a SortedDict"

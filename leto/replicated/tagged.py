@@ -12,14 +12,16 @@ The formats are:
 
 import sys
 from collections.abc import Callable
-from dataclasses import is_dataclass
-from functools import partial
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from functools import cache, partial
 from types import NoneType, UnionType
-from typing import Any, Final, Union, get_args
+from typing import Any, Final, Union, get_args, get_type_hints
 
 import attrs
 from cattrs import Converter
 
+from leto.levels import EXACT_EFFECTS_LEVEL
 from leto.replicated.codec import (
     SCALARS,
     Codec,
@@ -34,6 +36,7 @@ from leto.replicated.pydantic_support import is_pydantic_model, read_model, writ
 
 _TUPLE, _DICT = "tuple", "dict"
 _UNTAGGED_TYPES: Final = {*SCALARS, bytes}
+_FIRST_SPELLINGS: Final[dict[Type, Type]] = {}
 
 
 def register_tagged(
@@ -110,6 +113,8 @@ class _TagHooks:
             if is_pydantic_model(origin)
             else self._converter.gen_unstructure_attrs_fromdict(annotation)
         )
+        if self._level >= EXACT_EFFECTS_LEVEL and _non_init_names(origin):
+            write = partial(self._write_with_non_init_fields, write)
 
         def write_instance(value: Any) -> Any:  # noqa: ANN401 - checked below
             if type(value) is origin:
@@ -128,6 +133,8 @@ class _TagHooks:
             if is_pydantic_model(origin)
             else self._converter.gen_structure_attrs_fromdict(annotation)
         )
+        if self._level >= EXACT_EFFECTS_LEVEL and _non_init_names(origin):
+            read = partial(self._read_with_non_init_fields, read)
 
         def read_instance(plain: Any, _: Type) -> Any:  # noqa: ANN401 - any instance
             is_tagged = isinstance(plain, dict) and len(plain) == 1 and ":" in next(iter(plain))
@@ -135,9 +142,26 @@ class _TagHooks:
 
         return read_instance
 
+    def _write_with_non_init_fields(self, write: Convert, value: Any) -> object:  # noqa: ANN401 - a record
+        plain = write(value)
+        for name, codec in _non_init_codecs(value.__class__, self._codec_of).items():
+            with suppress(NotPlain, AttributeError):  # then the constructor has to compute it
+                plain[name] = codec.encode(getattr(value, name))
+        return plain
+
+    def _read_with_non_init_fields(self, read: DecodeHook, plain: Any, annotation: Type) -> object:  # noqa: ANN401 - plain data
+        value = read(plain, annotation)
+        for name, codec in _non_init_codecs(value.__class__, self._codec_of).items():
+            if name in plain:
+                object.__setattr__(value, name, codec.decode(plain[name]))
+        return value
+
+    def _members_of(self, union: Type) -> tuple[Type, ...]:
+        return get_args(first_spelling(union) if self._level >= EXACT_EFFECTS_LEVEL else union)
+
     def make_union_encoder(self, annotation: Type) -> Convert:
         """Return a hook that tags a value with the index of the first union member that fits."""
-        member_types = get_args(annotation)
+        member_types = self._members_of(annotation)
 
         def write_member(value: Any) -> Any:  # noqa: ANN401 - any member of the union
             if type(value) in member_types and type(value) in SCALARS:
@@ -160,7 +184,7 @@ class _TagHooks:
         position. Anything else was written without a tag by an earlier release: it is decoded as
         the only member other than None, or else by that release's converter.
         """
-        member_types = get_args(annotation)
+        member_types = self._members_of(annotation)
 
         def read_member(plain: Any, _: Type) -> Any:  # noqa: ANN401 - any member of the union
             if type(plain) in member_types and type(plain) in SCALARS:
@@ -178,6 +202,28 @@ class _TagHooks:
             )
 
         return read_member
+
+
+def first_spelling(union: Type) -> Type:
+    """Return a union with its members in the order in which this process has first seen them."""
+    return _FIRST_SPELLINGS.setdefault(union, union)
+
+
+def _non_init_names(cls: Type) -> list[str]:
+    """Return the names of a record's fields that have `init=False`, which cattrs leaves out."""
+    declared: Any = (
+        attrs.fields(cls) if attrs.has(cls) else fields(cls) if is_dataclass(cls) else ()
+    )
+    return [field.name for field in declared if not field.init]
+
+
+@cache
+def _non_init_codecs(cls: Type, codec_of: Callable[[Type], Codec]) -> dict[str, Codec]:
+    hints, codecs = get_type_hints(cls), {}
+    for name in _non_init_names(cls):
+        with suppress(NotPlain):
+            codecs[name] = codec_of(hints.get(name, Any))
+    return codecs
 
 
 def find_class(module: str, qualified_name: str) -> type[Any]:

@@ -3,23 +3,22 @@
 A value of a union is stored with the position of its member (see `tagged`). But `A | B` equals
 `B | A` in Python, so the caches of `typing`, cattrs and Leto may replace one with the other.
 Choosing a fixed order here would change the meaning of data that such a program has stored.
+Data with a description of its types is not affected, because that records the order.
 """
 
 import typing
 import warnings
 from collections.abc import Iterator
-from typing import Final, get_args
+from typing import get_args
 
 from leto.replicated.codec import SCALARS, Type, format_type, origin_of
-from leto.replicated.tagged import is_union
-
-_FIRST_SPELLINGS: Final[dict[Type, Type]] = {}  # each union of this process, as it was first seen
+from leto.replicated.tagged import first_spelling, is_union
 
 
 def check_union_order(annotation: Type) -> None:
     """Warn if a supported type contains a union that was used in another order before."""
     for union in _unions_in(annotation, set()):
-        first = _FIRST_SPELLINGS.setdefault(union, union)
+        first = first_spelling(union)
         if _tagged_members(first) != _tagged_members(union):
             warnings.warn(
                 f"replicated types contain both {format_type(first)} and {format_type(union)}, so"

@@ -5,7 +5,8 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import Any
 
-from leto.levels import PARTIAL_COPIES_LEVEL
+from leto.levels import EXACT_EFFECTS_LEVEL, PARTIAL_COPIES_LEVEL
+from leto.replicated.aliases import ValueAlias
 from leto.replicated.changes import FrozenView, TrackedCollection, UndoLog
 from leto.replicated.codec import NotPlain, Type, format_type, format_value
 from leto.replicated.copiers import MISSING, copier_of
@@ -25,14 +26,18 @@ class ValueType:
         codec: Converts the values to and from plain data.
         may_have_mutable_part: Whether the values may have mutable parts; see `working_copies`.
         is_encoding_independent: Whether the values are the same in all encodings.
+        signature: A value that is equal for types with the same rules.
     """
 
     def __init__(self, annotation: Type, level: int) -> None:
         self.codec = codec_of(annotation, level)
         check_union_order(annotation)
-        self.may_have_mutable_part = may_have_mutable_part(annotation)
+        self.may_have_mutable_part = may_have_mutable_part(annotation, level)
+        self.signature: object = annotation
+        self._level = level
+        self._has_aliases = self.may_have_mutable_part and level >= EXACT_EFFECTS_LEVEL
         self.is_encoding_independent = is_encoding_independent(annotation)
-        self._copier = copier_of(annotation) if level >= PARTIAL_COPIES_LEVEL else None
+        self._copier = copier_of(annotation, level) if level >= PARTIAL_COPIES_LEVEL else None
 
     def to_stored(self, value: object, _undo_log: UndoLog, old: object = MISSING) -> Any:  # noqa: ANN401 - any value
         """Return a value in normalized form, to replace the stored value `old`.
@@ -40,12 +45,17 @@ class ValueType:
         Raises:
             NotPlain: The value does not have this type.
         """
+        stored = MISSING
         if self._copier is not None and old is not MISSING:
             running = RUNNING_COMMAND.get()
             if running is not None:
                 with suppress(Exception):  # then the codec decides
-                    return self._copier.normalize(value, running.original_of(old))
-        return self.codec.normalize(value)
+                    stored = self._copier.normalize(value, running.original_of(old))
+        if stored is MISSING:
+            stored = self.codec.normalize(value)
+        if self._has_aliases and stored is not value and (running := RUNNING_COMMAND.get()):
+            running.aliases[id(stored)] = ValueAlias(value, stored, self.codec.normalize)
+        return stored
 
     to_element = to_stored
 
@@ -72,21 +82,24 @@ class ValueType:
         if self._copier is not None:
             with suppress(Exception):
                 return self._copier.copy(stored)
-        return deepcopy(stored) if has_mutable_part(stored) else stored
+        return deepcopy(stored) if has_mutable_part(stored, self._level) else stored
 
     def copy(self, stored: object) -> object:
         """Return a stored value as a snapshot would restore it, with mutable parts of its own."""
         if self._copier is not None:
             with suppress(Exception):
                 return self._copier.copy(stored)
-        return self._encode_and_decode(stored) if has_mutable_part(stored) else stored
+        return self._encode_and_decode(stored) if has_mutable_part(stored, self._level) else stored
 
     def normalize_changed(self, working_copy: object, original: object) -> object:
         """Return a working copy as a snapshot would restore it, or raise `NotPlain`."""
         if self._copier is not None:
             with suppress(Exception):
                 return self._copier.normalize(working_copy, original)
-        return self._encode_and_decode(working_copy)
+        normalized = self._encode_and_decode(working_copy)
+        if self._level >= EXACT_EFFECTS_LEVEL and normalized != working_copy:
+            return self.codec.normalize(working_copy)  # raises unless the difference is harmless
+        return normalized
 
     def _encode_and_decode(self, value: object) -> object:
         try:
@@ -125,7 +138,9 @@ class ValueType:
 
     def _try_to_normalize(self, stored: object) -> object:
         try:
-            return self._encode_and_decode(stored) if has_mutable_part(stored) else stored
+            return (
+                self._encode_and_decode(stored) if has_mutable_part(stored, self._level) else stored
+            )
         except NotPlain:  # keep it, so that a command can still delete it
             return stored
 

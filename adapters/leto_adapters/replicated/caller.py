@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from leto.levels import PROGRAMS_LEVEL
 from leto.raft.events import ReadPolicy
 from leto.server.program import NotDone, Refused, ResultCallback
 from leto.server.program.calls import CallSubmitter, LogAccess, PeerVersionUnknown
@@ -190,13 +189,13 @@ class Caller:
         Only a leader writes the initial state. That is the node that has bootstrapped the cluster,
         so its data reaches all others.
 
-        From the command level `PROGRAMS_LEVEL` on, the state machine uses this release's encoding
+        At its newest command level, the state machine uses this release's encoding
         of values. The leader raises the level before its next entry if all nodes support it, so any
         write triggers that.
         """
         machine = self.machine
         is_log_new = not machine.version  # no version of the program has been logged yet
-        needs_write = is_leader if is_log_new else machine.command_level < PROGRAMS_LEVEL
+        needs_write = is_leader if is_log_new else machine.command_level < machine.newest_level
         if needs_write:
             await self.node.submit(self._calls.announce_version)
 

@@ -26,6 +26,7 @@ from typing import Final
 
 from leto.control_commands import DATABASE, LEVEL
 from leto.levels import (
+    DESCRIBED_TYPES_LEVEL,
     GROUPED_CALLS_LEVEL,
     IN_PLACE_ASSIGNMENT_LEVEL,
     NESTED_ROLLBACK_LEVEL,
@@ -65,8 +66,9 @@ SNAPSHOT_FORMATS: Final = {
     b"\x02": (LEGACY_LEVEL, LEGACY_LEVEL),
     b"\x03": (TAGGED_VALUES_LEVEL, TAGGED_VALUES_LEVEL),
     b"\x04": (NESTED_ROLLBACK_LEVEL, NESTED_ROLLBACK_LEVEL),
-    b"\x05": (LEGACY_LEVEL, PROGRAMS_LEVEL),
+    b"\x05": (LEGACY_LEVEL, IN_PLACE_ASSIGNMENT_LEVEL),
     b"\x06": (IN_PLACE_ASSIGNMENT_LEVEL, IN_PLACE_ASSIGNMENT_LEVEL),
+    b"\x07": (DESCRIBED_TYPES_LEVEL, DESCRIBED_TYPES_LEVEL),
 }
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"
@@ -191,7 +193,10 @@ class ReplicatedMachine(SessionMachine):
         the program version, the sessions, the result for each idempotency key, and the object's
         fields. The oldest level stores results as text.
         """
-        version = self._context.version
+        version, machine = self._context.version, self.machine
+        if self._context.level > max(self.command_level, IN_PLACE_ASSIGNMENT_LEVEL):
+            machine = clone_machine(machine)  # the log is new, and older releases may join it
+            convert_to_level(machine, IN_PLACE_ASSIGNMENT_LEVEL)
         stores_text = self._context.level == LEGACY_LEVEL
 
         def to_stored_format(result: bytes | None) -> str | bytes | None:
@@ -200,7 +205,7 @@ class ReplicatedMachine(SessionMachine):
         sessions, results_by_key, fields = (
             self._sessions.freeze(),
             self._idempotency_keys.freeze(),
-            freeze(self.machine),
+            freeze(machine),
         )
         frames = chain(
             [(_VERSION_FRAME, b"%d" % version)],
@@ -215,7 +220,7 @@ class ReplicatedMachine(SessionMachine):
         [format_byte] = [
             format_byte
             for format_byte, levels in SNAPSHOT_FORMATS.items()
-            if levels == (self.command_level, self._context.level)
+            if levels == (self.command_level, context_of(machine).level)
         ]
         return _frames_to_chunks(format_byte, frames, chunk_bytes)
 

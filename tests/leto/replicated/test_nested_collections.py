@@ -185,7 +185,7 @@ def test_a_new_element_is_normalized_wherever_it_is_among_the_stored_ones(old, n
     pool = [0.5, 1.5, 2.5, 3.5, 4, 5]
     stored, value = ([pool[index] for index in indexes] for indexes in (old, new))
 
-    normalized = copier_of(list[float]).normalize(value, stored)
+    normalized = copier_of(list[float], 9).normalize(value, stored)
 
     assert repr(codec_of(list[float]).normalize(value)) == repr(normalized)
 

@@ -2,6 +2,7 @@
 
 import contextvars
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NamedTuple
 
 import attrs
@@ -177,5 +178,12 @@ def test_older_entries_keep_the_change_of_a_failed_command_as_they_did():
 
 
 def test_only_types_that_can_have_a_mutable_part_are_copied():
-    assert not any(map(may_have_mutable_part, (int, str | None, tuple[bytes, ...], Point)))
-    assert all(map(may_have_mutable_part, (Cart, Order, Animal, Pair, Any, tuple[Cart | None])))
+    assert not any(
+        map(partial(may_have_mutable_part, level=9), (int, str | None, tuple[bytes, ...], Point))
+    )
+    assert all(
+        map(
+            partial(may_have_mutable_part, level=9),
+            (Cart, Order, Animal, Pair, Any, tuple[Cart | None]),
+        )
+    )

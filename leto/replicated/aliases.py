@@ -1,0 +1,146 @@
+"""Changes that a command makes to an object after it has stored it.
+
+A field stores a copy, but in Python, `cart = self.carts[name] = Cart([])` gives one object two
+names. So the copy is brought up to date when the command first reads it back, or else when the
+command ends. After that read the command has two objects, and may change only the stored one.
+
+Data that the machine also holds in another place is not followed: each place has its own copy, as
+it has after a restore.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Protocol
+
+import attrs
+
+from leto.replicated.changes import ReadOnly
+from leto.replicated.codec import NotPlain
+from leto.replicated.mutable_parts import is_mutable_class
+from leto.replicated.values import attribute_names, is_identical, parts_of
+
+if TYPE_CHECKING:
+    from leto.replicated.working_copies import WorkingCopies
+
+# ruff: noqa: ANN401 - values of any type
+
+
+class Alias(Protocol):
+    """An object of the running command, and the copy of it that the machine has stored."""
+
+    def update(self, running: "WorkingCopies") -> None:
+        """Give the stored copy the changes that the object has had."""
+
+    def check_unchanged(self, running: "WorkingCopies") -> None:
+        """Raise `ReadOnly` if the object has had a change that the stored copy lacks."""
+
+
+@attrs.define(eq=False)
+class ValueAlias:
+    """The alias of a value with a mutable part."""
+
+    _source: object
+    _stored: object
+    _normalize: Callable[[object], object]
+
+    def update(self, running: "WorkingCopies") -> None:
+        if self._has_changed(running):
+            try:
+                _overwrite(self._stored, self._normalize(self._source))
+            except NotPlain:
+                if running.is_stored(self._stored):
+                    raise
+
+    def check_unchanged(self, running: "WorkingCopies") -> None:
+        if self._has_changed(running) and running.has_copy_of(self._stored):
+            raise changed_after_storing(self._source)
+
+    def _has_changed(self, running: "WorkingCopies") -> bool:
+        if self._source == self._stored or is_identical(self._source, self._stored):
+            return False
+        return not _shares_stored_data(self._source, running)
+
+
+class FieldAlias:
+    """The alias of a collection that was assigned to the field `name` of `machine`."""
+
+    def __init__(self, source: object, machine: object, name: str) -> None:
+        self._source, self._machine, self._name = source, machine, name
+        self._stored = vars(machine)[name]
+        self._content = content_of(source)
+
+    def update(self, running: "WorkingCopies") -> None:
+        if self._has_changed(running):
+            attributes = vars(self._machine)
+            stored_type = attributes["_fields"][self._name].stored_type
+            # The assignment has already recorded the old value for a rollback.
+            self._stored = stored_type.to_stored(self._source, running.undo_log)
+            attributes[self._name], self._content = self._stored, content_of(self._source)
+
+    def check_unchanged(self, running: "WorkingCopies") -> None:
+        if self._has_changed(running):
+            raise changed_after_storing(self._source)
+
+    def _has_changed(self, running: "WorkingCopies") -> bool:
+        return (
+            vars(self._machine)[self._name] is self._stored
+            and content_of(self._source) != self._content
+            and id(self._source) not in _stored_part_ids(running)
+        )
+
+
+def changed_after_storing(source: object) -> ReadOnly:
+    """Return the error for a change that cannot reach the stored copy of `source`."""
+    return ReadOnly(
+        f"{source!r:.100} was changed after it was stored, but the machine has stored a"
+        " copy. Change it before you store it, or read it from the field again, as in"
+        " `self.groups.setdefault(key, []).append(item)`"
+    )
+
+
+def content_of(source: Any) -> object:
+    """Return a shallow copy of a collection, which does not depend on the order of a set."""
+    if hasattr(source, "stored_copy"):
+        return source.stored_copy()
+    if isinstance(source, set | frozenset):
+        return frozenset(source)
+    return list(source.items() if hasattr(source, "items") else source)
+
+
+def _shares_stored_data(source: object, running: "WorkingCopies") -> bool:
+    stored_ids = _stored_part_ids(running)
+    return any(
+        id(part) in stored_ids or running.is_attached(part)
+        for part in _mutable_parts(source, running.level)
+    )
+
+
+def _stored_part_ids(running: "WorkingCopies") -> set[int]:
+    return {
+        id(part)
+        for value in running.stored_copies()
+        for part in _mutable_parts(value, running.level)
+    }
+
+
+def _mutable_parts(value: Any, level: int) -> Iterator[object]:
+    if is_mutable_class(value.__class__, level):
+        yield value
+    if not hasattr(value, "stored_copy"):
+        for part in parts_of(value):
+            yield from _mutable_parts(part, level)
+
+
+def _overwrite(stored: Any, new: Any) -> None:
+    """Give a value the content of another. No snapshot can see it yet, because it is new."""
+    if stored is new or is_identical(new, stored):
+        return
+    if isinstance(stored, tuple):
+        for part, new_part in zip(stored, new, strict=True):
+            _overwrite(part, new_part)
+    elif isinstance(stored, list | deque | dict):
+        stored.clear()
+        (stored.update if isinstance(stored, dict) else stored.extend)(new)
+    else:
+        for name in attribute_names(new):
+            object.__setattr__(stored, name, getattr(new, name))

@@ -1,0 +1,58 @@
+"""Replicated classes that are given as source text, so that a test can have several versions."""
+
+import itertools
+import sys
+import types
+
+from leto.control_commands import level_command
+from leto.levels import PROGRAMS_LEVEL
+from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.server.program.session_machine import NAMED
+from leto.steps import run_to_end
+
+PRELUDE = """
+import attrs, copy, dataclasses, heapq
+from collections import deque
+from dataclasses import dataclass, field
+from datetime import date, datetime
+from decimal import Decimal
+from enum import Enum, Flag, StrEnum, auto
+from typing import *
+from uuid import UUID, uuid4
+from pydantic import BaseModel
+from sortedcontainers import SortedDict, SortedList, SortedSet
+from leto_adapters.replicated import Machine, Queue, command
+record = dataclass(frozen=True)
+"""
+_numbers = itertools.count()
+
+
+def load(source):
+    """Run source text as a new module, and return its globals. Its machine is called `App`."""
+    name = f"program_{next(_numbers)}"
+    module = sys.modules[name] = types.ModuleType(name)
+    exec(PRELUDE + source, vars(module))
+    return vars(module)
+
+
+def started(machine, level=PROGRAMS_LEVEL):
+    """Return the state machine of a new log, without a server."""
+    node = ReplicatedMachine(machine)
+    node.begin(level_command(level), 1_000)
+    node.begin(node.initial_request(), 1_000)
+    return node
+
+
+def call(node, name, *arguments, **keywords):
+    body = node.commands.build_call(name, arguments, keywords).body
+    reply = run_to_end(node.begin((NAMED, b"%d" % next(_numbers), body), 2_000))
+    return node.commands.decode_result(name, reply)
+
+
+def restored(machine, chunks):
+    node = ReplicatedMachine(machine)
+    node.begin_restore()
+    for chunk in chunks:
+        node.restore_chunk(chunk)
+    node.finish_restore()
+    return node
