@@ -13,18 +13,18 @@ Modules, in reading order:
   not replicated. `mutable_parts` finds lists and dicts inside frozen values, and `working_copies`
   protects those. `copiers` copies and validates large values quickly. `aliases` follows changes to
   an object that a command has stored, and `heaps` those that `heapq` makes.
-- `state` serializes the fields for snapshots, `calls` encodes and executes calls, and
-  `bytes_adapter` wraps a `Machine` as a `StateMachine`.
+- `state` serializes the fields for snapshots, and `digests` hashes them. `calls` executes calls,
+  `call_format` has their bytes, and `bytes_adapter` wraps a `Machine` as a `StateMachine`.
+- `schema` describes a program's types, and translates the data of its other versions.
+  `described_calls` uses that for calls.
 """
 
 from leto.replicated.bytes_adapter import BytesAdapter
+from leto.replicated.call_format import comparable_outcome, decode_response, encode_call
 from leto.replicated.calls import (
     Call,
     CommandTable,
     UnknownCommand,
-    comparable_outcome,
-    decode_response,
-    encode_call,
 )
 from leto.replicated.changes import ReadOnly
 from leto.replicated.codec import NotPlain

@@ -1,7 +1,8 @@
 """An adapter from `Machine` to the byte-level `StateMachine` interface.
 
 The simulator and custom drivers need that interface. Build commands with `encode_call`, and decode
-their results with `decode_response`.
+their results with `decode_response`. That interface has no log time, so `now_ms` stays 0, and it
+stores no description of the types.
 """
 
 from collections.abc import Iterable
@@ -11,7 +12,7 @@ from typing import Final
 from leto.machine import SnapshotUnreadable
 from leto.replicated.calls import CommandTable
 from leto.replicated.changes import ReadOnly
-from leto.replicated.machine import Machine, end_construction
+from leto.replicated.machine import Machine, context_of, end_construction
 from leto.replicated.state import StateReader, encode_lines, freeze
 
 _SIZE: Final = Struct(">I")
@@ -24,6 +25,7 @@ class BytesAdapter:
         """Wrap `machine` and end its construction phase, after which only commands change it."""
         self.machine = machine
         self.commands = CommandTable(machine)
+        context_of(machine).version = self.commands.version
         end_construction(machine)
 
     def apply(self, command: bytes) -> bytes:

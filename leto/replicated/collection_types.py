@@ -42,6 +42,7 @@ class CollectionType(ABC):
     """The rules for storing the collections of one annotation at one command level.
 
     Attributes:
+        class_name: The name of the collection's class in annotations and schemas.
         name: The name of the field, or a description of its elements, for error messages.
         element: The type of the elements, or of a dict's values.
         is_nested: Whether the elements are collections.
@@ -49,6 +50,8 @@ class CollectionType(ABC):
         may_have_mutable_part: Whether the innermost elements may have one; see `working_copies`.
         signature: A value that is equal for types with the same rules.
     """
+
+    class_name: str
 
     def __init__(self, name: str, element: StoredType) -> None:
         self.name = name
@@ -146,6 +149,8 @@ class CollectionType(ABC):
 class ListType(CollectionType):
     """The type of a list, and the base class of the types that are serialized like one."""
 
+    class_name = "list"
+
     def empty(self, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
         return (CopyingList if self._copies_elements else SharedList)(self, undo_log)
 
@@ -177,6 +182,7 @@ class ListType(CollectionType):
 class SetType(ListType):
     """The type of a set, which keeps its elements in insertion order."""
 
+    class_name = "set"
     element: ValueType
 
     def __init__(self, name: str, element: ValueType, level: int) -> None:
@@ -203,6 +209,8 @@ class DictType(CollectionType):
     Attributes:
         key: The type of the keys.
     """
+
+    class_name = "dict"
 
     def __init__(self, name: str, key: ValueType, element: StoredType) -> None:
         super().__init__(name, element)

@@ -14,7 +14,7 @@ import ipaddress
 from base64 import b85decode
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping, MutableMapping, Sequence
-from datetime import datetime, time, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
@@ -48,6 +48,9 @@ _TYPES_ENCODED_AS_TEXT: Final = (
     ipaddress.IPv4Interface,
     ipaddress.IPv6Interface,
 )
+TEXT_TYPES_BY_NAME: Final = {
+    cls.__name__: cls for cls in (*_TYPES_ENCODED_AS_TEXT, date, datetime, time)
+}
 
 
 def encoding_level(level: int) -> int:

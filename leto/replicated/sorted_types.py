@@ -62,6 +62,8 @@ def _contains_nan(value: object) -> bool:
 class SortedListType(ListType):
     """The type of a `SortedList`."""
 
+    class_name = "SortedList"
+
     def __init__(self, name: str, element: SortableType) -> None:
         super().__init__(name, element)
         self.sort_key = element.sort_key
@@ -95,6 +97,8 @@ class SortedListType(ListType):
 class SortedSetType(SortedListType):
     """The type of a `SortedSet`."""
 
+    class_name = "SortedSet"
+
     def empty(self, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
         return SharedSortedSet(self, undo_log)
 
@@ -105,6 +109,8 @@ class SortedDictType(DictType):
     Attributes:
         keys: The type of the list that keeps the keys in order.
     """
+
+    class_name = "SortedDict"
 
     def __init__(self, name: str, key: SortableType, element: StoredType) -> None:
         super().__init__(name, key, element)

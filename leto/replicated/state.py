@@ -2,7 +2,7 @@
 
 Each *line* of a snapshot holds a field's dotted path and one chunk of its value (see
 `collection_types`). The format is `[path, chunk]`, or `[path, chunk, true]` if the field has its
-default value.
+default value. The first line may be `["", schema, true]`, which earlier releases ignore.
 
 A snapshot can be restored by another version of the program. A field that is missing from the
 snapshot gets its initial value. A field that is missing from the program must have its default
@@ -10,12 +10,19 @@ value in the snapshot, because data would be lost otherwise.
 """
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from leto.replicated.changes import FrozenView
+from leto.replicated.codec import NotPlain
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.fields import Field
 from leto.replicated.machine import Machine, context_of, restore_field, walk_fields
+from leto.replicated.schema.history import SchemaHistory
+from leto.replicated.schema.model import Schema
+from leto.replicated.schema.snapshots import FieldTranslator
+from leto.replicated.values import explain_decoding_error
+
+_SCHEMA_PATH: Final = ""
 
 
 class UnknownField(ValueError):
@@ -46,8 +53,10 @@ def _lines_of(
         yield [path, []]
 
 
-def encode_lines(fields: FrozenFields) -> Iterator[bytes]:
-    """Serialize the result of `freeze` lazily, one line at a time."""
+def encode_lines(fields: FrozenFields, schema: Schema | None = None) -> Iterator[bytes]:
+    """Serialize the result of `freeze` lazily, one line at a time, after its schema if given."""
+    if schema is not None:
+        yield to_bytes([_SCHEMA_PATH, schema.plain, True]) + b"\n"
     for _, _, lines in fields:
         for line in lines:
             yield to_bytes(line) + b"\n"
@@ -56,8 +65,8 @@ def encode_lines(fields: FrozenFields) -> Iterator[bytes]:
 class StateReader:
     """An incremental snapshot loader. The machine does not change until `finish`."""
 
-    def __init__(self, machine: Machine) -> None:
-        """Start loading a snapshot into `machine`.
+    def __init__(self, machine: Machine, schemas: SchemaHistory | None = None) -> None:
+        """Start loading a snapshot into `machine`, translating it if there are `schemas`.
 
         `_fields` maps each field's dotted path to its owning machine and its definition.
         `_contents` holds the partly restored values by path.
@@ -65,6 +74,8 @@ class StateReader:
         self._machine = machine
         self._fields = {path: (owner, field) for path, owner, field in walk_fields(machine)}
         self._contents: dict[str, Any] = {}
+        self._schemas = schemas
+        self._translator: FieldTranslator | None = None
 
     def read(self, line: bytes) -> None:
         """Decode the next line of the snapshot, and add its chunk to the field's new value.
@@ -74,23 +85,39 @@ class StateReader:
             NotPlain: The data does not fit the field's current type.
         """
         path, chunk, *is_default = from_bytes(line)
-        if path not in self._fields:
-            if is_default:
-                return
-            class_name = type(self._machine).__name__
-            raise UnknownField(
-                f"{class_name} has no field {path!r}, but the stored state has data for that"
-                " field. Run a version of the program that has the field. To remove the field,"
-                " first empty it with a command"
+        if self._schemas is not None and self._translator is None:
+            writer = Schema.from_plain(chunk) if path == _SCHEMA_PATH else None
+            self._translator = FieldTranslator(
+                self._schemas, writer, context_of(self._machine).level
             )
-        _, field = self._fields[path]
-        undo_log = context_of(self._machine).undo_log
+        chunks = (
+            [(path, chunk)] if self._translator is None else self._translator.translate(path, chunk)
+        )
+        for own_path, own_chunk in chunks:
+            if own_path in self._fields:
+                self._add_chunk(own_path, own_chunk)
+            elif not is_default:
+                raise UnknownField(
+                    f"{type(self._machine).__name__} has no field {path!r}, but the stored state has"
+                    " data for that field. To remove a field, first empty it with a command"
+                )
+
+    def _add_chunk(self, path: str, chunk: object) -> None:
+        stored_type, undo_log = (
+            self._fields[path][1].stored_type,
+            context_of(self._machine).undo_log,
+        )
         if path not in self._contents:
-            self._contents[path] = field.stored_type.empty(undo_log)
-        self._contents[path] = field.stored_type.add_chunk(self._contents[path], chunk, undo_log)
+            self._contents[path] = stored_type.empty(undo_log)
+        try:
+            self._contents[path] = stored_type.add_chunk(self._contents[path], chunk, undo_log)
+        except (TypeError, ValueError) as error:
+            raise NotPlain(f"the field {path}: {explain_decoding_error(error)}") from error
 
     def finish(self) -> None:
         """Install the restored values, and reset the fields that the snapshot lacks."""
+        for path, chunk in self._translator.finish() if self._translator is not None else ():
+            self._add_chunk(path, chunk)
         for path, (owner, field) in self._fields.items():
             undo_log = context_of(owner).undo_log
             value = (

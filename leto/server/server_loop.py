@@ -287,6 +287,7 @@ class ServerLoop(LogListener):
         self._host.connection_table.listen(Port.PEER, accept)
         member.on_disk_space_change()
         self._frontend.on_boot(member, opened)
+        self._program.on_boot(member, opened.restored.entries)
 
     # --- `LogListener` implementation --------------------------------------------------
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from leto.raft.events import ReadPolicy
 from leto.server.program import NotDone, Refused, ResultCallback
-from leto.server.program.calls import CallSubmitter, LogAccess, PeerVersionUnknown
+from leto.server.program.calls import CallSubmitter, LogAccess, PeerVersionUnknown, TypesDiffer
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import SessionMachine
 from leto_adapters.replicated.log_time import LogTimeEstimator
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from types import CoroutineType
 
 CONNECT_TIMEOUT_S: Final = 3.0  # time for a node that has just started to connect to its peers
+_ANNOUNCEMENT_TIMEOUT_S: Final = 1.5  # time for hosts that start together to log their schemas
 
 ResultT = TypeVar("ResultT")
 
@@ -173,13 +174,16 @@ class Caller:
 
             send_request(on_applied)
 
-        deadline = asyncio.get_running_loop().time() + CONNECT_TIMEOUT_S
+        started_at = asyncio.get_running_loop().time()
         while True:
             try:
                 response = await self.node.submit(send_and_await_commit)
                 return self._commands.decode_result(command_name, response), index
+            except TypesDiffer as error:
+                if asyncio.get_running_loop().time() > started_at + _ANNOUNCEMENT_TIMEOUT_S:
+                    raise Refused(str(error)) from None
             except PeerVersionUnknown:
-                if asyncio.get_running_loop().time() > deadline:
+                if asyncio.get_running_loop().time() > started_at + CONNECT_TIMEOUT_S:
                     raise
             await asyncio.sleep(RETRY_S)
 
@@ -195,8 +199,9 @@ class Caller:
         """
         machine = self.machine
         is_log_new = not machine.version  # no version of the program has been logged yet
-        needs_write = is_leader if is_log_new else machine.command_level < machine.newest_level
-        if needs_write:
+        lacks_schema = machine.deployment is not None and not machine.deployment.is_announced
+        is_outdated = lacks_schema or machine.command_level < machine.newest_level
+        if is_leader if is_log_new else is_outdated:
             await self.node.submit(self._calls.announce_version)
 
     async def read(

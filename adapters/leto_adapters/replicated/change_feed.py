@@ -46,8 +46,8 @@ class ChangeFeed(Asynchronous):
     """An endless asynchronous iterator of `Change` objects. Get one from `changes`.
 
     Iteration raises `ChangesLost` if the node no longer has the next change, or if the feed began
-    at a position from before a restore or recovery. It raises `NodeStopped` if the node stops. A
-    feed holds no resources, and cancelling a wait loses no change.
+    at a position of another cluster, or from before a restore or recovery. It raises `NodeStopped`
+    if the node stops. A feed holds no resources, and cancelling a wait loses no change.
 
     Attributes:
         position: The position after which the next change follows.
@@ -78,6 +78,8 @@ class ChangeFeed(Asynchronous):
         # A stored position may be from a history that a recovery has discarded. Once the feed has
         # a change from this node, it is known to follow this node's history.
         self._is_position_foreign = after is not None and not isinstance(after, int)
+        # A node that is catching up does not know yet which tag the positions of that entry have.
+        self._after_index = after if isinstance(after, int) else 0
 
     def __aiter__(self) -> Self:
         return self
@@ -104,7 +106,7 @@ class ChangeFeed(Asynchronous):
                 await node.wait_for_change()
                 continue
             self.position, self._is_position_foreign = record.position, False
-            if not codec.is_failure(record.response):
+            if record.position[0] > self._after_index and not codec.is_failure(record.response):
                 name, arguments = codec.decode_call(record.body)
                 return Change(
                     position=record.position,

@@ -95,8 +95,9 @@ async def run_node(
             caller = _attach_caller(machine, server_machine, node)
             runner.on_restart = partial(_adopt_new_server, runner, node, caller)
             await _wait_until_joined(runner, run_task, options.join_timeout_s)
+            catching_up = node.start_catching_up()
             if caller is not None:
-                await _catch_up(node, caller)
+                await _catch_up(node, caller, catching_up)
             _warn_if_not_imported(server_machine, options.initial)
             async with _run_background_work(machine, server_machine), cancel_when_stopped(run_task):
                 yield machine if isinstance(machine, ReplicatedObject) else node
@@ -207,12 +208,21 @@ def _attach_caller(
     return caller
 
 
-async def _catch_up(node: ReplicatedNode[Any], caller: Caller) -> None:
+async def _catch_up(
+    node: ReplicatedNode[Any], caller: Caller, catching_up: asyncio.Future[None]
+) -> None:
     """Wait a while for the machine to be up to date, because programs also read it directly."""
     with suppress(NotDone, TimeoutError):
         async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
-            await node.query(lambda _: None, patience_s=None)
+            await asyncio.wait([catching_up])
             await caller.prepare_log(is_leader=node.is_leader)
+    if node.is_running and not node.has_caught_up:
+        logs.log(
+            LogLevel.WARNING,
+            "the program starts with old data, because its node has not caught up yet",
+            applied=node.last_applied,
+            logged=node.status.last_log.index,
+        )
 
 
 def _warn_if_not_imported(server_machine: ProgramMachine, initial: Path | None) -> None:

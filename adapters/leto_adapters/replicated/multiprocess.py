@@ -64,9 +64,9 @@ StartNode = Callable[[Machine], contextlib.AbstractAsyncContextManager[Machine]]
 SOCKET_NAME: Final = "workers"
 _SIZE: Final = Struct(">I")
 _U64: Final = Struct(">Q")
-_POSITION: Final = Struct(">QI")
 _SUBSCRIBE_REQUEST_ID: Final = _U64.pack(0)  # ids of real requests start at 1
 _POLL_INTERVAL_S: Final = 0.1  # how often to check for a new leader or new members
+_CATCH_UP_TIMEOUT_S: Final = 0.5  # short, because the node has already waited for a majority
 _CHUNK_BYTES: Final = 64 << 10
 # After this long, an unresolved result mismatch counts as this process's fault, not the leader's.
 _MISMATCH_TIMEOUT_S: Final = 5.0
@@ -77,6 +77,12 @@ _BACKLOG_MAX_BYTES: Final = 64 << 20
 def encode_frame(frame_type: bytes, *parts: bytes) -> bytes:
     """Encode a frame whose payload is the concatenation of `parts`."""
     return b"".join((_SIZE.pack(sum(map(len, parts)) + 1), frame_type, *parts))
+
+
+def _encode_position(position: Position) -> bytes:
+    """Encode a position. Without a tag, its call number has the 4 bytes of earlier releases."""
+    index, call_number = position
+    return _U64.pack(index) + call_number.to_bytes(8 if call_number >> 32 else 4)
 
 
 async def read_frames(reader: asyncio.StreamReader) -> AsyncGenerator[tuple[bytes, bytes], None]:
@@ -224,7 +230,7 @@ class WorkerConnection:
             self._writer.write(encode_frame(b"S", chunk))
             await self._writer.drain()
         buffered_frames, self._buffered_frames = self._buffered_frames, None
-        for frame in (encode_frame(b"E", _POSITION.pack(*position)), *(buffered_frames or ())):
+        for frame in (encode_frame(b"E", _encode_position(position)), *(buffered_frames or ())):
             self._send(frame)
 
 
@@ -266,7 +272,7 @@ class RemoteNode(NodeHandle[Any]):
         """Reject the attributes of `ReplicatedNode` that a worker's handle does not offer."""
         raise AttributeError(
             f"{name}: with shared_by_workers=True, a node supports only name, is_running,"
-            " is_leader, leader_address and members"
+            " has_caught_up, is_leader, leader_address and members"
         )
 
     @property
@@ -346,7 +352,8 @@ class RemoteNode(NodeHandle[Any]):
         self._machine.finish_restore()
         self._knows_indexes, self._last_applied = bool(encoded_position), 0
         if encoded_position:
-            index, call_number = _POSITION.unpack(encoded_position)
+            (index,) = _U64.unpack_from(encoded_position)
+            call_number = int.from_bytes(encoded_position[_U64.size :])
             self._machine.change_log.restart_after((index, call_number))
 
     def _apply_request(self, payload: bytes) -> None:
@@ -463,6 +470,7 @@ async def shared_node(
         await asyncio.wait((follow_task, ready_task), return_when=asyncio.FIRST_COMPLETED)
         if follow_task.done():
             await follow_task  # raises the task's exception
+        await asyncio.wait([remote_node.start_catching_up()], timeout=_CATCH_UP_TIMEOUT_S)
         async with cancel_when_stopped(follow_task):
             yield machine
     finally:

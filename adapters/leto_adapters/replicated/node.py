@@ -8,7 +8,7 @@ import os
 import re
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
@@ -78,6 +78,8 @@ class NodeHandle(ABC, Generic[MachineT]):
         self._loop = asyncio.get_running_loop()
         self._process_id = os.getpid()
         self._pending_futures: set[asyncio.Future[Any]] = set()
+        self._has_caught_up = False
+        self._catch_up_task: asyncio.Task[None] | None = None
         run.add_done_callback(self._on_stopped)
 
     @abstractmethod
@@ -97,6 +99,25 @@ class NodeHandle(ABC, Generic[MachineT]):
     def is_running(self) -> bool:
         """True until the node stops, even while it cannot reach a majority."""
         return not self._run_task.done()
+
+    @property
+    def has_caught_up(self) -> bool:
+        """True once this copy has all changes that were acknowledged before the process started.
+
+        That needs a majority. Until then, the copy may be as old as the node's last snapshot.
+        """
+        return self._has_caught_up
+
+    def start_catching_up(self) -> asyncio.Future[None]:
+        """Start the task that sets `has_caught_up`. It also ends if the node stops."""
+        self._catch_up_task = self._loop.create_task(self._catch_up())
+        return self._catch_up_task
+
+    async def _catch_up(self) -> None:
+        while self.is_running and not self._has_caught_up:
+            with suppress(NotDone):
+                await self.query(lambda _: None, patience_s=None)
+        self._watchers.wake_all()
 
     @property
     def is_here(self) -> bool:
@@ -173,11 +194,14 @@ class NodeHandle(ABC, Generic[MachineT]):
             async with timeout:
                 while True:
                     try:
-                        return await self._query_once(read, policy)
+                        result = await self._query_once(read, policy)
                     except NodeStopped:
                         raise
                     except NotDone as error:  # a read is always safe to retry
                         last_error = error
+                    else:
+                        self._has_caught_up |= policy is not ReadPolicy.STALE
+                        return result
                     await asyncio.sleep(RETRY_S)
         except TimeoutError:
             if timeout.expired():
@@ -221,6 +245,8 @@ class NodeHandle(ABC, Generic[MachineT]):
             # Log it now, because the program may not make another call for a long time.
             logs.log(LogLevel.ERROR, "this node has stopped", reason=str(stopped_error(run_task)))
         self._watchers.on_node_stopped(str(stopped_error(run_task)))
+        if self._catch_up_task is not None:
+            self._catch_up_task.cancel()
         for future in list(self._pending_futures):
             if not future.done():
                 future.set_exception(stopped_error(run_task))
@@ -365,6 +391,14 @@ class ReplicatedNode(NodeHandle[MachineT]):
             NotDone: See `propose`.
         """
         await self.submit(lambda on_result: self.program.remove(name, on_result))
+
+    async def snapshot(self) -> None:
+        """Take a snapshot on this node, so that it never executes the calls so far again.
+
+        Raises:
+            NotDone: See `propose`.
+        """
+        await self.submit(lambda on_result: self.program.snapshot(on_result))  # noqa: PLW0108 - a repair replaces it
 
     # --- reads ---------------------------------------------------------------------------
 

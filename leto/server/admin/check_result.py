@@ -1,21 +1,28 @@
 """The result of a consistency check, which compares the data of all nodes.
 
-The leader computes the result in `leto.server.keys.consistency_check`, and sends it to every node.
-Each node shows it to operators.
+`leto.server.keys.consistency_check` compares keys, and `leto.server.program.data_comparison` the
+fields of a replicated object. Both decide and deliver their results with this module.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from leto.raft.types import NodeId
-from leto.resp import RESP3, Reply, ReplyParser, encode_reply
+from leto.resp import RESP3, ErrorReply, Reply, ReplyParser, Simple, encode_reply
 from leto.resp.quoting import quote_arg
+from leto.server.host.timers import Timer, Timers
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator, Mapping
+
+    from leto.raft.configuration import Configuration
+
+DIGEST_STEP_INTERVAL_US: Final = 10_000  # between digest steps, which take about 2 ms each
+_REPLY_TIMEOUT_US: Final = 3_000_000
+_STILL_RUNNING: Final = Simple("Comparing: `leto status` and INFO will show the result")
 
 
 @attrs.frozen(kw_only=True)
@@ -36,6 +43,8 @@ class CheckResult:
     has_majority: bool = True  # a majority agrees, so the diverged nodes are the wrong ones
     # The first differing keys; empty if the difference is not in a key.
     keys: tuple[bytes, ...] = ()
+    fields: tuple[str, ...] = ()  # those of a replicated object that differ
+    is_rewritten: bool = False  # the nodes differ from their own past, and not from each other
 
     def __str__(self) -> str:
         """Describe the result for operators."""
@@ -44,9 +53,40 @@ class CheckResult:
         names = ", ".join([node.name for node in self.diverged_nodes])
         keys = " ".join(map(quote_arg, self.keys))
         difference = f"keys {keys}" if keys else "data other than keys"
+        if self.fields:
+            difference = f"{'fields' if self.fields[1:] else 'field'} {', '.join(self.fields)}"
+        if self.is_rewritten:
+            return f"replaying the log has changed the data of {names}: {difference}"
         return (
             f"{names} differs: {difference}" if self.has_majority else f"nodes differ: {difference}"
         )
+
+    @property
+    def remedy(self) -> str:
+        """What happens about a difference, or what the operator should do."""
+        if self.is_rewritten:
+            return (
+                "a command was edited, or is not deterministic. Start the previous version of the"
+                " program to get the data back, or send SNAPSHOT to keep the new data"
+            )
+        if self.has_majority and not self.fields:
+            return "the differing data is being replaced with a copy from the majority"
+        if not self.fields:
+            return (
+                "find out which node has the wrong data, remove it with leto remove, and start it"
+                " with an empty data directory"
+            )
+        return (
+            "a command differs between the hosts, or is not deterministic. Correct the program."
+            " If the data still differs, make a node with the right data the leader and send it"
+            " SNAPSHOT; then remove each wrong node, and start it with an empty data directory"
+        )
+
+    def as_reply(self, compared_count: int, member_count: int) -> Reply:
+        """Return the reply to RAFT COMPARE."""
+        if self.diverged_nodes:
+            return ErrorReply(f"ERR {self}")
+        return Simple(f"Equal: {compared_count} of {member_count} nodes")
 
     def find_diverged_node(self, node_id: NodeId) -> DivergedNode | None:
         """Return the record of the given node, or None if that node has not diverged."""
@@ -75,6 +115,46 @@ class CheckResult:
                     keys=tuple([key for key in keys if isinstance(key, bytes)]),
                 )
         return None
+
+
+class CheckWaiters:
+    """The callers of RAFT COMPARE. After a few seconds, they are told that it is still running."""
+
+    def __init__(self, timers: Timers) -> None:
+        self._callbacks: list[Callable[[Reply], None]] = []
+        self._timer = Timer(timers, lambda: self.reply_to_all(_STILL_RUNNING))
+
+    def add(self, on_reply: Callable[[Reply], None]) -> None:
+        """Let another caller wait for the running check."""
+        self._callbacks.append(on_reply)
+        self._timer.set_in(_REPLY_TIMEOUT_US)
+
+    def reply_to_all(self, reply: Reply) -> None:
+        """Send a reply to every caller that is waiting."""
+        callbacks, self._callbacks = self._callbacks, []
+        self._timer.set(None)
+        for on_reply in callbacks:
+            on_reply(reply)
+
+
+def partition_by_digest(
+    configuration: Configuration, digests: Mapping[NodeId, bytes]
+) -> tuple[list[NodeId], list[NodeId], bool]:
+    """Partition the members that have reported by their digests.
+
+    Return the set of agreeing nodes that has the most voters, all other nodes that have reported,
+    and whether the former are a majority of the voters.
+    """
+    reported = [member.node_id for member in configuration.members if member.node_id in digests]
+    voters = {member.node_id for member in configuration.members if member.is_voter}
+    nodes_by_digest: dict[bytes, list[NodeId]] = {}
+    for node_id in reported:
+        nodes_by_digest.setdefault(digests[node_id], []).append(node_id)
+    agreeing = max(
+        nodes_by_digest.values(), key=lambda node_ids: len(voters & set(node_ids)), default=[]
+    )
+    diverged = [node_id for node_id in reported if node_id not in agreeing]
+    return agreeing, diverged, len(voters & set(agreeing)) * 2 > len(voters)
 
 
 def _parse_diverged_node(fields: Reply) -> Iterator[DivergedNode]:

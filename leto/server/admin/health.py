@@ -435,12 +435,9 @@ def _check_divergence(server: ServerStatus, _cluster_view: ClusterView) -> Itera
     """Check that the last consistency check has found no nodes with different data."""
     check_result = server.last_check_result
     if check_result is not None and check_result.diverged_nodes:
-        remedy = (
-            "the differing data is being replaced with a copy from the majority"
-            if check_result.has_majority
-            else "find out which node has the wrong data, remove it with leto remove, and start it with an empty data directory"
-        )
-        yield Condition("nodes_differ", Severity.WARNING, f"{check_result}; {remedy}")
+        # Keys are repaired automatically, but the fields of an object need an operator.
+        severity = Severity.PROBLEM if check_result.fields else Severity.WARNING
+        yield Condition("nodes_differ", severity, f"{check_result}; {check_result.remedy}")
 
 
 def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:

@@ -24,8 +24,15 @@ from leto.control_commands import control_command
 from leto.kv.requests.envelope import COMPARE
 from leto.kv.storage.frozen_state import DIGEST_BYTES, PART_COUNT, FrozenState, KeyDigest
 from leto.levels import SCRIPT_EFFECTS_LEVEL
-from leto.resp import RESP3, ErrorReply, Reply, Simple, encode_reply
-from leto.server.admin.check_result import CheckResult, DivergedNode, decode_payload
+from leto.resp import RESP3, ErrorReply, Reply, encode_reply
+from leto.server.admin.check_result import (
+    DIGEST_STEP_INTERVAL_US,
+    CheckResult,
+    CheckWaiters,
+    DivergedNode,
+    decode_payload,
+    partition_by_digest,
+)
 from leto.server.host.host import EXIT_FAILED
 from leto.server.host.timers import Timer
 from leto.server.log import errors
@@ -45,16 +52,12 @@ ReplyCallback: TypeAlias = Callable[[Reply], None]
 _FIRST_CHECK_DELAY_US: Final = 600_000_000  # after an election; each upgrade ends with one
 _CHECK_INTERVAL_US: Final = 86_400_000_000
 _SHORT_DELAY_US: Final = 1_000_000
-_STEP_INTERVAL_US: Final = 10_000  # between digest steps, which take about 2 ms each
-_REPLY_TIMEOUT_US: Final = 3_000_000
 _CHECK_TIMEOUT_US: Final = 600_000_000  # long enough for a large data set
 _CHUNK_BYTES: Final = 256 * 1024
 _CHUNK_TIMEOUT_US: Final = 2_000_000
 _CHUNK_TIMEOUTS_MAX: Final = 30
 _REPORTED_KEYS_MAX: Final = 5  # differing keys in a result
 _DIVERGENCE_THRESHOLD: Final = 2  # consecutive failed checks after which a node stops serving
-
-_STILL_RUNNING: Final = Simple("Comparing: `leto status` and INFO will show the result")
 
 
 def _parse_key_digest(fields: Reply) -> Iterator[KeyDigest]:
@@ -96,10 +99,9 @@ class ConsistencyCheck:
         self._status = status
         self._boot_last_index = member.cluster_view.boot_last_index
         self._round: _CheckRound | None = None
-        self._reply_callbacks: list[ReplyCallback] = []
+        self._waiters = CheckWaiters(host.timers)
         timers = host.timers
         self._start_timer = Timer(timers, lambda: self.start(lambda _: None))
-        self._reply_timer = Timer(timers, lambda: self._reply_to_all(_STILL_RUNNING))
         self._evaluation_timer = Timer(timers, self._evaluate_digests)
         self._membership_timer = Timer(timers, self._forget_former_members)
         # The state that this node froze for the latest check.
@@ -135,7 +137,7 @@ class ConsistencyCheck:
         """
         self._round = None
         self._evaluation_timer.set(None)
-        self._reply_to_all(errors.NO_LEADER)
+        self._waiters.reply_to_all(errors.NO_LEADER)
         has_differences = self._status.last_check_result is not None and bool(
             self._status.last_check_result.diverged_nodes
         )
@@ -167,8 +169,7 @@ class ConsistencyCheck:
                 )
             )
             return
-        self._reply_callbacks.append(on_reply)
-        self._reply_timer.set_in(_REPLY_TIMEOUT_US)
+        self._waiters.add(on_reply)
         if self._round is not None:
             return
         member_ids = [member.node_id for member in self._raft_driver.status.configuration.members]
@@ -224,7 +225,7 @@ class ConsistencyCheck:
         """Run one step of the digest computation, and schedule the next unless it has finished."""
         if self._digest_steps is not None:
             for _ in self._digest_steps:
-                self._step_timer.set_in(_STEP_INTERVAL_US)
+                self._step_timer.set_in(DIGEST_STEP_INTERVAL_US)
                 return
         self._digest_steps = None
 
@@ -390,7 +391,9 @@ class ConsistencyCheck:
             self._finish_round(())
             return
         self._evaluation_timer.set_in(_SHORT_DELAY_US)  # the timeout for the key digests
-        agreeing, diverged, _ = self._partition_by_digest(check)
+        agreeing, diverged, _ = partition_by_digest(
+            self._raft_driver.status.configuration, check.digests
+        )
         if not diverged:
             self._finish_round(())
             return
@@ -435,32 +438,6 @@ class ConsistencyCheck:
         keys = dict.fromkeys([b"%d:%b" % (db_index, key) for db_index, key, _ in differing])
         self._finish_round(tuple(keys)[:_REPORTED_KEYS_MAX])
 
-    def _partition_by_digest(self, check: _CheckRound) -> tuple[list[NodeId], list[NodeId], bool]:
-        """Partition the nodes that have reported by their digests.
-
-        Return the set of agreeing nodes that has the most voters, all other nodes that have
-        reported, and whether the former are a majority of the voters.
-        """
-        member_ids = [member.node_id for member in self._raft_driver.status.configuration.members]
-        voters = {
-            member.node_id
-            for member in self._raft_driver.status.configuration.members
-            if member.is_voter
-        }
-        nodes_by_digest: dict[bytes, list[NodeId]] = {}
-        for node_id in member_ids:
-            if node_id in check.digests:
-                nodes_by_digest.setdefault(check.digests[node_id], []).append(node_id)
-        agreeing = max(
-            nodes_by_digest.values(), key=lambda node_ids: len(voters & set(node_ids)), default=[]
-        )
-        diverged = [
-            node_id
-            for node_id in member_ids
-            if node_id in check.digests and node_id not in agreeing
-        ]
-        return agreeing, diverged, len(voters & set(agreeing)) * 2 > len(voters)
-
     def _finish_round(self, keys: tuple[bytes, ...]) -> None:
         """Finish the check: send the result, with the differing `keys`, to all nodes and callers.
 
@@ -470,7 +447,9 @@ class ConsistencyCheck:
         self._evaluation_timer.set(None)
         if check is None:
             return
-        _, diverged_ids, has_majority = self._partition_by_digest(check)
+        _, diverged_ids, has_majority = partition_by_digest(
+            self._raft_driver.status.configuration, check.digests
+        )
         configuration, previous_result = (
             self._raft_driver.status.configuration,
             self._status.last_check_result,
@@ -497,11 +476,7 @@ class ConsistencyCheck:
                 message = CheckMessage(Subject.RESULT, check.check_id, 0, result.encode())
                 self._links.send(member.node_id, message)
         self._on_result(result)
-        self._reply_to_all(
-            ErrorReply(f"ERR {result}")
-            if diverged_ids
-            else Simple(f"Equal: {len(check.digests)} of {len(configuration.members)} nodes")
-        )
+        self._waiters.reply_to_all(result.as_reply(len(check.digests), len(configuration.members)))
         if has_majority and diverged_ids and self._raft_driver.is_leading:
             self._start_timer.set_in(_SHORT_DELAY_US)
 
@@ -516,13 +491,6 @@ class ConsistencyCheck:
         self._log.admission.set_diverged(has_diverged=has_diverged)
         if has_diverged and self._raft_driver.is_leading:
             self._raft_driver.request_transfer(None, lambda _: None)
-
-    def _reply_to_all(self, reply: Reply) -> None:
-        """Send a reply to every caller that is waiting for the running check."""
-        callbacks, self._reply_callbacks = self._reply_callbacks, []
-        self._reply_timer.set(None)
-        for on_reply in callbacks:
-            on_reply(reply)
 
 
 def _digest_of_partition(digests: bytes, partition_index: int) -> bytes:

@@ -32,6 +32,7 @@ class ProgramMachine(ABC):
     keeps_unix_time = False
     next_expiry_ms: int | None = None
     needs_preparation = False
+    needs_object_tasks = False  # see `object_tasks`
 
     def __init__(self, command_level: int) -> None:
         """Start at the given command level, with a log time of 0 and an empty result checksum."""

@@ -4,7 +4,8 @@ A *named* call uses an idempotency key, its `name`, instead of a session.
 
 This module also rejects a call if some node runs a version of the program that is too old for it.
 Each node reports its program version in its `Hello`. Once all members have a version, it is
-recorded in the log, so that later leaders need not check every member again.
+recorded in the log, so that later leaders need not check every member again. It likewise rejects
+a call that does not fit the types of some node's program; see `deployment`.
 
 The public methods defer their work with `LogAccess.schedule`, so it runs in the server's turns.
 The calls that arrive between two turns form *groups*, each of which is one command of the session.
@@ -18,13 +19,17 @@ Invariants:
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from operator import attrgetter, itemgetter
 from typing import Final, Protocol, TypeAlias
 
 import attrs
 
+from leto.levels import DESCRIBED_TYPES_LEVEL
 from leto.replicated import Call
 from leto.resp import ErrorReply, Reply, Request
+from leto.server.program.deployment import Deployment
 from leto.server.program.error_mapping import error_from_reply
 from leto.server.program.failures import (
     GivenUp,
@@ -72,6 +77,10 @@ class PeerVersionUnknown(Refused):
     """A rejection because a member's program version is not known yet. A retry may succeed."""
 
 
+class TypesDiffer(PeerVersionUnknown):
+    """A rejection because a host's program cannot read the call, unless it was just replaced."""
+
+
 @attrs.define(eq=False)
 class _Group:
     """Calls that are sent in one request, and the callbacks that wait for their results."""
@@ -98,40 +107,48 @@ class CallSubmitter:
         self._calls_in_flight = 0
         # The error of the last attempt to write the fields' initial values to the log.
         self._initialization_error: NotDone | None = None
+        self._has_caught_up = False  # true once a request of this submitter has been applied
+        self._unprepared: list[tuple[Callable[[], None], list[ResultCallback]]] = []
 
     def call(self, call: Call, on_result: ResultCallback) -> None:
         """Execute a call exactly once, and pass its result or failure to `on_result`."""
         arrivals = self._arrivals
         arrivals.append((call, on_result))
         if len(arrivals) == 1:
-            self._log_access.schedule(lambda: self._enqueue(arrivals))
+            self._log_access.schedule(lambda: self._end_arrivals(arrivals))
+
+    def _end_arrivals(self, arrivals: list[tuple[Call, ResultCallback]]) -> None:
+        if arrivals is self._arrivals:
+            self._arrivals = []
+        self._when_prepared(partial(self._enqueue, arrivals), map(itemgetter(1), arrivals))
 
     def _enqueue(self, arrivals: list[tuple[Call, ResultCallback]]) -> None:
         """Queue the calls that all nodes support, reject the others, and send what fits."""
-        if arrivals is self._arrivals:
-            self._arrivals = []
         self._initialize_if_new()
         if max(self._machine.version, 1) != self._machine.commands.version:
             arrivals = [arrival for arrival in arrivals if self._ensure_version(*arrival)]
-        self._queue += [(call.body, on_result) for call, on_result in arrivals]
+        if (deployment := self._machine.deployment) is not None and not deployment.is_uniform:
+            arrivals = [arrival for arrival in arrivals if self._ensure_readable(*arrival)]
+        body_of = self._body_getter
+        self._queue += [(body_of(call), on_result) for call, on_result in arrivals]
         self._send_queued()
 
-    def _schedule_in_order(self, work: Callable[[], None]) -> None:
+    def _schedule_in_order(self, work: Callable[[], None], on_failure: ResultCallback) -> None:
         """Schedule work that later calls must not overtake by joining the earlier ones."""
         self._arrivals = []
-        self._log_access.schedule(work)
+        self._log_access.schedule(lambda: self._when_prepared(work, [on_failure]))
 
     def call_by_name(self, name: str, call: Call, on_result: ResultCallback) -> None:
         """Execute a call with `name` as its idempotency key: repeats get the first result."""
 
         def submit() -> None:
             self._initialize_if_new()
-            if self._ensure_version(call, on_result):
+            if self._ensure_version(call, on_result) and self._ensure_readable(call, on_result):
                 self._submit_with_idempotency_key(
-                    (NAMED, name.encode(*TEXT_CODEC), call.body), on_result
+                    (NAMED, name.encode(*TEXT_CODEC), self._body_getter(call)), on_result
                 )
 
-        self._schedule_in_order(submit)
+        self._schedule_in_order(submit, on_result)
 
     def settle(self, name: str, on_result: ResultCallback) -> None:
         """Fetch the result of the call with the idempotency key `name`, or cancel that call.
@@ -139,8 +156,64 @@ class CallSubmitter:
         A call that has not run yet is cancelled, so that it can never run later.
         """
         self._schedule_in_order(
-            lambda: self._submit_with_idempotency_key((SETTLE, name.encode(*TEXT_CODEC)), on_result)
+            lambda: self._submit_with_idempotency_key(
+                (SETTLE, name.encode(*TEXT_CODEC)), on_result
+            ),
+            on_result,
         )
+
+    # --- schemas -------------------------------------------------------------------------
+
+    def _when_prepared(self, work: Callable[[], None], callbacks: Iterable[ResultCallback]) -> None:
+        """Run `work` once the log has this program's schema, or pass a failure to `callbacks`."""
+        deployment = self._machine.deployment
+        if deployment is None or (
+            self._has_caught_up and deployment.is_announced and not self._unprepared
+        ):
+            work()
+            return
+        self._unprepared.append((work, list(callbacks)))
+        if len(self._unprepared) == 1:
+            self._prepare(deployment)
+
+    def _prepare(self, deployment: Deployment) -> None:
+        """Announce the schema. A request without an effect first reveals the log's level."""
+
+        def on_reply(reply: Reply) -> None:
+            failure = error_from_reply(reply) if isinstance(reply, ErrorReply) else None
+            self._has_caught_up |= failure is None
+            if isinstance(failure, Unknown) or (failure is None and not deployment.is_announced):
+                self._prepare(deployment)
+                return
+            waiting, self._unprepared = self._unprepared, []
+            for work, callbacks in waiting:
+                if failure is None:
+                    work()
+                else:
+                    for on_result in callbacks:
+                        on_result(*_copies_of(failure, 1))
+
+        needs_schema = self._has_caught_up and not deployment.is_announced
+        self._log_access.submit_request(
+            deployment.announcement() if needs_schema else (VERSION, b"0"), on_reply
+        )
+
+    @property
+    def _body_getter(self) -> Callable[[Call], bytes]:
+        """The function that selects the encoding of a call for the log's command level."""
+        machine = self._machine
+        is_described = (
+            machine.deployment is not None and machine.command_level >= DESCRIBED_TYPES_LEVEL
+        )
+        return attrgetter("described_body" if is_described else "body")
+
+    def _ensure_readable(self, call: Call, on_result: ResultCallback) -> bool:
+        """Return whether all hosts can read the call; if not, pass a rejection to `on_result`."""
+        deployment = self._machine.deployment
+        objection = None if deployment is None else deployment.find_objection(call)
+        if objection is not None:
+            on_result(TypesDiffer(objection))
+        return objection is None
 
     # --- program versions ----------------------------------------------------------------
 
@@ -158,7 +231,7 @@ class CallSubmitter:
                 request = (OPEN,)  # a machine on disk has no version, and any write will do
             self._log_access.submit_request(request, lambda _: on_result(b""))
 
-        self._log_access.schedule(submit)
+        self._schedule_in_order(submit, lambda _: on_result(b""))
 
     def _ensure_version(self, call: Call, on_result: ResultCallback) -> bool:
         """Return whether all nodes support the call; if not, pass a rejection to `on_result`.

@@ -4,7 +4,9 @@ A log entry may hold several calls. So the *position* of a call is a pair: the e
 the call's number within the entry, from 1. Positions are the same on all nodes.
 
 A recovery can discard entries, and their indexes are then used again. So from the first recovery
-on, the high bits of the call number hold a *tag* of the epoch (see `leto.sessions.epochs`).
+on, the high bits of the call number hold a *tag* of the epoch (see `leto.sessions.epochs`). Until
+then, a cluster that has started at `DESCRIBED_TYPES_LEVEL` takes its tag from the time of its first
+entry, so that it recognizes the positions of other clusters.
 
 Invariants:
     1. The records are exactly the committed calls after `_start`, in order.
@@ -20,7 +22,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from leto.raft.errors import LetoError
 from leto.raft.types import Index
-from leto.sessions.epochs import EPOCH_STEP_MIN
+from leto.sessions.epochs import EPOCH_STEP_MIN, next_epoch
 
 Position: TypeAlias = tuple[Index, int]
 
@@ -30,6 +32,7 @@ END_OF_ENTRY: Final = (1 << 31) - 1
 """The call number in the position that follows all calls of an entry, before any recovery."""
 
 _CALL_BITS: Final = 20  # below the tag; the whole number stays exact in JavaScript
+_CLUSTER_TAGS: Final = range(1 << 11, 1 << 26)  # above `END_OF_ENTRY`, and below all epochs
 
 
 class ChangesLost(LetoError):
@@ -55,12 +58,14 @@ class ChangeLog:
         committed: The position of the last call that consumers can see.
         executed: The position of the last executed call, which may not be committed yet. The call
             number is 0, apart from its tag, if the current entry has had no call.
+        origin_ms: The time of the cluster's first entry, or 0 if its positions have no tag.
     """
 
     committed: Position
     executed: Position
 
     def __init__(self) -> None:
+        self.origin_ms = 0
         self._records = deque[CallRecord]()
         self.restart_after((0, END_OF_ENTRY))
 
@@ -70,11 +75,22 @@ class ChangeLog:
 
     def restart_after_entry(self, index: Index, epoch: int) -> None:
         """Discard all records, because the machine's state was replaced by that after an entry."""
-        self.restart_after(_end_of_entry(index, epoch // EPOCH_STEP_MIN))
+        self.restart_after(_end_of_entry(index, self._tag_in(epoch)))
+
+    def _tag_in(self, epoch: int) -> int:
+        if epoch or not self.origin_ms:
+            return epoch // EPOCH_STEP_MIN
+        return _CLUSTER_TAGS[self.origin_ms % len(_CLUSTER_TAGS)]
+
+    def begin_cluster(self, origin_ms: int, epoch: int) -> None:
+        """Give all positions the tag of a new cluster, which has had no calls yet."""
+        self.origin_ms = origin_ms
+        self.begin_epoch(epoch)
+        self.committed = self.executed
 
     def begin_epoch(self, epoch: int) -> None:
         """Give the positions in the current entry, and all later ones, the tag of a new epoch."""
-        self.executed = self.executed[0], epoch // EPOCH_STEP_MIN << _CALL_BITS
+        self.executed = self.executed[0], self._tag_in(epoch) << _CALL_BITS
 
     def restart_after(self, position: Position) -> None:
         """Discard all records, because the machine's state was replaced by that at `position`."""
@@ -86,7 +102,7 @@ class ChangeLog:
         """Start numbering the calls of the entry at `index`."""
         if index <= self.executed[0]:  # the log is being applied again after a repair
             self.restart_after_entry(index - 1, epoch)
-        self.executed = index, epoch // EPOCH_STEP_MIN << _CALL_BITS
+        self.executed = index, self._tag_in(epoch) << _CALL_BITS
 
     def assign_call_position(self) -> Position:
         """Assign the next position in the current log entry to an executed call, and return it."""
@@ -133,15 +149,28 @@ class ChangeLog:
         The result is False if the position is from a later epoch, which the node has yet to reach.
 
         Raises:
-            ChangesLost: A recovery may have discarded the calls up to `position`.
+            ChangesLost: A recovery may have discarded the calls up to `position`, or it is the
+                position of another cluster.
         """
         tag, own_tag = _tag_of(position), _tag_of(self.executed)
+        if own_tag in _CLUSTER_TAGS and tag != own_tag:
+            if position <= (1, END_OF_ENTRY):
+                return True  # it precedes the first call of every cluster
+            if tag < next_epoch(0, self.origin_ms) // EPOCH_STEP_MIN:
+                raise ChangesLost(
+                    "the feed's position is from another cluster: read the current state, and start"
+                    " a new feed"
+                )
         if tag < own_tag or (tag > own_tag and position[0] < self.executed[0]):
             raise ChangesLost(
                 "the cluster was restored or recovered after the feed's position was stored, so"
                 " changes may have been undone: read the current state, and start a new feed"
             )
         return tag == own_tag
+
+    def between(self, after: Position, until: Position) -> list[CallRecord]:
+        """Return the calls in a range of positions, as far as they are still there."""
+        return [record for record in self._records if after < record.position <= until]
 
     def first_after(self, position: Position) -> CallRecord | None:
         """Return the first call after `position`, or None if there is none yet.

@@ -54,8 +54,9 @@ class OutcomesDiffer(LetoError):
     """An error raised when this node's command results differ from those of the other nodes."""
 
 
-def _divergence_error(compared_to: str, reference_nodes: str) -> OutcomesDiffer:
-    """Build the divergence error. The arguments are phrases that name the other nodes."""
+def _divergence_error(compared_to: str, reference_nodes: str, calls: str = "") -> OutcomesDiffer:
+    """Build the divergence error. The arguments are phrases that name the nodes and calls."""
+    compared_to += f" ({calls})" if calls else ""
     return OutcomesDiffer(
         f"commands returned different results on this node than {compared_to}. If the nodes run"
         " different versions of the program, start this node with the program that"
@@ -86,6 +87,7 @@ class ResultChecksum:
         self._checksums_by_check: dict[bytes, int] = {}
         self._votes: dict[bytes, dict[bytes, bytes]] = {}  # check name -> voter -> checksum
         self._outvoted_incarnation = b""  # the leader process whose checksums were outvoted
+        self._differing_calls = ""  # a description of those in the last mismatch
 
     @property
     def has_seen_check(self) -> bool:
@@ -143,6 +145,10 @@ class ResultChecksum:
         """Record that no result is missing, because the restored state precedes all commands."""
         self._is_complete = True
 
+    def mark_incomplete(self) -> None:
+        """Keep the running checksum from being compared, because a result's type was edited."""
+        self._is_complete = False
+
     def encode(self) -> bytes:
         """Return the state that `load` needs to continue the comparisons, on any node."""
         recent = list(islice(reversed(self._checksums_by_check), _STORED_CHECKS_MAX))[::-1]
@@ -193,25 +199,32 @@ class ResultChecksum:
         request = COMPARE, name, self._last_check_name, last_sum
         return (*request, b"%d" % quorum) if quorum else request
 
-    def apply(self, request: Request) -> None:
+    def apply(self, request: Request, describe_calls: Callable[[], str] = str) -> None:
         """Apply a COMPARE or DIFFER command from the log.
+
+        `describe_calls` names the calls between the two previous checks, if their results differ.
 
         Raises:
             OutcomesDiffer: This node's results are wrong.
         """
         command_name, *args = request
         if command_name == COMPARE:
-            self._apply_compare(*args)
+            self._apply_compare(describe_calls, *args)
         else:
             self._count_vote(*args)
 
     def raise_if_unresolved(self) -> None:
         """Raise `OutcomesDiffer` if no majority has backed this node in a mismatch."""
         if self.has_unresolved_mismatch:
-            raise _divergence_error("at the leader", "the leader has")
+            raise _divergence_error("at the leader", "the leader has", self._differing_calls)
 
     def _apply_compare(
-        self, name: bytes, previous_check_name: bytes, leader_sum: bytes, quorum: bytes = b""
+        self,
+        describe_calls: Callable[[], str],
+        name: bytes,
+        previous_check_name: bytes,
+        leader_sum: bytes,
+        quorum: bytes = b"",
     ) -> None:
         """Apply a check: compare the leader's previous checksum with ours, and start a new one.
 
@@ -220,6 +233,7 @@ class ResultChecksum:
         also skipped if a majority has already outvoted the leader process that wrote this check.
 
         Args:
+            describe_calls: See `apply`.
             name: The unique name of this check.
             previous_check_name: The check that ended the leader's checksum.
             leader_sum: That checksum in decimal; empty if the leader has no complete one.
@@ -237,8 +251,12 @@ class ResultChecksum:
         ):
             _store_bounded(self._checksums_by_check, name, own_sum)
             if int(leader_sum) != own_sum:
-                report_mismatch = self.on_mismatch if quorum else _raise_divergence
-                report_mismatch(name, own_sum, quorum)
+                self._differing_calls = describe_calls()
+                if not quorum:
+                    raise _divergence_error(
+                        "at the leader", "the leader has", self._differing_calls
+                    )
+                self.on_mismatch(name, own_sum, quorum)
                 self.has_unresolved_mismatch = True
         self._previous_checksum = self._current_checksum if self._is_complete else None
         self._last_check_name, self._is_complete = name, True
@@ -263,9 +281,11 @@ class ResultChecksum:
         if list(votes.values()).count(voter_sum) < int(quorum):
             return
         if self._checksums_by_check.get(check_name, int(voter_sum)) != int(voter_sum):
-            raise _divergence_error("on a majority of the nodes", "they have")
+            raise _divergence_error(
+                "on a majority of the nodes", "they have", self._differing_calls
+            )
         self._outvoted_incarnation = _incarnation_of(check_name)
-        self.has_unresolved_mismatch = False
+        self.has_unresolved_mismatch, self._differing_calls = False, ""
         self._run_callbacks_if_verified()
 
     def _run_callbacks_if_verified(self) -> None:

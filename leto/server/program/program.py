@@ -10,12 +10,14 @@ Invariants:
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, cast
 
-from leto.raft.actions import Outcome, Readable
+from leto.raft.actions import Outcome, Readable, SnapshotDone
 from leto.raft.configuration import MemberRole
+from leto.raft.entries import Entry
 from leto.raft.events import ReadPolicy
-from leto.raft.types import Micros
+from leto.raft.types import Index, Micros
 from leto.resp import ErrorReply, Reply, Request, encode_requests
 from leto.server.admin.frontend import AdminFrontend
 from leto.server.host.host import Host
@@ -36,6 +38,9 @@ from leto.server.program.failures import (
 from leto.server.program.own_role import RoleRequester
 from leto.server.program.watchers import Watchers
 
+if TYPE_CHECKING:
+    from leto.server.program.replicated_machine import ReplicatedMachine
+
 
 class Program:
     """The interface between an embedding program and its node; see `Server.program`."""
@@ -49,6 +54,7 @@ class Program:
     ) -> None:
         """Connect to the node's log; compare results between nodes if given `checksum`."""
         self._machine = log.machine
+        self._host = host
         self._timers = host.timers
         self._batches = log.batches
         self._admission = log.admission
@@ -190,6 +196,29 @@ class Program:
         """
         self._send_admin_command(on_result, b"LEAVE", name.encode())
 
+    def snapshot(self, on_result: ResultCallback) -> None:
+        """Take a snapshot on this node, unless nothing has changed since its last one.
+
+        Args:
+            on_result: Called with empty bytes on success, or with a `NotDone` failure.
+        """
+
+        def request(member: LocalMember, index: Index) -> None:
+            member.raft_driver.request_snapshot(lambda outcome: on_outcome(member, index, outcome))
+
+        def on_outcome(member: LocalMember, index: Index, outcome: Outcome) -> None:
+            snapshot = member.raft_driver.status.snapshot
+            if snapshot is not None and snapshot.last_included.index >= index:
+                on_result(b"")
+            elif isinstance(outcome, SnapshotDone):  # one that had begun earlier
+                self.call_soon(lambda: request(member, index))
+            else:
+                on_result(error_from_outcome(outcome, self.leader_address))
+
+        self.queued_work.append(
+            lambda member: request(member, member.raft_driver.status.last_applied)
+        )
+
     def serve_at_leader(
         self, name: bytes, handler: Callable[[Request, Callable[[Reply], None]], None]
     ) -> None:
@@ -215,6 +244,15 @@ class Program:
             on_result(error_from_reply(reply) if isinstance(reply, ErrorReply) else b"")
 
         self.queued_work.append(lambda _node: self._leader_commands.execute(request, on_reply))
+
+    def on_boot(self, member: LocalMember, entries: Sequence[Entry]) -> None:
+        """Start the background work of a replicated object, whose log has these `entries`."""
+        if isinstance(self._machine, ProgramMachine) and self._machine.needs_object_tasks:
+            # Imported here, so that other nodes do not load cattrs.
+            from leto.server.program.object_tasks import ObjectTasks  # noqa: PLC0415
+
+            machine = cast("ReplicatedMachine", self._machine)
+            ObjectTasks(self._host, self._status, member, self, machine).start(entries)
 
     def on_restored(self) -> None:
         """Handle a restore of the state machine from a snapshot, and wake the watchers."""

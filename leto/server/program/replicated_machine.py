@@ -1,10 +1,12 @@
 """The adapter between the log and a program's `leto.replicated.Machine`.
 
-`leto.replicated` executes the calls. This module writes and restores snapshots, and adds two
+`leto.replicated` executes the calls. This module writes and restores snapshots, and adds these
 requests to those of `session_machine`:
 
     VERSION number [line ...]   records that all nodes have this program version
     DATABASE 0 LEVEL number     records that all current and future nodes have this command level
+    DESCRIBE ...                see `deployment`
+    DIGEST ..., DIGESTS ...     see `data_comparison`
 
 The first VERSION also carries the initial values of the fields, so it does not matter how each node
 constructed its object. The command level selects the encoding of values; see
@@ -19,8 +21,8 @@ Invariants:
     3. A restored node has the same command level as a node that has applied the log.
 """
 
-from collections.abc import Iterator
-from itertools import chain
+from collections.abc import Callable, Iterator
+from itertools import chain, repeat
 from struct import Struct
 from typing import Final
 
@@ -35,12 +37,16 @@ from leto.levels import (
 )
 from leto.machine import SnapshotUnreadable
 from leto.raft.types import Index
-from leto.replicated import CommandTable, Machine, NotPlain, comparable_outcome
+from leto.replicated import Machine, NotPlain, UnknownCommand, comparable_outcome
+from leto.replicated.call_format import command_name_of
 from leto.replicated.converters import LEGACY_LEVEL
+from leto.replicated.described_calls import DescribedCommandTable
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.machine import clone_machine, context_of, convert_to_level
+from leto.replicated.schema.model import Incompatible
 from leto.replicated.state import StateReader, UnknownField, encode_lines, freeze
 from leto.resp import Reply, Request
+from leto.server.program.deployment import DESCRIBE, Deployment
 from leto.server.program.session_machine import (
     CALL,
     CALL_HEADER,
@@ -56,6 +62,8 @@ from leto.sessions.client import encode_reply
 from leto.sessions.snapshot import SessionsReader, write_sessions
 
 VERSION: Final = b"VERSION"
+DIGEST: Final = b"DIGEST"
+DIGESTS: Final = b"DIGESTS"
 NOT_INITIALIZED: Final = b""
 """The reply to a call that precedes the first VERSION request. The call was not executed."""
 
@@ -73,20 +81,30 @@ SNAPSHOT_FORMATS: Final = {
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"
 _EPOCH_FRAME: Final = b"E"  # only after a recovery
+_DEPLOYMENT_FRAME, _ORIGIN_FRAME = b"D", b"O"  # from `DESCRIBED_TYPES_LEVEL` on
+_REMEDY: Final = (
+    "Start the version of the program that has written it. If the object no longer has such data,"
+    " then take a snapshot on every host (`await node.snapshot()`, or send SNAPSHOT to its port),"
+    " and deploy again"
+)
 
 
 class ReplicatedMachine(SessionMachine):
     """The state machine that wraps a program's `Machine`. Nothing else may modify that object."""
 
-    commands: CommandTable
+    commands: DescribedCommandTable
+    deployment: Deployment
     needs_initial_request = True
+    needs_object_tasks = True
     supports_levels = True
     raises_level_automatically = True
 
     def __init__(self, machine: Machine) -> None:
         """Wrap the program's `machine`, with no sessions and no idempotency keys yet."""
         super().__init__(command_level=LEGACY_LEVEL)  # the oldest level for this kind of machine
-        self.commands = CommandTable(machine)
+        self.commands = DescribedCommandTable(machine, self._skip_result_check)
+        self.deployment = Deployment(self.commands)
+        self.on_comparison_request: Callable[[Request], None] = lambda _: None
         self.machine = machine
         self._context = context_of(machine)
         self._context.undo_log.commit()
@@ -114,9 +132,20 @@ class ReplicatedMachine(SessionMachine):
             return None
         initial_state = clone_machine(self.machine)
         convert_to_level(initial_state, self.command_level)  # a format that all nodes can read
-        return (VERSION, b"1", *encode_lines(freeze(initial_state)))
+        schema = self.commands.schemas.own if self.commands.is_log_described else None
+        return (VERSION, b"1", *encode_lines(freeze(initial_state), schema))
 
     def _apply(self, request: Request) -> Reply:
+        """Execute one request of the log, or raise `ProgramTooOld` if its data is unreadable."""
+        try:
+            return self._dispatch(request)
+        except (UnknownCommand, UnknownField, NotPlain) as error:
+            raise ProgramTooOld(
+                f"this program cannot apply entry {self.change_log.executed[0]} of the log:"
+                f" {error}. {_REMEDY}"
+            ) from error
+
+    def _dispatch(self, request: Request) -> Reply:
         """Execute one request of the log by its command name, and return the reply.
 
         VERSION records the program version of all nodes; calls are rejected before the first one.
@@ -141,12 +170,34 @@ class ReplicatedMachine(SessionMachine):
             return encode_reply(reply)
         if command_name == VERSION:
             self._raise_version(int(request[1]), list(request[2:]))
-            return b""
-        if command_name == DATABASE and request[2] == LEVEL and int(request[3]) <= PROGRAMS_LEVEL:
-            self.command_level = max(self.command_level, int(request[3]))
-            convert_to_level(self.machine, self.command_level)
-            return b""
-        return super()._apply(request)
+        elif command_name == DATABASE and request[2] == LEVEL and int(request[3]) <= PROGRAMS_LEVEL:
+            self._raise_level(int(request[3]))
+        elif command_name == DESCRIBE:
+            self._add_schema(request)
+        elif command_name in (DIGEST, DIGESTS):
+            self.on_comparison_request(request)
+        else:
+            return super()._apply(request)
+        return b""
+
+    def _raise_level(self, level: int) -> None:
+        if self.command_level < DESCRIBED_TYPES_LEVEL <= level and not self._context.version:
+            self.change_log.begin_cluster(self.stamp_ms, self.epoch)
+        self.command_level = max(self.command_level, level)
+        self.commands.is_log_described = self.command_level >= DESCRIBED_TYPES_LEVEL
+        convert_to_level(self.machine, self.command_level)
+
+    def _add_schema(self, request: Request) -> None:
+        try:
+            self.deployment.apply(request, self.change_log.executed[0])
+        except Incompatible as error:
+            raise ProgramTooOld(f"{error}, so it has to replay its log: start it again") from error
+
+    def _skip_result_check(self) -> None:
+        self.result_checksum.mark_incomplete()
+
+    def _command_name_of(self, body: bytes) -> str:
+        return command_name_of(body)
 
     def _execute_call(self, body: bytes) -> bytes:
         """Execute an encoded call on the program's object, and add its result to the checksum."""
@@ -179,7 +230,7 @@ class ReplicatedMachine(SessionMachine):
 
     def _read_state(self, lines: list[bytes]) -> None:
         """Replace the fields of the program's object with the state encoded in `lines`."""
-        reader = StateReader(self.machine)
+        reader = StateReader(self.machine, self.commands.schemas)
         for line in lines:
             reader.read(line)
         reader.finish()
@@ -207,15 +258,23 @@ class ReplicatedMachine(SessionMachine):
             self._idempotency_keys.freeze(),
             freeze(machine),
         )
+        is_described, origin_ms = self.commands.is_log_described, self.change_log.origin_ms
+        schema = (
+            self.commands.schemas.own
+            if is_described or self._context.level != self.command_level
+            else None
+        )
         frames = chain(
             [(_VERSION_FRAME, b"%d" % version)],
             [(_EPOCH_FRAME, b"%d" % self.epoch)] if self.epoch else [],
+            [(_ORIGIN_FRAME, b"%d" % origin_ms)] if origin_ms else [],
+            zip(repeat(_DEPLOYMENT_FRAME), self.deployment.snapshot()) if is_described else [],
             ((_SESSIONS_FRAME, chunk) for chunk in write_sessions(sessions)),
             (
                 (_NAMED_FRAME, to_bytes([idempotency_key, at_ms, to_stored_format(result)]))
                 for idempotency_key, (at_ms, result) in results_by_key
             ),
-            ((_FIELD_FRAME, line) for line in encode_lines(fields)),
+            ((_FIELD_FRAME, line) for line in encode_lines(fields, schema)),
         )
         [format_byte] = [
             format_byte
@@ -246,8 +305,10 @@ class ReplicatedMachine(SessionMachine):
             chunk = chunk[1:]
             self.command_level, encoding_level = levels
             convert_to_level(self.machine, encoding_level)
-            self._reader = StateReader(self.machine)
-            self.epoch = 0
+            self._reader = StateReader(self.machine, self.commands.schemas)
+            self.commands.is_log_described = self.command_level >= DESCRIBED_TYPES_LEVEL
+            self.deployment.clear()
+            self.epoch = self.change_log.origin_ms = 0
             self._idempotency_keys.clear()
             self._sessions_reader = SessionsReader(self._sessions)
             self._unread_session_bytes = b""
@@ -270,7 +331,7 @@ class ReplicatedMachine(SessionMachine):
         """Restore one snapshot frame by its kind.
 
         V is the program version, E the epoch, S holds sessions, N is the result for an idempotency
-        key, and F is a field of the program's object.
+        key, O the time of the cluster's creation, D a record of `Deployment`, and F a field.
         """
         assert self._reader is not None, "a frame cannot precede the snapshot's format byte"
         match kind:
@@ -279,6 +340,10 @@ class ReplicatedMachine(SessionMachine):
                 self._context.version = int(content)
             case b"E":
                 self.epoch = int(content)
+            case b"O":
+                self.change_log.origin_ms = int(content)
+            case b"D":
+                self.deployment.restore_record(content)
             case b"S":
                 session_bytes = self._unread_session_bytes + content
                 self._unread_session_bytes = session_bytes[
@@ -294,13 +359,16 @@ class ReplicatedMachine(SessionMachine):
                 try:
                     self._reader.read(content)
                 except (UnknownField, NotPlain) as error:
-                    raise ProgramTooOld(str(error)) from error
+                    raise _unreadable_snapshot(error) from error
 
     def finish_restore(self) -> None:
         """Install the restored state in the program's object, and notify the observers."""
         if self._reader is None or self._partial_frame or not self._sessions_reader.is_done:
             raise SnapshotUnreadable("it is incomplete")
-        self._reader.finish()
+        try:
+            self._reader.finish()
+        except NotPlain as error:
+            raise _unreadable_snapshot(error) from error
         self._reader = None
         self._notify_restored()
         self.stamp_ms = self._context.now_ms = self._sessions.stamp_ms
@@ -308,6 +376,10 @@ class ReplicatedMachine(SessionMachine):
     def on_snapshot_restored(self, index: Index) -> None:
         """Restart the change log, because the snapshot has skipped the calls up to `index`."""
         self.change_log.restart_after_entry(index, self.epoch)
+
+
+def _unreadable_snapshot(error: Exception) -> ProgramTooOld:
+    return ProgramTooOld(f"this program cannot read the snapshot: {error}. {_REMEDY}")
 
 
 def _frames_to_chunks(

@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import accumulate, pairwise
 from struct import Struct, pack, unpack_from
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from leto.control_commands import EPOCH
 from leto.raft.errors import LetoError
@@ -38,6 +38,9 @@ from leto.sessions import Reply as SessionReply
 from leto.sessions.client import SESSION, encode_reply
 from leto.sessions.table import Verdict
 from leto.steps import Incremental, Steps
+
+if TYPE_CHECKING:
+    from leto.server.program.deployment import Deployment
 
 OPEN: Final = b"OPEN"
 CALL: Final = b"CALL"
@@ -98,6 +101,7 @@ class SessionMachine(ProgramMachine, ABC):
     """A state machine that deduplicates calls, and compares their results with other nodes."""
 
     commands: CallCodec
+    deployment: "Deployment | None" = None  # only for a machine whose types are described
     needs_initial_request = False  # if true, an empty reply to a call means that it is missing
 
     def __init__(self, command_level: int) -> None:
@@ -109,6 +113,7 @@ class SessionMachine(ProgramMachine, ABC):
         self._sessions = SessionTable()
         self._idempotency_keys = NamedAnswers()
         self._requests_this_step = 0  # requests applied since the last yield
+        self._checked_after = self._checked_until = self.change_log.executed  # the last two checks
 
     @property
     def version(self) -> int:
@@ -190,7 +195,10 @@ class SessionMachine(ProgramMachine, ABC):
                 )
                 return encode_reply(reply)
             case b"COMPARE" | b"DIFFER":
-                self.result_checksum.apply(request)
+                self.result_checksum.apply(request, self._describe_checked_calls)
+                if command_name == b"COMPARE":
+                    self._checked_after = self._checked_until
+                    self._checked_until = self.change_log.executed
                 return b""
             case b"DATABASE" if args[1] == EPOCH:
                 self._begin_epoch(int(args[2]))
@@ -212,6 +220,20 @@ class SessionMachine(ProgramMachine, ABC):
                     f"the log has the unknown command {command_name[:100]!r}: it was written by a"
                     " different kind of state machine, or by a newer version of Leto"
                 )
+
+    def _describe_checked_calls(self) -> str:
+        """Name the calls whose results the current check compares, for an error message."""
+        records = self.change_log.between(self._checked_after, self._checked_until)
+        if not records:
+            return ""
+        names = ", ".join(dict.fromkeys(self._command_name_of(record.body) for record in records))
+        first, last = records[0].position[0], records[-1].position[0]
+        return f"{names} in " + (
+            f"entry {first}" if first == last else f"entries {first} to {last}"
+        )
+
+    def _command_name_of(self, _body: bytes, /) -> str:
+        return "a call"
 
     def _begin_epoch(self, unix_ms: int) -> None:
         """End all sessions, and tell later calls and positions apart from any discarded ones."""

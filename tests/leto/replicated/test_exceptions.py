@@ -10,7 +10,7 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.utils.functional import lazystr
 
-from leto.replicated.calls import decode_response
+from leto.replicated import decode_response
 from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
 from leto.replicated.exceptions import encode_exception
 

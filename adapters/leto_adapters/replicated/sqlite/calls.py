@@ -24,7 +24,7 @@ from typing import Any, Final, TypeAlias
 import attrs
 
 from leto.replicated import Call
-from leto.replicated.calls import encode_call
+from leto.replicated.call_format import encode_call
 from leto.replicated.encoding import from_bytes, to_bytes
 
 Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]

@@ -7,8 +7,7 @@ import pytest
 
 from leto.control_commands import LEVEL, control_command
 from leto.levels import PROGRAMS_LEVEL
-from leto.replicated import Machine, ReadOnly, command
-from leto.replicated.calls import decode_response
+from leto.replicated import Machine, ReadOnly, command, decode_response
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import CALL, CALL_HEADER, NAMED
 from leto.sessions import reply_of

@@ -1,0 +1,183 @@
+"""The calls of a cluster, whose hosts may run different versions of the program.
+
+Invariants:
+    1. A call with a schema is executed with the arguments that its caller meant, or not at all:
+       `UnreadableCall` then stops the node.
+    2. The arguments of an older call, which has no schema, never stop a node.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from operator import call
+from typing import Any
+
+from leto.levels import DESCRIBED_TYPES_LEVEL, TAGGED_VALUES_LEVEL
+from leto.replicated.call_format import (
+    PREFIX_LENGTH,
+    command_name_of,
+    decode_response,
+    schema_prefix,
+    split_schema_id,
+)
+from leto.replicated.calls import (
+    LAST_UNDESCRIBED_LEVEL,
+    Call,
+    CommandEntry,
+    CommandTable,
+    UnknownCommand,
+)
+from leto.replicated.codec import NotPlain
+from leto.replicated.encoding import from_bytes
+from leto.replicated.machine import Machine
+from leto.replicated.schema.history import SchemaHistory
+from leto.replicated.schema.model import Incompatible, command_key
+from leto.replicated.schema.reflection import describe_machine
+from leto.replicated.schema.translation import Translator
+from leto.replicated.values import explain_decoding_error, is_identical, root_cause
+
+
+class UnreadableCall(UnknownCommand):
+    """The error for a logged call whose arguments this version of the program cannot read."""
+
+
+class DescribedCommandTable(CommandTable):
+    """A command table whose calls and results name their schema.
+
+    Args:
+        machine: The machine whose commands these are.
+        on_other_result_type: Called if a result is encoded differently than on the caller's node.
+
+    Attributes:
+        schemas: The schemas that this node knows.
+        is_log_described: Whether the log is known to have reached `DESCRIBED_TYPES_LEVEL`.
+    """
+
+    def __init__(self, machine: Machine, on_other_result_type: Callable[[], None]) -> None:
+        super().__init__(machine)
+        self.schemas = SchemaHistory(describe_machine(machine, self._entries))
+        self.is_log_described = False
+        self._prefix = schema_prefix(self.schemas.own)
+        self._on_other_result_type = on_other_result_type
+
+    def build_call(
+        self, command_name: str, arguments: tuple[object, ...], keywords: Mapping[str, object]
+    ) -> Call:
+        """Validate and encode a call; see `CommandTable.build_call`."""
+        entry = self._entries[command_name]
+        if self.is_log_described:
+            body = self._prefix + entry.encode(arguments, keywords, DESCRIBED_TYPES_LEVEL)
+            return Call(command_name, entry.since, body, body)
+        body = described = entry.encode(
+            arguments, keywords, min(self._context.level, LAST_UNDESCRIBED_LEVEL)
+        )
+        with suppress(NotPlain):  # the oldest level checks less
+            described = self._prefix + entry.encode(arguments, keywords, DESCRIBED_TYPES_LEVEL)
+        return Call(command_name, entry.since, body, described)
+
+    def check_readable(self, body: bytes, reader_id: str) -> str | None:
+        """Check that a program with another schema can execute a call of this one.
+
+        Return the name of a field whose value that program would drop, or None if there is none.
+
+        Raises:
+            Incompatible: It cannot execute the call.
+        """
+        name, positional, *keywords = from_bytes(split_schema_id(body)[1])
+        translator = self.schemas.between(self.schemas.own.id, reader_id)
+        arguments = translator.arguments(name, positional, dict(*keywords))
+        if not translator.dropped:
+            return None
+        # A schema lacks the defaults that factories make, so ask the classes.
+        with suppress(NotPlain):
+            returned = Translator(translator.route[::-1]).arguments(name, [], arguments)
+            values = self._entries[name].decode(returned, DESCRIBED_TYPES_LEVEL)
+            _, passed = self.decode_call(body)
+            if all(is_identical(value, values.get(key, value)) for key, value in passed.items()):
+                return None
+        return next(iter(translator.dropped))
+
+    def decode_result(self, command_name: str, response: bytes) -> Any:  # noqa: ANN401 - any result
+        """Decode a response, which another version may have stored for an idempotency key."""
+        codecs, plain = self._entries[command_name].codecs, decode_response(response)
+        if response[:1] != b"@":
+            return codecs[LAST_UNDESCRIBED_LEVEL].result.decode(plain)
+        if not response.startswith(self._prefix):
+            schema_id, _ = split_schema_id(response)
+            if schema_id in self.schemas:
+                plain = self.schemas.between(schema_id, self.schemas.own.id).result(
+                    command_name, plain
+                )
+        return codecs[DESCRIBED_TYPES_LEVEL].result.decode(plain)
+
+    def decode_call(self, body: bytes) -> tuple[str, dict[str, Any]]:
+        """Return a call's command and arguments, with the names and types of this program."""
+        if (translated := self._translate(body)) is None:
+            return super().decode_call(body)
+        entry, arguments, _ = translated
+        return entry.name, entry.decode(arguments, DESCRIBED_TYPES_LEVEL)
+
+    def _execute(self, body: bytes) -> bytes:
+        if body[:PREFIX_LENGTH] != self._prefix:
+            return self._execute_translated(body)
+        name, encoded_args, *encoded_kwargs = from_bytes(body[PREFIX_LENGTH:])
+        entry = self._entries[name]
+        codecs = entry.codecs[DESCRIBED_TYPES_LEVEL]
+        try:
+            arguments = list(map(call, codecs.decoders, encoded_args))
+            keywords = (
+                entry.decode(encoded_kwargs[0], DESCRIBED_TYPES_LEVEL) if encoded_kwargs else {}
+            )
+        except NotPlain as error:
+            raise _unreadable(name, error) from error
+        return self._run(entry, arguments, keywords, codecs.result, self._prefix)
+
+    def _execute_translated(self, body: bytes) -> bytes:
+        """Execute a call that has another schema, or none."""
+        is_described, level = body[:1] == b"@", self._context.level
+        try:
+            translated = self._translate(body)
+            keywords = translated[0].decode(translated[1], level) if translated else {}
+        except NotPlain as error:
+            if is_described:
+                raise _unreadable(command_name_of(body), error) from error
+            raise
+        if translated is None:
+            return super()._execute(body)
+        entry, _, translator = translated
+        arguments = entry.signature.take_positional_only(keywords)
+        result_level = level if is_described else min(level, LAST_UNDESCRIBED_LEVEL)
+        prefix = self._prefix if is_described else b""
+        response = self._run(entry, arguments, keywords, entry.codecs[result_level].result, prefix)
+        if not translator.has_same_result(entry.name):
+            self._on_other_result_type()
+        return response
+
+    def _translate(self, body: bytes) -> tuple[CommandEntry, dict[str, Any], Translator] | None:
+        """Return a call's command and plain arguments, or None if it is to be read as it is."""
+        schema_id, content = split_schema_id(body)
+        translator = (
+            self.schemas.translator(schema_id)
+            if schema_id
+            else self.schemas.translator_without_schema()
+        )
+        if translator is None or self._context.level < TAGGED_VALUES_LEVEL:
+            return None
+        name, positional, *keywords = from_bytes(content)
+        entry = self._find_entry(name)
+        if name not in translator.writer.results:
+            return None
+        try:
+            return entry, translator.arguments(name, positional, dict(*keywords)), translator
+        except Incompatible as error:
+            if schema_id:
+                raise
+            self.schemas.untranslated = str(error)
+            return None
+
+
+def _unreadable(command_name: str, error: NotPlain) -> Exception:
+    if isinstance(cause := root_cause(error), RecursionError):
+        return RecursionError(*cause.args)  # `perform` tries again with the full stack
+    return UnreadableCall(
+        f"its call of {command_key(command_name)} does not fit: {explain_decoding_error(error)}"
+    )

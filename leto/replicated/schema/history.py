@@ -1,0 +1,99 @@
+"""The schemas that a node knows, as a tree in which each one's parent was deployed before it.
+
+A log may hold calls from many deploys ago. They are translated along the tree, so that a node that
+replays them gets the same data as one that took a snapshot after each deploy.
+"""
+
+from collections.abc import Iterator
+
+from leto.replicated.schema.model import Incompatible, Schema
+from leto.replicated.schema.translation import Translator
+
+
+class SchemaHistory:
+    """The known schemas, and the translators from them to that of this program.
+
+    Attributes:
+        own: The schema of this program.
+        first: The first schema of the log, if known. Its program has read the data from before
+            `DESCRIBED_TYPES_LEVEL`, which has no schema, and so has decided what that data means.
+        untranslated: Why some of that data was read with this program's types instead.
+    """
+
+    def __init__(self, own: Schema) -> None:
+        self.own = own
+        self.first: Schema | None = None
+        self.untranslated: str | None = None
+        self._schemas = {own.id: own}
+        self._parents: dict[str, str] = {}  # empty for the first schema
+        self._newest_id = ""  # the parent of a schema that is not in the log yet
+        self._translators: dict[str, Translator] = {}
+
+    def __contains__(self, schema_id: str) -> bool:
+        return schema_id in self._schemas
+
+    def __getitem__(self, schema_id: str) -> Schema:
+        return self._schemas[schema_id]
+
+    def add(self, schema: Schema, parent_id: str | None = None) -> None:
+        """Add a schema, with its parent if the log has that."""
+        schema = self._schemas.setdefault(schema.id, schema)
+        if parent_id is not None and self._parents.setdefault(schema.id, parent_id) == "":
+            self.first = self.first or schema
+
+    def set_newest(self, schema_id: str) -> None:
+        """Record which schema was deployed last, and update the routes.
+
+        Raises:
+            Incompatible: Data that was already translated would now be translated differently.
+        """
+        self._newest_id = schema_id
+        for writer_id, used in self._translators.items():
+            translator = self.between(writer_id, self.own.id)
+            if translator.route != used.route:
+                if (name := used.find_disagreement(translator)) is not None:
+                    raise Incompatible(f"{name} was edited in a deploy that this node has missed")
+                self._translators[writer_id] = translator
+
+    def forget_translations(self) -> None:
+        """Note that a snapshot replaces all data that was translated so far."""
+        self._translators.clear()
+
+    def translator(self, writer_id: str) -> Translator:
+        """Return the translator from a schema to this program's, or raise `Incompatible`."""
+        if writer_id not in self._translators:
+            if writer_id not in self._schemas:
+                raise Incompatible("the log lacks the description of its types")
+            self._translators[writer_id] = self.between(writer_id, self.own.id)
+        return self._translators[writer_id]
+
+    def translator_without_schema(self) -> Translator | None:
+        """Return the translator for data without a schema, or None if it is read as it is."""
+        return (
+            None if self.first is None or self.first is self.own else self.translator(self.first.id)
+        )
+
+    def between(self, writer_id: str, reader_id: str) -> Translator:
+        """Return a new translator between two known schemas."""
+        up, down = self._ancestors(writer_id), self._ancestors(reader_id)
+        route = [writer_id, reader_id]
+        if common := next((schema_id for schema_id in up if schema_id in down), None):
+            route = up[: up.index(common)] + down[down.index(common) :: -1]
+        return Translator([self._schemas[schema_id] for schema_id in route])
+
+    def _ancestors(self, schema_id: str) -> list[str]:
+        ancestors: list[str] = []
+        while schema_id in self._schemas and schema_id not in ancestors:
+            ancestors.append(schema_id)
+            schema_id = self._parents.get(schema_id, self._newest_id)
+        return ancestors
+
+    def notices(self) -> Iterator[str]:
+        """Yield what the programmer should know about the translations so far."""
+        for translator in self._translators.values():
+            for place, name in translator.renamed.items():
+                yield f"{place} was renamed to {name}"
+            for place in translator.dropped:
+                yield f"{place} was removed, so its values are dropped"
+        if self.untranslated is not None:
+            yield f"data of an earlier release of Leto may have changed: {self.untranslated}"

@@ -1,0 +1,137 @@
+"""The correspondence between the members of one type in several versions of a program.
+
+Members correspond by name. A name that has vanished was *renamed* if a new name has its position
+and its type, or in an enum, its value. That rule compares consecutive versions only. Otherwise a
+field that is removed in one deploy would pass its data to one that a later deploy adds.
+"""
+
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+import attrs
+
+from leto.replicated.schema.model import (
+    ENUMS,
+    NONE,
+    RECORDS,
+    UNIONS,
+    Definition,
+    Kind,
+    Member,
+    Schema,
+    format_shape,
+)
+
+
+class Version(NamedTuple):
+    """A type as one version of the program defines it."""
+
+    schema: Schema
+    definition: Definition
+
+
+@attrs.frozen
+class Match:
+    """What has become of the members of a type, from the writer's version to the reader's.
+
+    Attributes:
+        targets: The reader's member for each name of the writer that has one.
+        added: For each other name of the reader, the member as it was first defined.
+        unclear: For a name without a target, a new name that is not a rename but resembles one.
+    """
+
+    targets: dict[str, Member]
+    added: dict[str, tuple[Schema, Member]]
+    unclear: dict[str, str]
+
+    def has_same_effect(self, other: "Match") -> bool:
+        """Return whether two matches of the same writer and reader give the same data."""
+        return self.targets == other.targets and all(
+            member.value == other.added[name][1].value for name, (_, member) in self.added.items()
+        )
+
+
+def match_members(versions: Sequence[Version]) -> Match:
+    """Follow the members of a type through its versions, from the writer's to the reader's."""
+    written, read = versions[0].definition.by_name, versions[-1].definition.by_name
+    sources = {name: name for name in written}  # the writer's name, by the current one
+    added: dict[str, tuple[Schema, Member]] = {}
+    unclear: dict[str, str] = {}
+    for old, new in pairwise(versions):
+        links = _link(old, new)
+        fresh = [member for member in new.definition.members if member.name not in links.values()]
+        unclear |= _find_unclear(
+            old, new, {name: sources[name] for name in sources if name not in links}, fresh
+        )
+        sources = {links[name]: source for name, source in sources.items() if name in links}
+        added = {links[name]: origin for name, origin in added.items() if name in links}
+        for member in fresh:
+            if member.name in written and member.name not in sources.values():
+                sources[member.name] = member.name  # a deploy has removed it by mistake
+            else:
+                added[member.name] = new.schema, member
+    return Match({source: read[name] for name, source in sources.items()}, added, unclear)
+
+
+def _link(old: Version, new: Version) -> dict[str, str]:
+    """Return the new name of each member that still exists in the next version."""
+    old_names, new_names = old.definition.by_name, new.definition.by_name
+    links = {name: name for name in old_names if name in new_names}
+    for position, member in enumerate(old.definition.members):
+        if member.name in links:
+            continue
+        is_enum = old.definition.kind in ENUMS
+        for candidate in new.definition.members[
+            slice(None) if is_enum else slice(position, position + 1)
+        ]:
+            is_new = candidate.name not in old_names and candidate.name not in links.values()
+            if is_new and _is_rename(old, member, new, candidate):
+                links[member.name] = candidate.name
+                break
+    return links
+
+
+def _is_rename(old: Version, member: Member, new: Version, candidate: Member) -> bool:
+    if old.definition.kind in ENUMS:
+        return (member.detail or member.value) == (candidate.detail or candidate.value)
+    if old.definition.kind not in (*UNIONS, Kind.SUBCLASSES):
+        return _is_same_type(old.schema, member, new.schema, candidate)
+    if member.shape[0] != "ref" or candidate.shape[0] != "ref":
+        return False
+    if member.name in new.schema.definitions or candidate.name in old.schema.definitions:
+        return False  # both classes exist side by side
+    before = old.schema.definitions[member.shape[1]].by_name.keys()
+    after = new.schema.definitions[candidate.shape[1]].by_name.keys()
+    return before == after or (bool(before & after) and (before < after or after < before))
+
+
+def _is_same_type(old: Schema, member: Member, new: Schema, candidate: Member) -> bool:
+    if format_shape(member.shape) == format_shape(candidate.shape):
+        return True
+    return old.fingerprint(member.shape) == new.fingerprint(candidate.shape)
+
+
+def _find_unclear(
+    old: Version, new: Version, vanished: dict[str, str], fresh: list[Member]
+) -> dict[str, str]:
+    """Pair the writer's names of a record's `vanished` fields with new fields of a similar type."""
+    if old.definition.kind not in (*RECORDS, Kind.COMMAND):
+        return {}
+    return {
+        source: candidate.name
+        for name, source in vanished.items()
+        for candidate in fresh
+        if _kinds_of(old.schema, old.definition.by_name[name]) & _kinds_of(new.schema, candidate)
+    }
+
+
+def _kinds_of(schema: Schema, member: Member) -> set[str]:
+    """Return the rough kinds of a member's values, which small edits of its type do not change."""
+    shapes = [alternative.shape for alternative in schema.alternatives(member.shape).members]
+    kinds = {
+        shape[1] if shape[0] == "scalar" else schema.kind_of(shape)
+        for shape in shapes
+        if shape != NONE
+    }
+    return {"int" if kind in ("float", "Decimal") else kind for kind in kinds}

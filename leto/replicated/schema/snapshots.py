@@ -1,0 +1,69 @@
+"""The translation of a snapshot's fields, which arrive in chunks; see `collection_types`."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from leto.levels import TAGGED_VALUES_LEVEL
+from leto.replicated.schema.history import SchemaHistory
+from leto.replicated.schema.model import FIELDS, Incompatible, Member, Plain, Schema
+
+
+class FieldTranslator:
+    """The translator of one snapshot, which has the schema `writer`, or none."""
+
+    def __init__(self, schemas: SchemaHistory, writer: Schema | None, level: int) -> None:
+        self._schemas = schemas
+        self._is_described = writer is not None
+        if writer is None:
+            writer = (level >= TAGGED_VALUES_LEVEL and schemas.first) or schemas.own
+        schemas.add(writer)
+        self._translator = schemas.translator(writer.id)
+        self._fields = writer.definitions[FIELDS].by_name
+        self._targets = self._translator.match(("ref", FIELDS), ("ref", FIELDS)).targets
+        self._seen_paths: set[str] = set()
+        self._joined: dict[str, list[Plain]] = {}  # the collections that cannot be read in chunks
+
+    def translate(self, path: str, chunk: Plain) -> Iterator[tuple[str, Plain]]:
+        """Yield the reader's path and chunk, unless `finish` does. A removed field has no path."""
+        self._seen_paths.add(path)
+        if path not in self._targets:
+            if chunk != [] or path not in self._fields:
+                yield "" if path in self._fields else path, chunk
+        elif _has_same_chunks(self._fields[path], self._targets[path]):
+            yield self._translate(path, chunk)
+        else:
+            _join(self._joined.setdefault(path, []), chunk)
+
+    def finish(self) -> Iterator[tuple[str, Plain]]:
+        """Yield the remaining paths and chunks."""
+        for path, content in self._joined.items():
+            yield self._translate(path, content)
+        for path in self._targets if self._is_described else ():
+            if path not in self._seen_paths:  # an empty collection has no chunks
+                with suppress(Incompatible):  # then there is no data to lose
+                    yield self._translate(path, [])
+
+    def _translate(self, path: str, chunk: Plain) -> tuple[str, Plain]:
+        target = self._targets[path]
+        try:
+            chunk = self._translator.member(chunk, self._fields[path], target, f"the field {path}")
+        except Incompatible as error:
+            if self._is_described:
+                raise
+            self._schemas.untranslated = str(error)
+        return target.name, chunk
+
+
+def _has_same_chunks(written: Member, read: Member) -> bool:
+    """Return whether each of the writer's nested collections is still one of a similar kind."""
+    old, new = (
+        ["dict" in name.lower() for name in field.detail.split()] for field in (written, read)
+    )
+    return old == new[: len(old)]
+
+
+def _join(content: list[Plain], chunk: Plain) -> None:
+    if type(chunk) is list:
+        content.extend(chunk)
+    else:
+        _join(content[-1][1] if "key" in chunk else content[-1], chunk["more"])

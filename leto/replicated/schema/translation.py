@@ -1,0 +1,381 @@
+"""The translation of plain data from the schema of its writer to that of a reader.
+
+It needs no classes, so a node can also find out whether another node will be able to read a call.
+
+Invariants:
+    1. The result has the meaning of the input, or `Incompatible` names the edit. The exception is
+       a field that was removed from a record, which is dropped and listed in `dropped`.
+    2. Only the data decides: an edit is no error if no value is affected.
+"""
+
+import json
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from leto.replicated.pydantic_support import UNSET
+from leto.replicated.schema.matching import Match, Version, match_members
+from leto.replicated.schema.model import (
+    ANY,
+    CONTAINERS,
+    ENUMS,
+    FIELDS,
+    RECORDS,
+    UNIONS,
+    Definition,
+    Incompatible,
+    Kind,
+    Member,
+    Plain,
+    Schema,
+    Shape,
+    command_key,
+    format_shape,
+    subclasses_key,
+)
+from leto.replicated.schema.scalars import BUILTIN_TYPES, NO_VALUE, convert_scalar
+from leto.replicated.schema.unions import split_tag, unwrap_any, unwrap_member, wrap_member
+
+_SINGLE_VALUES: Final = ("scalar", "literal", *ENUMS)
+_MAPPINGS: Final = ("dict", "object")
+
+
+class Translator:
+    """The translation along a `route` of schemas, from the writer's to the reader's.
+
+    Attributes:
+        dropped: The removed fields that have had another value than their default.
+        renamed: The new name of each member that was taken to be renamed.
+    """
+
+    def __init__(self, route: Sequence[Schema]) -> None:
+        self.route, self.writer, self.reader = route, route[0], route[-1]
+        self.dropped: dict[str, None] = {}
+        self.renamed: dict[str, str] = {}
+        self._matches: dict[tuple[Shape, Shape], Match] = {}
+        self._union_matches: dict[tuple[Shape, Shape], Match] = {}
+        self._from_later: dict[str, Translator] = {}  # by the id of a schema on the route
+
+    def find_disagreement(self, other: "Translator") -> str | None:
+        """Return a type of the data translated so far that another route translates differently."""
+        for (written, read), match in self._matches.items():
+            if not match.has_same_effect(other.match(written, read)):
+                return format_shape(read)
+        return None
+
+    def match(self, written: Shape, read: Shape) -> Match:
+        """Match the members of two definitions."""
+        if (written, read) not in self._matches:
+            first = Version(self.writer, self.writer.definitions[written[1]])
+            last = Version(self.reader, self.reader.definitions[read[1]])
+            match = match_members([first, *self._versions_between(written, read), last])
+            self._matches[written, read] = match
+            for name, target in match.targets.items():
+                if name != target.name:
+                    self.renamed[_place(written, name)] = target.name
+        return self._matches[written, read]
+
+    def _versions_between(self, *shapes: Shape) -> list[Version]:
+        versions = []
+        for schema in self.route[1:-1]:
+            names = [shape[1] for shape in shapes if shape[1] in schema.definitions]
+            versions += [Version(schema, schema.definitions[name]) for name in names[-1:]]
+        return versions
+
+    # --- commands ---
+
+    def arguments(
+        self, name: str, positional: list[Plain], keywords: dict[str, Plain]
+    ) -> dict[str, Plain]:
+        """Translate a call's arguments, and add the defaults that the reader does not share."""
+        shape = "ref", command_key(name)
+        if name not in self.reader.results:
+            raise Incompatible(f"there is no command {name}")
+        parameters = self.writer.definitions[shape[1]].by_name
+        passed = dict(zip(parameters, positional, strict=False)) | keywords
+        match, arguments = self.match(shape, shape), {}
+        for parameter in parameters.values():
+            target, place = match.targets.get(parameter.name), _place(shape, parameter.name)
+            is_passed = parameter.name in passed
+            if target is None:
+                _check_clear(match, shape, parameter.name)
+                if is_passed and not parameter.has_value(passed[parameter.name]):
+                    raise Incompatible(f"{shape[1]} has no parameter {parameter.name}")
+            elif is_passed:
+                arguments[target.name] = self.member(
+                    passed[parameter.name], parameter, target, place
+                )
+            else:
+                arguments |= self.default(parameter, target, place)
+        return arguments | self._added_members(match, shape)
+
+    def has_same_result(self, name: str) -> bool:
+        """Return whether both versions encode the results of a command in the same way."""
+        written, read = self.writer.results[name], self.reader.results[name]
+        return self.writer.fingerprint(written) == self.reader.fingerprint(read)
+
+    def result(self, name: str, plain: Plain) -> Plain:
+        """Translate the result of a command."""
+        written, read = (
+            Member(name, schema.results[name]) for schema in (self.writer, self.reader)
+        )
+        return self.member(plain, written, read, f"the result of {command_key(name)}")
+
+    def default(self, written: Member, read: Member, place: str) -> dict[str, Plain]:
+        """Return the writer's default by the reader's name, or nothing if both have the same."""
+        if written.value:
+            plain = self.member(written.value[0], written, read, place)
+            return {} if read.has_value(plain) else {read.name: plain}
+        # A default that does not have the annotated type is usually None.
+        is_same = not written.detail or written.detail in (read.detail, *map(repr, read.value))
+        if read.is_required or not is_same:
+            raise Incompatible(f"{place} has had a default that cannot be stored, and has changed")
+        return {}
+
+    def _added_members(self, match: Match, read: Shape) -> dict[str, Plain]:
+        """Return the defaults with which members were added, where these have changed since."""
+        values: dict[str, Plain] = {}
+        for name, (schema, first) in match.added.items():
+            target = self.reader.definitions[read[1]].by_name[name]
+            if schema is not self.reader and not first.is_required:
+                if schema.id not in self._from_later:
+                    self._from_later[schema.id] = Translator(self.route[self.route.index(schema) :])
+                values |= self._from_later[schema.id].default(first, target, _place(read, name))
+            elif target.is_required:
+                raise Incompatible(f"{_place(read, name)} has no default, and the data lacks it")
+        return values
+
+    # --- values ---
+
+    def member(self, plain: Plain, written: Member, read: Member, place: str) -> Plain:
+        """Translate the value of a member, or a chunk of a field. An error starts with `place`."""
+        try:
+            return self._value(plain, written.shape, read.shape)
+        except Incompatible as error:
+            raise Incompatible(f"{place}: {error}") from None
+        except (TypeError, ValueError, LookupError, AttributeError) as error:
+            # A class with a serializer of its own may not store what its annotations say.
+            raise Incompatible(
+                f"{place}: {_cannot_become(plain, written.shape, read.shape)}"
+            ) from error
+
+    def _value(self, plain: Plain, written: Shape, read: Shape) -> Plain:
+        if self.writer.fingerprint(written) == self.reader.fingerprint(read):
+            return plain
+        old, new = self.writer.kind_of(written), self.reader.kind_of(read)
+        convert: Callable[[Plain, Shape, Shape], Plain]
+        if old == "any":
+            convert = self._from_any
+        elif old in UNIONS or new in UNIONS:
+            convert = self._union
+        elif new == "any":
+            convert = self._to_any
+        elif old in RECORDS and new in RECORDS:
+            convert = self._record
+        elif old in _MAPPINGS and new in _MAPPINGS:
+            convert = self._mapping
+        elif ("scalar", "JSON") in (written, read):  # `Any` in a model, which pydantic validates
+            return plain
+        elif old in _SINGLE_VALUES and new in _SINGLE_VALUES:
+            convert = self._single_value
+        else:
+            convert = self._sequence
+        return convert(plain, written, read)
+
+    def _single_value(self, plain: Plain, written: Shape, read: Shape) -> Plain:
+        if read[0] != "ref":
+            if (value := convert_scalar(plain, written, read)) is not NO_VALUE:
+                return value
+        elif written[0] == "ref":
+            return self._enum(plain, written, read)
+        elif (enum := self.reader.definitions[read[1]]).kind is Kind.FLAG or any(
+            member.value == (plain,) for member in enum.members
+        ):
+            return plain
+        raise _cannot_become(plain, written, read)
+
+    def _enum(self, plain: Plain, written: Shape, read: Shape) -> Plain:
+        enum, targets = self.writer.definitions[written[1]], self.match(written, read).targets
+        if enum.kind is Kind.FLAG and plain.bit_count() != 1:
+            if self.reader.kind_of(read) != Kind.FLAG:
+                raise _cannot_become(plain, written, read)
+            bits = [1 << bit for bit in range(plain.bit_length()) if plain >> bit & 1]
+            return sum({self._enum(bit, written, read) for bit in bits})
+        names = [member.name for member in enum.members if member.value == (plain,)]  # with aliases
+        for name in names:
+            if name in targets:
+                return targets[name].value[0]
+        if names:
+            raise Incompatible(f"{format_shape(read)} has no member {names[0]}")
+        return plain  # a value without a name, which `IntFlag` and `_missing_` allow
+
+    def _union(self, plain: Plain, written: Shape, read: Shape) -> Plain:
+        old, new = self.writer.alternatives(written), self.reader.alternatives(read)
+        if (written, read) not in self._union_matches:
+            versions = Version(self.writer, old), Version(self.reader, new)
+            self._union_matches[written, read] = match_members(versions)
+        match = self._union_matches[written, read]
+        member, content = unwrap_member(plain, self.writer, old)
+        if (target := match.targets.get(member.name)) is not None:
+            return wrap_member(
+                self._value(content, member.shape, target.shape), self.reader, new, target
+            )
+        # The member's own type may have been edited, as from `int | None` to `float | None`.
+        is_only_edit = (
+            len(match.added) == 1
+            and match.targets.keys() <= {"None"}
+            and len(old.members) == len(new.members)
+        )
+        for _, candidate in match.added.values():
+            if is_only_edit or member.shape[0] != "ref" or candidate.shape[0] != "ref":
+                with suppress(*() if is_only_edit else (Incompatible,)):
+                    value = self._value(content, member.shape, candidate.shape)
+                    return wrap_member(value, self.reader, new, candidate)
+        raise Incompatible(f"{format_shape(read)} does not include {member.name}")
+
+    def _from_any(self, plain: Plain, _written: Shape, read: Shape) -> Plain:
+        shape, content = unwrap_any(plain, self.writer)
+        tag, _ = split_tag(plain)
+        if read != ANY:
+            is_undescribed = shape[0] == "scalar" and read == (
+                "ref",
+                self.reader.names_by_tag.get(tag),
+            )
+            return content if is_undescribed else self._value(content, shape, read)
+        if shape[0] == "scalar":
+            return plain
+        value = self._to_any(content, shape, read)
+        return {tag: value} if tag == "tuple" else value
+
+    def _to_any(self, plain: Plain, written: Shape, read: Shape) -> Plain:
+        if written[0] in _MAPPINGS:
+            return {"dict": self._value(plain, written, ("dict", ANY, ANY))}
+        if written[0] in CONTAINERS:
+            return self._value(plain, written, ("list", ANY))
+        if written[0] == "literal" or written[1] in BUILTIN_TYPES:
+            return plain
+        if written[0] != "ref" or not (tag := self.writer.definitions[written[1]].tag):
+            raise _cannot_become(plain, written, read)
+        if ":" in split_tag(plain)[0]:
+            return self._from_any(plain, ANY, ANY)
+        name = self.reader.names_by_tag.get(tag, str(written[1]))
+        if name not in self.reader.names_by_tag.values():
+            return {tag: plain}
+        return {self.reader.definitions[name].tag: self._value(plain, written, ("ref", name))}
+
+    def _mapping(self, plain: Plain, written: Shape, read: Shape) -> Plain:
+        if written[0] == "dict" and type(plain) is dict:  # a chunk; see `collection_types`
+            [[key, more]] = self._mapping([[plain["key"], plain["more"]]], written, read)
+            return {"key": key, "more": more}
+        if written[0] == "object":
+            plain = [[self._parse_key(key, written[1]), value] for key, value in plain.items()]
+        pairs = [list(map(self._value, pair, written[1:], read[1:])) for pair in plain]
+        if read[0] == "dict":
+            return pairs
+        return {key if type(key) is str else json.dumps(key): value for key, value in pairs}
+
+    def _parse_key(self, key: str, shape: Shape) -> Plain:
+        """Return the value that pydantic has turned into the key of a JSON object."""
+        if self.writer.kind_of(shape) in ENUMS:
+            values = [member.value[0] for member in self.writer.definitions[shape[1]].members]
+            return next((value for value in values if str(value) == key), key)
+        return json.loads(key) if format_shape(shape) in ("int", "float", "bool") else key
+
+    def _sequence(self, plain: Plain, written: Shape, read: Shape) -> Plain:
+        if type(plain) is dict and written[0] == "list":  # a chunk; see `collection_types`
+            return {"more": self._value(plain["more"], written[1], read[1])}
+        if type(plain) is dict and written[0] == "deque":
+            items = self._sequence(plain["items"], written, read)
+            return plain | {"items": items} if read[0] == "deque" else items
+        if type(plain) is list:
+            old = _element_shapes(self.writer, written, len(plain))
+            new = _element_shapes(self.reader, read, len(plain))
+            if old is not None and new is not None and len(old) == len(new):
+                return list(map(self._value, plain, old, new))
+        raise _cannot_become(plain, written, read)
+
+    def _record(self, plain: Plain, written: Shape, read: Shape) -> Plain:
+        if ":" in split_tag(plain)[0]:
+            return self._subclass(plain, written, read)
+        old, new = self.writer.definitions[written[1]], self.reader.definitions[read[1]]
+        if old.kind is Kind.NAMED_TUPLE:
+            plain = dict(zip(old.by_name, plain, strict=True))
+        match, fields = self.match(written, read), {}
+        for name, value in plain.items():
+            if (target := match.targets.get(name)) is not None:
+                fields[target.name] = self.member(
+                    value, old.by_name[name], target, _place(read, target.name)
+                )
+            elif name in old.by_name:
+                _check_clear(match, written, name)
+                if not old.by_name[name].has_value(value):
+                    self.dropped[_place(written, name)] = None
+            elif name != UNSET:
+                fields[name] = value  # an extra field of a pydantic model
+        fields = self._added_members(match, read) | fields
+        if new.kind is Kind.MODEL:
+            unset = [
+                match.targets[name].name for name in plain.get(UNSET, ()) if name in match.targets
+            ]
+            unset += match.added.keys() & fields.keys() - plain.keys()
+            return fields | {UNSET: sorted(unset)} if unset else fields
+        return _as_named_tuple(fields, new) if new.kind is Kind.NAMED_TUPLE else fields
+
+    def _subclass(self, plain: Plain, written: Shape, read: Shape) -> Plain:
+        shape, content = unwrap_any(plain, self.writer)
+        if shape[0] != "ref":
+            return plain  # the writer had not imported the class when it started
+        if shape == read:
+            return self._value(content, shape, read)
+        old, new = subclasses_key(written[1]), subclasses_key(read[1])
+        if new in self.reader.definitions and (
+            target := self.match(("ref", old), ("ref", new)).targets.get(shape[1])
+        ):
+            return {
+                self.reader.definitions[target.name].tag: self._value(content, shape, target.shape)
+            }
+        raise Incompatible(f"{format_shape(read)} has no subclass {format_shape(shape)}")
+
+
+def _as_named_tuple(fields: dict[str, Plain], definition: Definition) -> list[Plain]:
+    return [
+        fields[member.name] if member.name in fields else member.value[0]
+        for member in definition.members
+    ]
+
+
+def _element_shapes(schema: Schema, shape: Shape, length: int) -> Sequence[Shape] | None:
+    """Return the shape of each element of a JSON array, or None if `shape` is not stored as one."""
+    match schema.kind_of(shape):
+        case "list" | "deque":
+            return [shape[1]] * length
+        case "dict":
+            return [("tuple", *shape[1:])] * length
+        case "tuple":
+            return shape[1:]
+        case Kind.NAMED_TUPLE:
+            return [member.shape for member in schema.definitions[shape[1]].members]
+        case _:
+            return None
+
+
+def _check_clear(match: Match, written: Shape, name: str) -> None:
+    if name in match.unclear:
+        raise Incompatible(
+            f"{_place(written, name)} is gone, and {match.unclear[name]} is new, but has another"
+            " position or type. If that is a rename, keep both; if not, remove the one and add the"
+            " other in separate deploys"
+        )
+
+
+def _place(definition: Shape, member_name: str) -> str:
+    owner = format_shape(definition)
+    if owner == FIELDS:
+        return f"the field {member_name}"
+    return f"{owner[:-1]}{member_name})" if owner.endswith("()") else f"{owner}.{member_name}"
+
+
+def _cannot_become(plain: Plain, written: Shape, read: Shape) -> Incompatible:
+    return Incompatible(
+        f"the {format_shape(written)} {plain!r:.60} cannot be read as {format_shape(read)}"
+    )

@@ -1,0 +1,163 @@
+"""The replicated record of which schema each host's program has; see `leto.replicated.schema`.
+
+    DESCRIBE schema parent [host member ...]
+
+This request adds a schema to the log, so that calls can name it. `parent` is the id of the schema
+that was announced last. A node also names itself as `host`, and lists all members. A worker that
+shares another process's node does not.
+
+The *agreed* schema is the last one that all hosts had. It tells an added field from a removed one:
+a host may drop the value of a field only if the agreed schema has that field.
+
+Invariants:
+    1. A process sends no call before the log has its schema.
+    2. It sends only calls that the last announced program of every host can read. A host that is
+       down cannot hold up a call that fits the agreed schema.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final
+
+from leto.raft.types import Index
+from leto.replicated import Call
+from leto.replicated.described_calls import DescribedCommandTable
+from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.schema.model import Incompatible, Schema
+from leto.resp import Request
+
+DESCRIBE: Final = b"DESCRIBE"
+
+
+class Deployment:
+    """The schemas in the log, and the hosts that have them.
+
+    Attributes:
+        own_name: The name of this process's node; empty in a worker.
+        member_names: Returns the names of the cluster's members.
+        is_host_down: Tells by its name whether a host is known to be unreachable.
+        hosts: The id of each host's schema, by the host's name.
+    """
+
+    def __init__(self, commands: DescribedCommandTable) -> None:
+        self.own_name = ""
+        self.member_names: Callable[[], Sequence[str]] = list
+        self.is_host_down: Callable[[str], bool] = lambda _: False
+        self._commands = commands
+        self._schemas = commands.schemas
+        self._previewed_id = ""  # the last announcement in the log that is being replayed
+        self._previewed_index = -1  # the end of that log
+        self.clear()
+
+    def clear(self) -> None:
+        """Return to the state of an empty log, before a snapshot is restored."""
+        self.hosts: dict[str, str] = {}
+        self._parents: dict[str, str] = {}  # of the schemas in the log
+        self._agreed_id = self._newest_id = ""
+        self._schemas.forget_translations()
+
+    @property
+    def is_announced(self) -> bool:
+        """True if the log has this program's schema, or is too old to have one."""
+        own_id = self._schemas.own.id
+        is_logged = (
+            self.hosts.get(self.own_name) == own_id if self.own_name else own_id in self._parents
+        )
+        return is_logged or not self._commands.is_log_described
+
+    @property
+    def is_uniform(self) -> bool:
+        """True if all hosts have this program's schema."""
+        return set(self.hosts.values()) <= {self._schemas.own.id}
+
+    def announcement(self) -> Request:
+        """Build the DESCRIBE request for this program."""
+        names = [self.own_name, *self.member_names()] if self.own_name else []
+        return (
+            DESCRIBE,
+            to_bytes(self._schemas.own.plain),
+            *map(str.encode, [self._newest_id, *names]),
+        )
+
+    def preview(self, requests: Iterable[Request], last_index: Index) -> None:
+        """Learn the schemas in a log before replaying it, to translate its calls through them."""
+        self._previewed_id, self._previewed_index = "", last_index
+        for request in requests:
+            self._previewed_id = self._learn(request)
+        self._schemas.forget_translations()
+        self._schemas.set_newest(self._previewed_id)
+
+    def _learn(self, request: Request) -> str:
+        schema = Schema.from_plain(from_bytes(request[1]))
+        self._schemas.add(schema, request[2].decode())
+        return schema.id
+
+    def apply(self, request: Request, index: Index) -> None:
+        """Apply a DESCRIBE request; raise `Incompatible` if it shows that data was misread."""
+        self._newest_id = schema_id = self._learn(request)
+        parent_id, *names = map(bytes.decode, request[2:])
+        self._parents.setdefault(schema_id, parent_id)
+        self._agreed_id = self._agreed_id or schema_id
+        if names:
+            self.hosts = {name: self.hosts.get(name, self._agreed_id) for name in names[1:]}
+            self.hosts[names[0]] = schema_id
+            if set(self.hosts.values()) == {schema_id}:
+                self._agreed_id = schema_id
+        if index > self._previewed_index:
+            self._previewed_id = ""
+            self._schemas.set_newest(schema_id)
+
+    def find_objection(self, call: Call) -> str | None:
+        """Return why some host could not execute a call, or None if all can."""
+        for schema_id in dict.fromkeys(self.hosts.values()):
+            # `since` was checked before, so a host that seems too old has just been restarted.
+            if schema_id == self._schemas.own.id or self._schemas[schema_id].version < call.since:
+                continue
+            try:
+                dropped = self._commands.check_readable(call.described_body, schema_id)
+                if dropped is None or self._fits_agreed_schema(call):
+                    continue
+                reason = f"there is no field {dropped}"
+            except Incompatible as error:
+                reason = str(error)
+            hosts = [name for name in self.hosts if self.hosts[name] == schema_id]
+            if all(map(self.is_host_down, hosts)) and self._fits_agreed_schema(call):
+                continue
+            names = ", ".join(hosts)
+            return (
+                f"this call of {call.name} does not fit the program on {names}: {reason}. Repeat it"
+                " when all hosts run the same version"
+            )
+        return None
+
+    def _fits_agreed_schema(self, call: Call) -> bool:
+        try:
+            return self._commands.check_readable(call.described_body, self._agreed_id) is None
+        except Incompatible:
+            return False
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Freeze the state, and return a record for each schema and then one for the hosts."""
+        records: list[object] = [
+            [self._schemas[schema_id].plain, parent_id]
+            for schema_id, parent_id in self._parents.items()
+        ]
+        records.append(
+            {
+                "hosts": list(self.hosts.items()),
+                "agreed": self._agreed_id,
+                "newest": self._newest_id,
+            }
+        )
+        return map(to_bytes, records)
+
+    def restore_record(self, encoded: bytes) -> None:
+        """Restore one of the records of `snapshot`."""
+        record = from_bytes(encoded)
+        if isinstance(record, list):
+            schema = Schema.from_plain(record[0])
+            self._parents[schema.id] = record[1]
+            self._schemas.add(schema, record[1])
+        else:
+            self.hosts = dict(record["hosts"])
+            self._agreed_id, self._newest_id = record["agreed"], record["newest"]
+            self._schemas.set_newest(self._previewed_id or self._newest_id)

@@ -1,0 +1,109 @@
+"""The background work of a node with a replicated object, whether or not its program makes calls.
+
+It announces the program's schema (`deployment`), starts comparisons (`data_comparison`), and logs
+how the data of other versions was read.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from leto.levels import DESCRIBED_TYPES_LEVEL
+from leto.raft.actions import Outcome, Readable
+from leto.raft.entries import Command, Entry
+from leto.raft.events import ReadPolicy
+from leto.resp import Reply, Request
+from leto.server.admin.status import ServerStatus
+from leto.server.host.host import Host
+from leto.server.log.entries import find_requests
+from leto.server.log.member import LocalMember
+from leto.server.program.calls import LogAccess
+from leto.server.program.data_comparison import DataComparison
+from leto.server.program.deployment import DESCRIBE
+from leto.server.program.replicated_machine import DIGESTS, ReplicatedMachine
+
+_POLL_INTERVAL_US: Final = 500_000
+
+
+class ObjectTasks:
+    """The background work of one node, from its boot on."""
+
+    def __init__(
+        self,
+        host: Host,
+        status: ServerStatus,
+        member: LocalMember,
+        log_access: LogAccess,
+        machine: ReplicatedMachine,
+    ) -> None:
+        self._host = host
+        self._member = member
+        self._log_access = log_access
+        self._machine = machine
+        self._comparison = DataComparison(host, status, member.cluster_view, log_access, machine)
+        self._is_announcing = False
+        self._logged_notices: set[str] = set()
+
+    def start(self, entries: Sequence[Entry]) -> None:
+        """Look ahead in the `entries` that the node is about to replay, and start the timer."""
+        deployment = self._machine.deployment
+        deployment.own_name, deployment.member_names = self._host.settings.name, self._member_names
+        deployment.is_host_down = self._is_host_down
+        deployment.preview(
+            _requests_in(entries, DESCRIBE), self._member.cluster_view.boot_last_index
+        )
+        self._comparison.preview(_requests_in(reversed(entries), DIGESTS))
+        self._member.start_consistency_check = self._comparison.start
+        self._host.timers.call_in(_POLL_INTERVAL_US, self._poll)
+
+    def _member_names(self) -> list[str]:
+        return [member.name for member in self._member.cluster_view.raft.configuration.members]
+
+    def _is_host_down(self, name: str) -> bool:
+        view = self._member.cluster_view
+        return not any(
+            member.name == name and view.links.is_up(member.node_id)
+            for member in view.raft.configuration.members
+        )
+
+    def _poll(self) -> None:
+        self._host.timers.call_in(_POLL_INTERVAL_US, self._poll)
+        machine, view = self._machine, self._member.cluster_view
+        for notice in machine.commands.schemas.notices():
+            if notice not in self._logged_notices:
+                self._logged_notices.add(notice)
+                self._host.turn.log_warning("the program's types have changed", change=notice)
+        if machine.command_level < DESCRIBED_TYPES_LEVEL or not machine.version:
+            return
+        if view.raft.leader is None or view.storage.is_restoring or not view.has_replayed_log:
+            return
+        if not self._needs_announcement:
+            self._comparison.start_if_due()
+        elif not self._is_announcing:
+            # The request names the last schema in the log, so catch up first.
+            self._is_announcing = True
+            self._member.raft_driver.request_read(self._announce, ReadPolicy.INDEX)
+
+    @property
+    def _needs_announcement(self) -> bool:
+        deployment, names = self._machine.deployment, self._member_names()
+        if self._member.cluster_view.is_serving_as_leader and set(deployment.hosts) != {
+            deployment.own_name,
+            *names,
+        }:
+            return True
+        return deployment.own_name in names and not deployment.is_announced
+
+    def _announce(self, outcome: Outcome) -> None:
+        if isinstance(outcome, Readable) and self._needs_announcement:
+            self._log_access.submit_request(self._machine.deployment.announcement(), self._on_reply)
+        else:
+            self._is_announcing = False
+
+    def _on_reply(self, _reply: Reply) -> None:
+        self._is_announcing = False
+
+
+def _requests_in(entries: Iterable[Entry], command_name: bytes) -> Iterator[Request]:
+    for entry in entries:
+        if isinstance(entry.payload, Command):
+            yield from find_requests(entry.payload.data, (command_name,))

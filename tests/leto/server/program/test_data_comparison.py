@@ -1,0 +1,71 @@
+"""Nodes report fields that differ from each other's, or from their own past."""
+
+from tests.support.program_edits import EDITS
+
+from .hosts import cluster
+
+RANDOM_IDS = """
+class App(Machine):
+    count: int
+    ids: list[UUID]
+    @command
+    def order(self) -> None:
+        self.ids.append(uuid4())
+        self.count += 1
+"""
+
+
+def test_a_difference_is_reported_by_itself_and_stops_no_node(world):
+    hosts = cluster(world, RANDOM_IDS)
+    world.run(3_000)
+    hosts[1].run("m.order()")
+    before = [host.view("m.ids") for host in hosts]
+
+    world.run(3_000)
+
+    for host in hosts:
+        assert host.difference.startswith("nodes differ: field ids;")
+        assert 1 == len(host.computer.messages("nodes have different data"))
+    assert before == [host.view("m.ids") for host in hosts]
+
+
+def test_an_idle_cluster_writes_nothing(world):
+    host, *_ = cluster(world, RANDOM_IDS)
+    world.run(3_000)
+    last_entry = host.computer.raft.last_log
+
+    world.run(6_000)
+
+    assert last_entry == host.computer.raft.last_log
+
+
+def test_a_rewritten_past_is_reported_until_a_rollback_or_a_snapshot(world):
+    old, new = EDITS["command: change the body"]
+    [host] = cluster(world, old.source, 1)
+    host.run(*old.calls)
+    world.run(3_000)
+    reports = []
+
+    for version in new, new, old, new:
+        host.restart(version.source, crashes=True)
+        world.run(3_000)
+        reports.append("changed the data of id1: field money" in host.difference)
+    host.snapshot()
+    world.run(3_000)
+
+    assert ([True, True, False, True], "") == (reports, host.difference)
+
+
+def test_a_field_whose_type_has_changed_is_compared_again_after_the_deploy(world):
+    old, new = EDITS["command: change the body"]
+    a, b = cluster(world, old.source, 2)
+    source = new.source.replace("str, int]", "str, float]")
+    b.restart(source)
+    a.run(*old.calls)
+    a.snapshot()
+    assert "Equal: 2 of 2" in str(a.compare())
+
+    a.restart(source)
+    world.run(3_000)
+
+    assert "field money" in b.difference

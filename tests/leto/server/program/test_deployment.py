@@ -1,0 +1,134 @@
+"""Programs whose types change over several deploys, with hosts that are down or new."""
+
+import pytest
+
+from leto.server.program import Refused
+from leto.server.program.session_machine import ProgramTooOld
+from tests.support.program_edits import BANK, EDITS, box
+
+from .hosts import Host, cluster
+
+
+def users(*fields):
+    return box("User", "@record\nclass User:\n    " + "\n    ".join(["name: str", *fields]))
+
+
+ITEMS = "[vars(user) for user in m.items]"
+
+
+@pytest.mark.parametrize(
+    "second, third, expected",
+    [
+        ([], ["score: int = 0"], {"score": 0}),
+        (["years: int = 0"], ["age: int = 1", "years: int = 0"], {"age": 1, "years": 3}),
+        (["vip: bool = False"], ["vip: bool = True"], {"vip": False}),
+        (["vip: bool = False"], ["vip: bool"], {"vip": False}),
+        ([], ["vip: bool = False", "age: int = 0"], {"vip": False, "age": 3}),
+    ],
+)
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_old_data_follows_each_deploy_since(world, second, third, expected, has_snapshot):
+    [host] = cluster(world, users("age: int = 0"), 1)
+    host.run("m.put(User('ann', 3))")
+    if has_snapshot:
+        host.snapshot()
+
+    host.restart(users(*second))
+    host.restart(users(*third), crashes=True)
+
+    assert repr([{"name": "ann", **expected}]) == host.view(ITEMS)
+
+
+def test_a_host_that_has_missed_a_deploy_does_not_keep_a_wrong_guess(world):
+    a, b, c = cluster(world, users("age: int = 0"))
+    a.run("m.put(User('ann', 3))")
+    c.computer.kill()
+    for source in users(), users("score: int = 0"):
+        a.restart(source)
+        b.restart(source)
+
+    with pytest.raises(ProgramTooOld, match=r"User was edited .* start it again"):
+        c.restart(users("score: int = 0"))
+    c.restart(users("score: int = 0"), crashes=True)
+
+    assert a.view(ITEMS) == c.view(ITEMS)
+
+
+def test_a_host_that_is_down_holds_up_only_additions_until_it_is_removed(world):
+    a, b, c = cluster(world, users())
+    c.computer.kill()
+    for host in a, b:
+        host.restart(users("tags: list[int] = field(default_factory=lambda: [1])"))
+
+    a.run("m.put(User('ann'))")
+    with pytest.raises(Refused, match=r"program on id3: there is no field User\.tags"):
+        a.run("m.put(User('bob', []))")
+    a._await(lambda on_result: a.computer.node.program.remove("id3", on_result))
+    world.run(1_000)
+    a.run("m.put(User('eve', []))")
+
+    assert "['ann', 'eve']" == b.view("[user.name for user in m.items]")
+
+
+def test_a_bad_deploy_that_is_stopped_holds_up_no_call(world):
+    old, new = EDITS["command: rename"]
+    a, _, c = cluster(world, old.source)
+    c.restart(new.source)
+
+    c.computer.kill()
+
+    assert [None] == a.run(*old.calls)
+
+
+def test_a_stored_result_keeps_its_meaning(world):
+    old, new = (
+        version.source.replace("-> None", "-> State") + "        return item"
+        for version in EDITS["enum: insert with auto()"]
+    )
+    [host] = cluster(world, old, 1)
+    host.run("m.put(State.PAID, once='a')")
+    host.snapshot()
+
+    host.restart(new)
+
+    assert "PAID" == host.run("m.put(State.NEW, once='a')")[0].name
+
+
+def test_a_command_and_an_emptied_field_can_be_removed_after_a_snapshot(world):
+    old = box("int") + "    @command\n    def empty(self) -> None: self.items.clear()"
+    [host] = cluster(world, old, 1)
+    host.run("m.put(1)", "m.empty()")
+    with pytest.raises(ProgramTooOld, match=r"entry \d+ .*'put'.*SNAPSHOT") as stop:
+        host.restart(BANK)
+    host.restart(old, crashes=True)
+
+    host.snapshot()
+    host.restart(BANK)
+
+    assert "pass" not in str(stop.value)
+    assert "10" == host.view("m.limit")
+
+
+def test_a_body_changes_at_one_entry_with_the_version(world):
+    new = EDITS["command: add with since=2"][1].source.replace("- cents", "- cents * self.version")
+    hosts = cluster(world, BANK)
+
+    for host in hosts:
+        host.restart(new)
+        world.run(500)
+        host.run("m.move('ann', 'bob', 1)")
+
+    assert {"-4"} == {host.view("m.money['ann']") for host in hosts}
+    assert "Equal: 3 of 3" in str(hosts[0].compare())
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "class App(Machine):\n version: str",
+        "class Named:\n version = ''\nclass App(Machine, Named): pass",
+        "class App(Machine):\n version = property(lambda self: '')",
+    ],
+)
+def test_an_attribute_of_the_program_hides_the_version(world, source):
+    assert "''" == Host(world, 1, source).view("m.version")

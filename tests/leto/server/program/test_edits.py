@@ -1,0 +1,107 @@
+"""Each edit of a program has the outcome that the manual's table states, on whole servers."""
+
+import functools
+import re
+from pathlib import Path
+
+import pytest
+
+from leto.raft.errors import LetoError
+from leto.server.program import Refused
+from tests.support.program_edits import EDITS, ROWS
+
+from .hosts import cluster
+
+MANUAL = Path(__file__).parents[4] / "docs/how-to/upgrade.md"
+TABLE = {
+    row[0]: list(row[1:])
+    for row in re.findall(
+        r"(?m)^\| ([^|]+) " + r"\| (works|stops|refused|reported) " * 3, MANUAL.read_text()
+    )
+}
+
+
+class Reported(Exception):
+    pass
+
+
+def compare(hosts):
+    hosts[0].world.run(200)
+    hosts[0].compare()
+    if hosts[0].difference:
+        raise Reported(hosts[0].difference)
+
+
+def restart(world, old, new, *, has_snapshot):
+    [host] = cluster(world, old.source, 1)
+    host.run(*old.calls)
+    before = host.view(old.view)
+    compare([host])
+    if has_snapshot:
+        host.snapshot()
+    for version in new, old:
+        host.restart(version.source)
+        compare([host])
+        assert before == host.view(version.view)
+
+
+def roll(world, old, new):
+    a, b, c = hosts = cluster(world, old.source)
+    c.restart(new.source)
+    a.run(*old.calls)
+    c.run(*new.calls)
+    world.run(1_200)
+    compare(hosts)
+    expected = c.view(new.view)
+    assert expected == a.view(old.view)
+    a.snapshot()
+    for version in new, old:
+        for host in (b, a) if version is new else hosts:
+            host.restart(version.source)
+        compare(hosts)
+        assert {expected} == {host.view(version.view) for host in hosts}
+
+
+def outcome_of(deploy, word):
+    try:
+        deploy()
+    except (Refused, Reported, LetoError) as error:
+        if word is None or word not in str(error):
+            raise
+        return (
+            "stops"
+            if isinstance(error, LetoError)
+            else "refused"
+            if isinstance(error, Refused)
+            else "reported"
+        )
+    return "works"
+
+
+def test_the_table_covers_all_edits():
+    assert list(ROWS) == list(TABLE)
+    assert sorted(EDITS) == sorted(name for edits in ROWS.values() for name in edits)
+
+
+@pytest.mark.parametrize(
+    "row, name", [pytest.param(row, name, id=name) for row in ROWS for name in ROWS[row]]
+)
+def test_a_restart_and_a_rollback(row, name, new_world):
+    deploys = [
+        functools.partial(restart, new_world(), *EDITS[name], has_snapshot=has_snapshot)
+        for has_snapshot in (False, True)
+    ]
+
+    assert TABLE[row][:2] == [outcome_of(deploy, ROWS[row][name]) for deploy in deploys]
+
+
+@pytest.mark.parametrize(
+    "row, name",
+    [
+        pytest.param(row, name, id=name, marks=[pytest.mark.thorough] if number else [])
+        for row in ROWS
+        for number, name in enumerate(ROWS[row])
+    ],
+)
+def test_a_rolling_deploy_and_a_rollback(row, name, world):
+    assert TABLE[row][2] == outcome_of(lambda: roll(world, *EDITS[name]), ROWS[row][name])
