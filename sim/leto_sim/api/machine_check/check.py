@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from os import PathLike
+from pathlib import Path
 from random import Random
 from typing import TypeAlias
 
@@ -22,7 +24,6 @@ from hypothesis.strategies import SearchStrategy
 from leto.replicated import CommandTable
 from leto_sim.api.machine_check.classes import (
     ClassFactory,
-    alternating_versions,
     as_bytes_factory,
     as_class_factory,
     call_strategy,
@@ -30,16 +31,18 @@ from leto_sim.api.machine_check.classes import (
 from leto_sim.api.machine_check.long_lists import (
     COMMANDS_AFTER_RESTORE,
     EXAMPLES_PER_LONG_LIST,
+    CommandT,
     draw_long_lists,
     shrink_long_list,
 )
 from leto_sim.api.machine_check.other_processes import HashSeedProcesses, locate_factory
 from leto_sim.api.machine_check.trial import Factory, Finding, MachineTrial, RuleBroken
+from leto_sim.api.machine_check.upgrades import UpgradeTrial, VersionedCall, check_backup
 from leto_sim.api.simulation import simulate, simulated
 from leto_sim.reports.text import render
 from leto_sim.runs.invariants import Invariant
 from leto_sim.workloads import CommandWorkload, check_commands
-from leto_sim.workloads.classes import AnyFactory
+from leto_sim.workloads.classes import AnyFactory, public_commands
 from leto_sim.world.result import RunResult
 
 SEEDS = range(10)
@@ -95,7 +98,8 @@ def check_machine(
     invariants: Sequence[Invariant] = (),
     watches_calls: bool = True,
     level: str = "node",
-    earlier: ClassFactory | None = None,
+    earlier: ClassFactory | str | PathLike[str] | None = None,
+    earlier_commands: Sequence[bytes] | None = None,
 ) -> MachineReport:
     """Test whether your state machine is safe to replicate.
 
@@ -116,8 +120,10 @@ def check_machine(
         invariants: Your own properties to check in the clusters.
         watches_calls: Whether it is an error if `apply` reads a clock or a random source.
         level: The simulation level: `"node"`, or `"server"` for whole servers.
-        earlier: The previous version of a `Machine`. Both versions are then also tested together,
-            as in a rolling upgrade, with the commands that they share.
+        earlier: The deployed version of a `Machine`, or the path of a backup that it has written.
+            The new version must then get the same data from its calls and from its snapshots.
+        earlier_commands: The calls that the earlier version makes; see `encoded_calls`. The default
+            is generated calls of all its commands. Use this to leave out what is no longer used.
 
     Returns:
         A summary of what was tested.
@@ -127,6 +133,7 @@ def check_machine(
             error has the shortest list of commands that was found.
         TypeError: A command is not `bytes`, or the machine is not a `Machine` and either `commands`
             is missing or `earlier` is given.
+        ValueError: `earlier` is a file, but not an intact backup of a `Machine`.
     """
     machine_name, class_factory = (
         getattr(machine, "__name__", repr(machine)),
@@ -136,32 +143,20 @@ def check_machine(
         raise TypeError(
             "a state machine that takes bytes needs commands=..., and does not support earlier=..."
         )
+    skipped_in_upgrade: tuple[str, ...] = ()
     if earlier is not None and class_factory is not None:
-        mixed_name, new_mixed_factory = (
-            f"{machine_name} with its earlier version",
-            partial(alternating_versions, class_factory, earlier),
-        )
-        calls = call_strategy(earlier, since=CommandTable(earlier()).version)
-        tried_lists, _ = _check_without_cluster(
-            new_mixed_factory, mixed_name, calls, examples, watches=False
-        )
-        call_text = f"{machine_name}, earlier=..."
-        _check_in_clusters(
-            new_mixed_factory(),
-            mixed_name,
-            call_text,
-            _unique_commands(tried_lists),
-            seeds,
-            events,
-            level,
-        )
+        try:
+            skipped_in_upgrade = _check_upgrade(class_factory, earlier, earlier_commands, examples)
+        except RuleBroken as broken:
+            message = broken.finding.render(f"{machine_name} with its earlier version")
+            raise MachineBroken(message, finding=broken.finding) from None
     if commands is None and class_factory is not None:
         commands = call_strategy(class_factory)
     assert commands is not None, "missing commands were generated or rejected above"
     machine = as_bytes_factory(machine)
     strategy = _as_strategy(commands)
     tried_lists, skipped = _check_without_cluster(
-        lambda: machine, machine_name, strategy, examples, watches=watches_calls
+        machine, machine_name, strategy, examples, watches=watches_calls
     )
     # Each snapshot (one per command, plus the first) is restored into a new and a used machine.
     simulated["snapshots_restored"] += sum(2 * (len(commands) + 1) for commands in tried_lists)
@@ -177,11 +172,79 @@ def check_machine(
         runs=len(runs),
         events=sum(run.events for run in runs),
         commits=sum(run.commits for run in runs),
-        skipped=skipped,
+        skipped=skipped_in_upgrade + skipped,
     )
 
 
-def _unique_commands(lists: Iterable[Sequence[bytes]]) -> Sequence[bytes]:
+def _check_upgrade(
+    newer: ClassFactory,
+    earlier: ClassFactory | str | PathLike[str],
+    earlier_commands: Sequence[bytes] | None,
+    examples: int,
+) -> tuple[str, ...]:
+    """Raise `RuleBroken` if a deploy would fail; return the reasons for any skipped tests."""
+    if earlier_commands:
+        check_commands(earlier_commands)
+    if isinstance(earlier, str | PathLike):
+        return check_backup(Path(earlier), newer, earlier_commands)
+    findings: list[Finding] = []
+
+    def reveals_failure(calls: Sequence[VersionedCall]) -> bool:
+        try:
+            UpgradeTrial(earlier, newer).run(calls)
+        except RuleBroken as broken:
+            findings.append(broken.finding)
+            return True
+        return False
+
+    version = CommandTable(earlier()).version
+    sources = [] if not earlier_commands else [(st.sampled_from(earlier_commands), False)]
+    for factory, is_new in (earlier, False), (newer, True):
+        if (is_new or earlier_commands is None) and public_commands(
+            CommandTable(factory()), version
+        ):
+            sources.append((call_strategy(factory, since=version), is_new))
+    calls = st.one_of(
+        [source.map(partial(VersionedCall, is_new=is_new)) for source, is_new in sources]
+    )
+    reveals_failure([VersionedCall(body, is_new=False) for body in earlier_commands or ()])
+    if sources:
+        _search(calls, examples, reveals_failure, reveals_failure)
+    if findings:
+        raise RuleBroken(min(findings, key=lambda finding: finding.size))
+    return ()
+
+
+def _search(
+    strategy: SearchStrategy[CommandT],
+    examples: int,
+    short_list_fails: Callable[[Sequence[CommandT]], bool],
+    long_list_fails: Callable[[Sequence[CommandT]], bool],
+) -> None:
+    """Try short lists and then long ones, and shrink the first that fails."""
+    outcomes: dict[tuple[CommandT, ...], bool] = {}
+
+    def fails(commands: Sequence[CommandT]) -> bool:
+        outcomes[tuple(commands)] = has_failed = short_list_fails(commands)
+        return has_failed
+
+    long_count = examples // EXAMPLES_PER_LONG_LIST
+    search_settings = settings(
+        max_examples=examples - long_count,
+        database=None,
+        derandomize=True,
+        deadline=None,
+        suppress_health_check=list(HealthCheck),
+    )
+    with suppress(NoSuchExample, Flaky):
+        find(st.lists(strategy, max_size=COMMANDS_MAX), fails, settings=search_settings)
+    if not any(outcomes.values()):
+        long_lists = draw_long_lists(_unique_commands(outcomes), long_count)
+        if failing_list := next(filter(long_list_fails, long_lists), None):
+            shrink_long_list(failing_list, long_list_fails)
+
+
+def _unique_commands(lists: Iterable[Sequence[CommandT]]) -> Sequence[CommandT]:
     return list(dict.fromkeys(chain.from_iterable(lists)))
 
 
@@ -222,7 +285,7 @@ def _check_in_clusters(
 
 
 def _check_without_cluster(
-    new_factory: Callable[[], Factory],
+    factory: Factory,
     name: str,
     strategy: SearchStrategy[bytes],
     examples: int,
@@ -232,7 +295,7 @@ def _check_without_cluster(
     """Try generated command lists in this process and under other hash seeds.
 
     Args:
-        new_factory: Returns the state machine factory for one trial.
+        factory: Creates the state machine.
         name: The machine's name, for messages.
         strategy: Generates single commands.
         examples: The number of lists to try.
@@ -246,7 +309,7 @@ def _check_without_cluster(
     """
     tried_lists: list[Sequence[bytes]] = []
     findings: list[Finding] = []  # keep all of them, because a failure may be flaky
-    location = locate_factory(new_factory())
+    location = locate_factory(factory)
     with HashSeedProcesses(location) as subprocesses:
 
         def reveals_failure(commands: Sequence[bytes], after_restore: int = COMMANDS_MAX) -> bool:
@@ -259,7 +322,7 @@ def _check_without_cluster(
             try:
                 try:
                     steps = MachineTrial(
-                        new_factory(),
+                        factory,
                         commands,
                         watches_calls=watches,
                         commands_after_restore=after_restore,
@@ -273,22 +336,8 @@ def _check_without_cluster(
                 return True
             return False
 
-        long_count = examples // EXAMPLES_PER_LONG_LIST
-        search_settings = settings(
-            max_examples=examples - long_count,
-            database=None,
-            derandomize=True,
-            deadline=None,
-            suppress_health_check=list(HealthCheck),
-        )
-        command_lists = st.lists(strategy, max_size=COMMANDS_MAX)
-        with suppress(NoSuchExample, Flaky):
-            find(command_lists, reveals_failure, settings=search_settings)
-        if not findings:
-            long_list_fails = partial(reveals_failure, after_restore=COMMANDS_AFTER_RESTORE)
-            long_lists = draw_long_lists(_unique_commands(tried_lists), long_count)
-            if failing_list := next(filter(long_list_fails, long_lists), None):
-                shrink_long_list(failing_list, long_list_fails)
+        long_list_fails = partial(reveals_failure, after_restore=COMMANDS_AFTER_RESTORE)
+        _search(strategy, examples, reveals_failure, long_list_fails)
     if findings:
         shortest = min(findings, key=lambda finding: finding.size)
         raise MachineBroken(shortest.render(name), finding=shortest)

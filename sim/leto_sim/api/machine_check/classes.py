@@ -1,21 +1,17 @@
 """Support for `leto.replicated.Machine` classes in tests that expect a bytes state machine.
 
-This module generates random calls from the type annotations of commands. It also mixes two versions
-of a program in one cluster, as in a rolling upgrade or rollback.
+This module generates random calls from the type annotations of commands.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from functools import wraps
-from itertools import cycle
 from typing import Final, TypeAlias, cast
 
 from hypothesis import strategies as st
 from hypothesis.strategies import SearchStrategy
 
 from leto.machine import StateMachine
-from leto.replicated import BytesAdapter, CommandTable, Machine, NotPlain
-from leto.replicated.encoding import from_bytes
-from leto.replicated.state import freeze
+from leto.replicated import CommandTable, Machine, NotPlain
 from leto_sim.workloads.classes import AnyFactory, as_state_machine, public_commands
 
 Factory: TypeAlias = Callable[[], StateMachine]
@@ -64,13 +60,18 @@ def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[byt
         for parameter, annotation in table.parameters(name).items()
     }
 
-    def encode_call(values: Mapping[str, object]) -> bytes | None:
+    signature = table.signature(name)
+    optional = {parameter: arguments.pop(parameter) for parameter in signature.defaults}
+
+    def encode_call(values: dict[str, object]) -> bytes | None:
         try:
-            return table.build_call(name, (), values).body
+            return table.build_call(
+                name, tuple(signature.take_positional_only(values)), values
+            ).body
         except NotPlain:  # such as NaN inside a tuple
             return None
 
-    calls = st.fixed_dictionaries(arguments).map(encode_call)
+    calls = st.fixed_dictionaries(arguments, optional=optional).map(encode_call)
     return cast("SearchStrategy[bytes]", calls.filter(lambda call: call is not None))
 
 
@@ -81,38 +82,3 @@ def _value_strategy(annotation: object) -> SearchStrategy[object]:
         if annotation in _SMALL_DOMAINS
         else st.from_type(cast("type[object]", annotation))
     )
-
-
-class MixedVersionMachine(BytesAdapter):
-    """An adapter for one version of a machine, with snapshots comparable to the other's."""
-
-    def __init__(self, machine: Machine, common_fields: frozenset[str]) -> None:
-        super().__init__(machine)
-        self._common_fields = common_fields  # the fields that both versions have
-
-    def snapshot_lines(self) -> Iterable[bytes]:
-        """Return the snapshot without version-specific fields that still have initial values."""
-        return [line for line in super().snapshot_lines() if self._is_compared(from_bytes(line))]
-
-    def _is_compared(self, line_items: list[object]) -> bool:
-        """Return whether a decoded snapshot line counts when the two versions are compared.
-
-        A line is `[field path, value]`, with a third item if the field still has its initial value.
-        Such a line is ignored unless both versions have the field.
-        """
-        return line_items[0] in self._common_fields or len(line_items) == _CHANGED_FIELD_LINE_ITEMS
-
-
-_CHANGED_FIELD_LINE_ITEMS: Final = 2
-
-
-def alternating_versions(newer: ClassFactory, earlier: ClassFactory) -> Factory:
-    """Return a factory that alternates between the earlier and the newer version."""
-    common_fields = frozenset(_field_paths(newer)) & frozenset(_field_paths(earlier))
-    factories = cycle((earlier, newer))
-    return lambda: MixedVersionMachine(next(factories)(), common_fields)
-
-
-def _field_paths(factory: ClassFactory) -> Iterable[str]:
-    """Return the paths of all state fields of a new machine."""
-    return [path for path, _, _ in freeze(factory())]

@@ -13,11 +13,13 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 from types import FrameType
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import attrs
 
 from leto.machine import StateMachine
+from leto.replicated import BytesAdapter
+from leto.replicated.machine import walk_fields
 from leto_sim.aliases import property_title, released_property_name
 from leto_sim.checkers.state_machine import content_method_of, format_bytes, has_digest
 
@@ -27,6 +29,8 @@ RESTORE_ROUND_TRIPS = released_property_name(
 )
 PURE = "apply() depends on the commands alone"
 WELL_BEHAVED = released_property_name("the state machine returns bytes and never raises")
+TRACKED = "rollbacks and snapshots see each change of a field"
+_UNTRACKED_HINT: Final = "(does it change a collection without calling its methods?)"
 _LISTED_COMMANDS_MAX = 12
 # In the module `time`.
 _PURE_TIME_FUNCTIONS: Final = frozenset({"asctime", "mktime", "strftime", "struct_time"})
@@ -181,7 +185,31 @@ class MachineTrial:
                 raise self._make_error(DETERMINISTIC, description, position, sides)
         # Detecting impure calls is the slowest part, and once is enough.
         attrs.evolve(self, watches_calls=False).compare_with(expected)
+        if isinstance(machine, BytesAdapter):
+            self._check_change_tracking(expected)
         return expected
+
+    def _check_change_tracking(self, expected: Sequence[AppliedCommand]) -> None:
+        """Check that a failed command changes nothing, and that a snapshot can be written late."""
+        machine, restored = (cast("BytesAdapter", self._new_state_machine()) for _ in range(2))
+        for position, command in enumerate(self._commands, 1):
+            lines, late_lines = list(machine.snapshot_lines()), machine.snapshot_lines()
+            has_failed = machine.commands.is_failure(machine.apply(command))
+            before, after = expected[position - 1].snapshot, expected[position].snapshot
+            if has_failed and before != after:
+                restored.restore(before)  # a rollback may reorder a large dict
+                if _field_values(restored) != _field_values(machine):
+                    description = (
+                        f"command {position} raises, but changes the state {_UNTRACKED_HINT}"
+                    )
+                    raise self._make_error(
+                        TRACKED, description, position, [("before", before), ("after", after)]
+                    )
+            if list(late_lines) != lines:
+                description = (
+                    f"command {position} changes a snapshot that began before it {_UNTRACKED_HINT}"
+                )
+                raise self._make_error(TRACKED, description, position)
 
     def compare_with(self, expected: Sequence[AppliedCommand]) -> None:
         """Check that other instances reproduce `expected`, also after a restore at each point.
@@ -285,6 +313,10 @@ class MachineTrial:
         return RuleBroken(
             Finding(rule=rule, what=description, commands=commands, sides=tuple(sides))
         )
+
+
+def _field_values(adapter: BytesAdapter) -> list[object]:
+    return [vars(owner)[field.name] for _, owner, field in walk_fields(adapter.machine)]
 
 
 def call_detecting_impurity(function: Callable[[], ResultT]) -> tuple[ResultT, str | None]:

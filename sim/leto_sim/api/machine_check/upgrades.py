@@ -1,0 +1,177 @@
+"""The test of a deploy, with the state machines that real nodes use.
+
+One node of each version applies the same log, which has calls from both. For the newer node, that
+is a rolling deploy as well as a replay after a restart. After each call, each version also restores
+the other's snapshot, as it would after a restart, on a new host, or in a rollback.
+"""
+
+import warnings
+from collections.abc import Iterable, Sequence
+from hashlib import sha256
+from operator import attrgetter
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from leto.control_commands import level_command
+from leto.levels import PROGRAMS_LEVEL
+from leto.machine import SnapshotUnreadable
+from leto.replicated import Call, comparable_outcome
+from leto.replicated.call_format import command_name_of, schema_prefix
+from leto.replicated.digests import Digests, differing_fields, digest_fields
+from leto.replicated.schema.model import Incompatible
+from leto.resp import Request
+from leto.server.program.replicated_machine import VERSION, ReplicatedMachine
+from leto.server.program.session_machine import NAMED, ProgramTooOld
+from leto.steps import Incremental, run_to_end
+from leto_sim.api.machine_check.classes import ClassFactory
+from leto_sim.api.machine_check.schema_examples import example_arguments
+from leto_sim.api.machine_check.trial import DETERMINISTIC, Finding, RuleBroken
+
+READS_OTHER_VERSION: Final = "each version reads what the other has stored"
+
+_OLD, _NEW = "the earlier version", "the new version"
+_STAMP_MS: Final = 1_700_000_000_000
+_CHUNK_BYTES: Final = 1 << 20
+_BACKUP_MAGIC: Final = b"leto-backup 1 "
+
+
+class VersionedCall(NamedTuple):
+    """An encoded call, and whether the new version makes it."""
+
+    body: bytes
+    is_new: bool
+
+
+class UpgradeTrial:
+    """A test of one list of calls on two versions of a class. Raises `RuleBroken`."""
+
+    def __init__(self, earlier: ClassFactory, newer: ClassFactory) -> None:
+        factories = {_OLD: earlier, _NEW: newer}
+        self._nodes = {name: ReplicatedMachine(factory()) for name, factory in factories.items()}
+        self._spares = {name: ReplicatedMachine(factory()) for name, factory in factories.items()}
+        self._logged_calls: list[bytes] = []
+
+    def run(self, calls: Iterable[VersionedCall]) -> None:
+        """Start a cluster on the earlier version, replace one host, and make the calls."""
+        self._apply(level_command(PROGRAMS_LEVEL))
+        for name, node in self._nodes.items():
+            node.deployment.own_name, node.deployment.member_names = name, lambda: (_OLD, _NEW)
+            self._apply(node.deployment.announcement())
+        if (initial_request := self._nodes[_OLD].initial_request()) is not None:
+            self._apply(initial_request)
+        self._apply((VERSION, b"%d" % self._nodes[_OLD].commands.version))
+        self._compare_data()
+        for call in calls:
+            self._call(call)
+
+    def _call(self, call: VersionedCall) -> None:
+        caller, name = self._nodes[_NEW if call.is_new else _OLD], command_name_of(call.body)
+        body = schema_prefix(caller.commands.schemas.own) + call.body
+        if call.is_new and caller.deployment.find_objection(Call(name, 1, body, body)):
+            return  # it uses something new, so it is refused until the deploy has finished
+        self._logged_calls.append(call.body)
+        old, new = self._apply((NAMED, b"%d" % len(self._logged_calls), body))
+        commands = self._nodes[_NEW].commands
+        translator = commands.schemas.translator(self._nodes[_OLD].commands.schemas.own.id)
+        is_compared = translator.has_same_result(name) or any(map(commands.is_failure, (old, new)))
+        old, new = comparable_outcome(old), comparable_outcome(new)
+        if is_compared and old != new:
+            raise self._error(DETERMINISTIC, f"{name} returns a different result", old, new)
+        self._compare_data()
+
+    def _apply(self, request: Request) -> list[bytes]:
+        replies = []
+        for name, node in self._nodes.items():
+            try:
+                reply = run_to_end(node.begin(request, _STAMP_MS + len(self._logged_calls)))
+            except ProgramTooOld as error:
+                raise self._error(
+                    READS_OTHER_VERSION, f"{name} cannot apply the log: {error.__cause__ or error}"
+                ) from error
+            assert isinstance(reply, bytes), "no call is cancelled"
+            replies.append(reply)
+        return replies
+
+    def _compare_data(self) -> None:
+        """Check that the new version gets the same data from the log as from a snapshot."""
+        restored, replayed = self._restore(_OLD, _NEW), self._nodes[_NEW]
+        for path in differing_fields(_digests_of(restored), _digests_of(replayed)):
+            values = [_format_field(node, path) for node in (restored, replayed)]
+            raise self._error(
+                DETERMINISTIC, f"the same calls give the field {path} another value", *values
+            )
+        self._restore(_NEW, _OLD)
+
+    def _restore(self, writer: str, reader: str) -> ReplicatedMachine:
+        try:
+            _restore(self._spares[reader], self._nodes[writer].snapshot(_CHUNK_BYTES))
+        except ProgramTooOld as error:
+            raise self._error(
+                READS_OTHER_VERSION,
+                f"{reader} cannot read a snapshot of {writer}: {error.__cause__ or error}",
+            ) from error
+        return self._spares[reader]
+
+    def _error(self, rule: str, description: str, *values: bytes) -> RuleBroken:
+        sides = tuple(zip((_OLD, _NEW), values, strict=False))
+        return RuleBroken(
+            Finding(rule=rule, what=description, commands=tuple(self._logged_calls), sides=sides)
+        )
+
+
+def check_backup(path: Path, newer: ClassFactory, calls: Sequence[bytes] | None) -> tuple[str, ...]:
+    """Check that a class reads a backup and its program's calls; return what was not tested.
+
+    Of the `calls` that a log may hold, only the names of the commands are used. None means all.
+
+    Raises:
+        RuleBroken: It does not.
+        ValueError: The file is not a backup of a replicated object.
+    """
+    node = ReplicatedMachine(newer())
+    try:
+        _restore(node, [_read_snapshot(path)])
+        for schema_id in dict.fromkeys(node.deployment.hosts.values()):
+            translator = node.commands.schemas.translator(schema_id)
+            for name in translator.writer.results if calls is None else map(command_name_of, calls):
+                for arguments in example_arguments(translator.writer, name):
+                    translator.arguments(name, [], arguments)
+    except SnapshotUnreadable as error:
+        raise ValueError(f"{path} is not a backup of a Machine: {error}") from error
+    except (ProgramTooOld, Incompatible) as error:
+        what = (
+            f"it cannot read the backup: {error.__cause__ or error}"
+            if isinstance(error, ProgramTooOld)
+            else f"it cannot apply a call that the backup's program may have logged: {error}"
+        )
+        raise RuleBroken(Finding(rule=READS_OTHER_VERSION, what=what, commands=())) from error
+    if not node.deployment.hosts:
+        reason = f"{path} is from a release of Leto that did not describe its types"
+        warnings.warn(f"{reason}, so this test cannot detect most edits", stacklevel=4)
+        return (f"edited types and commands: {reason}",)
+    return ("edited bodies of commands: a backup has no code",)
+
+
+def _read_snapshot(path: Path) -> bytes:
+    """Return what a file of `leto backup` has between its first line and its checksum."""
+    content, checksum_bytes = path.read_bytes(), sha256().digest_size
+    if not content.startswith(_BACKUP_MAGIC):
+        raise ValueError(f"{path} is not a backup of a Machine: create one with leto backup")
+    if sha256(content[:-checksum_bytes]).digest() != content[-checksum_bytes:]:
+        raise ValueError(f"{path} is damaged. It is a binary file: keep its line endings")
+    return content[:-checksum_bytes].partition(b"\n")[2]
+
+
+def _restore(node: ReplicatedMachine, chunks: Iterable[bytes]) -> None:
+    node.begin_restore()
+    for chunk in chunks:
+        node.restore_chunk(chunk)
+    node.finish_restore()
+
+
+def _digests_of(node: ReplicatedMachine) -> Digests:
+    return run_to_end(Incremental(digest_fields(node.machine, node.commands.schemas.own)))
+
+
+def _format_field(node: ReplicatedMachine, path: str) -> bytes:
+    return ascii(attrgetter(path)(node.machine)).encode()

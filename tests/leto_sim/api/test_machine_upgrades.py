@@ -1,0 +1,91 @@
+"""`check_machine` gives the verdict on each edit that the manual states and real nodes give."""
+
+import contextlib
+import re
+
+import pytest
+
+from leto_adapters.stored_files.backup_file import write_backup
+from leto_sim import MachineBroken, check_machine, encoded_calls
+from tests.support.program_edits import EDITS, ROWS
+from tests.support.programs import load, started
+
+HARMFUL = {
+    name: word.replace("(move in entr", "move returns")
+    for row, edits in ROWS.items()
+    for name, word in edits.items()
+    if word and not row.startswith("Use an addition")  # such calls succeed after the deploy
+}
+# These are harmless only because the earlier version does not make all calls that it could.
+NARROWED = {"union: drop an unused member": "Fee", "union: A | None to A": "None"}
+
+
+def verdict(word):
+    return pytest.raises(MachineBroken, match=re.escape(word)) if word else contextlib.nullcontext()
+
+
+def versions_of(name):
+    old, new = EDITS[name]
+    scope = load(old.source)
+    calls = [eval(text, scope | {"m": encoded_calls(scope["App"])}) for text in old.calls]
+    return scope["App"], load(new.source)["App"], calls
+
+
+@pytest.mark.parametrize("name", EDITS)
+def test_the_verdict_for_given_calls(name):
+    old, new, calls = versions_of(name)
+
+    with verdict(HARMFUL.get(name)):
+        check_machine(new, earlier=old, earlier_commands=calls, seeds=(), examples=1)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", EDITS)
+def test_the_verdict_for_generated_calls(name):
+    old, new, _ = versions_of(name)
+
+    with verdict((HARMFUL | NARROWED).get(name)):
+        check_machine(new, earlier=old, seeds=(), examples=20)
+
+
+def backup_of(app, calls, path):
+    node = started(app())
+    node.deployment.own_name = "a"
+    node.begin(node.deployment.announcement(), 1_000)
+    for body in calls:
+        node.commands.perform(body)
+    write_backup(path, [{}], [(0, chunk) for chunk in node.snapshot(100)])
+    return path
+
+
+@pytest.mark.parametrize("name", [name for name in EDITS if "body" not in name])
+def test_the_verdict_for_a_backup(name, tmp_path):
+    old, new, calls = versions_of(name)
+    path = backup_of(old, calls, tmp_path / "app.backup")
+
+    with verdict((HARMFUL | NARROWED).get(name)):
+        check_machine(new, earlier=path, seeds=(), examples=1)
+    if name in NARROWED or name == "command: rename":
+        check_machine(new, earlier=str(path), earlier_commands=[], seeds=(), examples=1)
+
+
+@pytest.mark.parametrize(
+    "part, message", [(slice(1, None), "not a backup"), (slice(-1), "damaged")]
+)
+def test_a_broken_backup_is_rejected(part, message, tmp_path):
+    old, new, calls = versions_of("field: add")
+    path = backup_of(old, calls, tmp_path / "app.backup")
+    path.write_bytes(path.read_bytes()[part])
+
+    with pytest.raises(ValueError, match=message):
+        check_machine(new, earlier=path)
+
+
+@pytest.mark.parametrize(
+    "end, message", [("pass", "changes a snapshot"), ("1 / 0", "raises, but changes")]
+)
+def test_a_change_that_bypasses_the_methods_of_a_list_is_found(end, message):
+    source = f"class App(Machine):\n x: list[int]\n @command\n def go(self): list.append(self.x, 1); {end}"
+
+    with pytest.raises(MachineBroken, match=message):
+        check_machine(load(source)["App"], seeds=(), examples=5)
