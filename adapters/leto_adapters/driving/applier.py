@@ -10,7 +10,16 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Protocol, TypeAlias, TypeVar
 
 from leto.machine import StateMachine
-from leto.raft.actions import Answer, Apply, Committed, Readable, Refused, TakeSnapshot
+from leto.raft.actions import (
+    Answer,
+    Apply,
+    Committed,
+    Readable,
+    Refused,
+    SnapshotDone,
+    TakeSnapshot,
+    Transferred,
+)
 from leto.raft.entries import Command
 from leto.raft.events import Applied, CommandsProposed, Event, Proposal, SnapshotRestored
 from leto.raft.types import EntryId, Micros, RequestId
@@ -65,16 +74,19 @@ class Applier:
         self._machine = machine
         self._results: dict[EntryId, bytes] = {}
         self._request_ids = itertools.count(1)
-        self._pending: dict[RequestId, Waiting] = {}
+        self._pending: dict[RequestId, tuple[Waiting, Callable[[], bytes] | None]] = {}
 
-    def request(self, request: Request, waiting: Waiting) -> Event:
+    def request(
+        self, request: Request, waiting: Waiting, read: Callable[[], bytes] | None = None
+    ) -> Event:
         """Assign a request id, register the future `waiting`, and return the event for the node.
 
         `request` is a function that builds the Raft node's input event, a proposal or a read, from
-        the id. `settle` later completes the future with the result.
+        the id. `settle` later completes the future with the result. For a read, that is the
+        result of `read`, which must not raise; the default is a snapshot of the whole machine.
         """
         request_id = next(self._request_ids)
-        self._pending[request_id] = waiting
+        self._pending[request_id] = waiting, read
         return request(request_id)
 
     def apply(self, order: Apply) -> Applied:
@@ -92,18 +104,19 @@ class Applier:
     def settle(self, answer: Answer) -> None:
         """Complete the future of the request that the node has answered.
 
-        A committed command gets its result, a change of the configuration gets empty bytes, and a
-        read gets a snapshot of the state machine. Any other outcome raises `NotDone` in the
-        caller.
+        A committed command and a read get their results. A change of the configuration, a transfer
+        and a snapshot get empty bytes. Any other outcome raises `NotDone` in the caller.
         """
-        future = self._pending.pop(answer.request_id)
+        future, read = self._pending.pop(answer.request_id)
         if future.cancelled():
             return
         match answer.outcome:
             case Committed(id=entry_id):
                 future.set_result(self._results.get(entry_id, b""))
             case Readable():
-                future.set_result(self._machine.snapshot())
+                future.set_result((read or self._machine.snapshot)())
+            case Transferred() | SnapshotDone():
+                future.set_result(b"")
             case failure:
                 future.set_exception(NotDone(failure))
 
