@@ -84,6 +84,7 @@ class ServerLoop(LogListener):
         self._timers = host.timers
         self._log = log
         self._frontend = frontend
+        log.admission.policy = frontend
         self._program = program
         self._observer = observer
         self._links = Links(host)
@@ -275,7 +276,9 @@ class ServerLoop(LogListener):
         This creates the node's Raft member, starts admitting requests, and accepts peers. If peers
         and clients share one port, the first bytes of each connection show which of them it is.
         """
-        member = LocalMember(self._host, self._log, self._links, opened, identity, self)
+        member = LocalMember(
+            self._host, self._log, self._links, opened, identity, self, self._frontend
+        )
         self._member = self._frontend.status.member = member
         self._log.admission.on_boot(member.cluster_view)
         accept_node, accept_client = self._links.accept, self._frontend.clients.accept
@@ -302,6 +305,10 @@ class ServerLoop(LogListener):
         """Notify the frontend and the program's watchers that a snapshot has been restored."""
         self._frontend.on_restored()
         self._program.on_restored()
+
+    def on_configuration_change(self) -> None:
+        """Notify the frontend that the members have changed."""
+        self._frontend.on_configuration_change()
 
     def on_role_change(self) -> None:
         """Notify the frontend that the Raft role, term or leader has changed."""

@@ -2,7 +2,7 @@
 
 Reading order:
 - `frontend` wires these modules together, and `status` is the view of the node that they share.
-  `shutdown` stops the node gracefully.
+  `store_status` is the part of it that depends on keys. `shutdown` stops the node gracefully.
 - `health` has the health checks, each of which may find a `condition`. `health_monitor` logs those,
   and feeds the `progress_history` by which lag is measured in time.
 - `info` serves INFO, and `check_result` holds the result of the last consistency check.
@@ -11,5 +11,5 @@ Reading order:
   `recover_command` checks RAFT RECOVER, `leader_commands` forwards admin commands to the leader,
   `backups` streams a copy of all data, and `pubsub_command` serves PUBSUB.
 - `topology` lists the nodes and the leader for clients. `cluster_commands` and `sentinel_commands`
-  present that list in the formats of Redis Cluster and Redis Sentinel.
+  present that list in the formats of Redis Cluster and Redis Sentinel. `shard_view` has its types.
 """

@@ -10,7 +10,8 @@ from typing import Final
 from leto.kv import CommandGroup, Kind, help_or_error
 from leto.kv.sharding.slots import SLOT_COUNT, slot_of
 from leto.resp import ErrorReply, MapReply, Reply, Request, Verbatim, parse_integer
-from leto.server.admin.topology import ShardView, Topology, TopologyNode, format_node_id
+from leto.server.admin.shard_view import ShardView, TopologyNode
+from leto.server.admin.topology import Topology, format_node_id
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.log import errors
@@ -81,7 +82,10 @@ class ClusterCommands:
 
     def _all_shards(self, own_nodes: list[TopologyNode]) -> list[ShardView]:
         """Return all shards with known nodes in slot order, given this shard's own nodes."""
-        shards = [ShardView(self._topology.own_slots(), own_nodes), *self._topology.other_shards()]
+        shards = [
+            ShardView(self._topology.status.store_status.own_slots(), own_nodes),
+            *self._topology.status.store_status.other_shards(),
+        ]
         return sorted(
             [shard for shard in shards if shard.nodes], key=lambda shard: shard.slots.start
         )
@@ -157,8 +161,11 @@ class ClusterCommands:
 
         A shard's slots count as failed while it has no leader; another shard's after some seconds.
         """
-        raft, other_shards = self._topology.status.raft, self._topology.other_shards()
-        own_slot_count = len(self._topology.own_slots())
+        raft, other_shards = (
+            self._topology.status.raft,
+            self._topology.status.store_status.other_shards(),
+        )
+        own_slot_count = len(self._topology.status.store_status.own_slots())
         assigned_slot_count = own_slot_count + sum([len(shard.slots) for shard in other_shards])
         failed_slot_count = own_slot_count if self._topology.leader_address is None else 0
         failed_slot_count += sum([len(shard.slots) for shard in other_shards if shard.is_down])

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from leto.kv.sharding.slots import SLOT_COUNT
+from leto.resp import ErrorReply, Reply, Request
 from leto.server.admin.health_monitor import HealthMonitor
 from leto.server.admin.leader_commands import LeaderCommands
 from leto.server.admin.node_commands import NodeCommands
@@ -24,10 +26,13 @@ from leto.server.runtime_config import RuntimeConfig
 from leto.wire import AdminCommandResponse, ForwardedAdminCommand
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
+    from leto.kv import KeyValueMachine
     from leto.raft.types import Micros, NodeId
-    from leto.resp import ErrorReply
+    from leto.server.admin.condition import Condition
+    from leto.server.admin.shard_view import ShardView
+    from leto.server.admin.store_status import InfoFields
     from leto.server.clients.connections import ClientConnection
     from leto.server.host.host import Host
     from leto.server.log.log import ReplicatedLog
@@ -39,7 +44,8 @@ if TYPE_CHECKING:
 class AdminFrontend:
     """The client-facing part of every node: connections and admin commands.
 
-    The server calls its `on_...` hooks, most of which only the key-value subclass needs.
+    The server calls its `on_...` hooks, most of which only the key-value subclass needs. It also
+    implements `WritePolicy`, `StoreCommands` and `StoreStatus`, here for a node without keys.
 
     Args:
         process_usage: Returns the CPU and memory usage of the process for INFO; None if the server
@@ -54,15 +60,20 @@ class AdminFrontend:
         clients: ClientTable,
         access_control: AccessControl,
         process_usage: Callable[[], ProcessUsage] | None,
+        store: KeyValueMachine | None,
     ) -> None:
         """Create the node's status view and admin handlers, and register those with `clients`."""
         self.clients = clients
         self.access_control = access_control
+        # A part of `WritePolicy`. A method would cost each forwarded batch two more calls.
+        self.users_fingerprint = access_control.users_fingerprint
         self.status = status = ServerStatus(
             settings=host.settings,
             runtime_config=runtime_config,
             turn=host.turn,
             machine=log.machine,
+            store=store,
+            store_status=self,
             log_clock=log.log_clock,
             clients=clients,
             access_control=access_control,
@@ -79,7 +90,9 @@ class AdminFrontend:
         self._turn = host.turn
         self._health_monitor = HealthMonitor(status, host.timers)
         self._command_stats = clients.statistics.command_stats
-        node_commands = NodeCommands(host, log, status, self.topology, self.leader_commands)
+        self._node_commands = node_commands = NodeCommands(
+            host, log, status, self.topology, self.leader_commands
+        )
         clients.dispatcher.immediate_handlers.update(node_commands.immediate_handlers)
         clients.dispatcher.handlers.update(node_commands.handlers)
 
@@ -106,7 +119,7 @@ class AdminFrontend:
             statistics,
             access_control.assign_default_user,
         )
-        return cls(host, log, runtime_config, clients, access_control, process_usage)
+        return cls(host, log, runtime_config, clients, access_control, process_usage, None)
 
     # --- node lifecycle ---
 
@@ -155,6 +168,9 @@ class AdminFrontend:
     def on_restored(self) -> None:
         """Handle a restore from a snapshot. This is a hook for subclasses."""
 
+    def on_configuration_change(self) -> None:
+        """Handle a change of the members. This is a hook for subclasses."""
+
     def on_role_change(self) -> None:
         """Handle a change of this node's Raft role, term or leader."""
         self.topology.on_role_change()
@@ -164,3 +180,59 @@ class AdminFrontend:
         # Only the key-value frontend handles the other messages.
         if isinstance(message, ForwardedAdminCommand | AdminCommandResponse):
             self.leader_commands.on_peer_message(sender, message)
+
+    # --- `WritePolicy` ---
+
+    def available_memory_bytes(self) -> int | None:
+        return None
+
+    def slots_end(self) -> int:
+        return 0
+
+    # --- `StoreCommands` ---
+
+    def start_consistency_check(self, on_reply: Callable[[Reply], None]) -> None:
+        on_reply(
+            ErrorReply(
+                "ERR the nodes of a replicated Python object compare their command results automatically"
+            )
+        )
+
+    def serve_shard_command(self, _request: Request, on_reply: Callable[[Reply], None]) -> None:
+        on_reply(
+            ErrorReply("ERR only a key-value cluster can be split, not a replicated Python object")
+        )
+
+    def may_remove_splitting_member(self, _node_id: NodeId) -> bool:
+        return False
+
+    # --- `StoreStatus` ---
+
+    def info_fields(self, _section: str) -> InfoFields:
+        return iter(())
+
+    def conditions(self) -> Iterator[Condition]:
+        return iter(())
+
+    def shard_fields(self) -> list[dict[str, str]]:
+        return []
+
+    def own_slots(self) -> range:
+        return range(SLOT_COUNT)
+
+    def other_shards(self) -> list[ShardView]:
+        return []
+
+    def check_node_request(
+        self, _connection: ClientConnection, _request: Request
+    ) -> ErrorReply | None:
+        return None
+
+    def can_evict(self) -> bool:
+        return False
+
+    def reset_stats(self) -> None:
+        pass
+
+    def on_config_change(self) -> None:
+        pass

@@ -42,7 +42,7 @@ def find_conditions(server: ServerStatus) -> list[Condition]:
         conditions += [
             condition for check in _CLUSTER_CHECKS for condition in check(server, cluster_view)
         ]
-    conditions += server.extra_conditions()
+    conditions += server.store_status.conditions()
     return sorted(conditions, key=lambda condition: list(Severity).index(condition.severity))
 
 

@@ -23,7 +23,8 @@ from leto.resp import Double, MapReply, Reply, Request, Verbatim
 from leto.server.addresses import parse_address
 from leto.server.admin.condition import Severity
 from leto.server.admin.health import check_memory, find_conditions, is_serving
-from leto.server.admin.status import InfoFields, ServerStatus
+from leto.server.admin.status import ServerStatus
+from leto.server.admin.store_status import InfoFields
 from leto.server.clients.command_stats import PERCENTILES
 from leto.server.clients.connection_state import SubscriptionKind
 from leto.server.log.cluster_view import ClusterView
@@ -111,7 +112,9 @@ def info(server: ServerStatus, sections: tuple[bytes, ...]) -> Reply:
     elif not wanted_sections or b"default" in wanted_sections:
         wanted_sections |= titles.keys() - _NON_DEFAULT_SECTIONS
     texts = [
-        _format_section(title, chain(_SECTIONS[title](server), server.extra_info_fields(title)))
+        _format_section(
+            title, chain(_SECTIONS[title](server), server.store_status.info_fields(title))
+        )
         for section_name, title in titles.items()
         if section_name in wanted_sections
     ]

@@ -116,7 +116,7 @@ class LeaderCommands:
             request_id,
             encode_request(request),
             until_ms=self._log.log_clock.log_time_ms() + APPEND_TIMEOUT_MS,
-            acl_fingerprint=self._log.admission.users_fingerprint(),
+            acl_fingerprint=self._log.admission.policy.users_fingerprint(),
         )
         member.links.send(peer_id, message)
 

@@ -7,7 +7,7 @@ short for a module of their own.
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from leto.kv import REDIS_VERSION, CommandGroup, Kind
+from leto.kv import REDIS_VERSION, CommandGroup, Kind, help_or_error
 from leto.kv.errors import SYNTAX
 from leto.raft.actions import Outcome, Refusal, Refused, SnapshotDone
 from leto.raft.types import NodeId
@@ -173,11 +173,21 @@ class NodeCommands:
                 request, pending.reply
             )
         )
+        self._serve_join = self._make_async_handler(
+            _serve_join, check=admission.check_leader_command
+        )
+        # The subcommands of RAFT that need more than `parse_raft_command`. A frontend adds its own.
+        self.raft_handlers: Final[dict[bytes, CommandHandler]] = {
+            b"AS": self._serve_as,
+            b"BACKUP": self._serve_backup,
+            b"PROVE": self._serve_prove,
+            b"REPLACE": self._serve_replace,
+        }
         self.handlers: Final[dict[str, CommandHandler]] = {
             "cluster": self._make_async_handler(
                 cluster.serve, errors.NO_LEADER, self._check_booted
             ),
-            "join": self._make_async_handler(_serve_join, check=admission.check_leader_command),
+            "join": self._route_join,
             "leave": self._serve_on_leader,
             "pubsub": PubSubCommand(status, timers, leader_commands).serve,
             "raft": self._serve_raft,
@@ -237,38 +247,53 @@ class NodeCommands:
 
     # --- commands that may reply later ---
 
-    def _serve_raft(self, connection: ClientConnection, request: Request) -> None:
-        """Dispatch a RAFT subcommand to its handler.
+    def _route_join(self, connection: ClientConnection, request: Request) -> None:
+        if redirect := self._status.store_status.check_node_request(connection, request):
+            connection.reply(redirect)
+        else:
+            self._serve_join(connection, request)
 
-        PROVE and AS are sent only by other nodes. With PROVE, a node shows by challenge and
-        response that it knows the cluster secret. With AS, it then names the ACL user whose
-        commands it forwards.
-        """
-        match request[1].upper(), request[2:]:
-            case b"PROVE", _:
-                reply, connection.challenge = self._cluster_secret.answer_challenge(
-                    request, connection.challenge
-                )
-                if reply == OK:
-                    self._status.access_control.authenticate_as_node(connection)
-                connection.reply(reply)
-            case b"AS", (user_name,) if connection.identity.is_node:
+    def _serve_raft(self, connection: ClientConnection, request: Request) -> None:
+        if rejection := self._status.store_status.check_node_request(connection, request):
+            connection.reply(rejection)
+        else:
+            self.raft_handlers.get(request[1].upper(), self._parse_and_serve)(connection, request)
+
+    def _parse_and_serve(self, connection: ClientConnection, request: Request) -> None:
+        parsed = parse_raft_command(request)
+        if not isinstance(parsed, AdminCommand):
+            connection.reply(parsed)
+        elif parsed.needs_leadership:
+            self._serve_on_leader(connection, request)
+        elif request[1].upper() == b"RECOVER":
+            self._recover_command.serve(connection, request)
+        else:
+            self._serve_locally(connection, request)
+
+    def _serve_prove(self, connection: ClientConnection, request: Request) -> None:
+        """Let another node show by challenge and response that it knows the cluster secret."""
+        reply, connection.challenge = self._cluster_secret.answer_challenge(
+            request, connection.challenge
+        )
+        if reply == OK:
+            self._status.access_control.authenticate_as_node(connection)
+        connection.reply(reply)
+
+    def _serve_as(self, connection: ClientConnection, request: Request) -> None:
+        """Let another node name the ACL user whose commands it forwards."""
+        match request[2:]:
+            case (user_name,) if connection.identity.is_node:
                 connection.reply(self._status.access_control.act_as(connection, user_name))
-            case b"BACKUP", _:
-                self._serve_backup(connection, request)
-            case b"REPLACE", (old_id_text, _) if self._is_leaderless:
+            case _:
+                connection.reply(help_or_error(request))
+
+    def _serve_replace(self, connection: ClientConnection, request: Request) -> None:
+        match request[2:]:
+            case (old_id_text, _) if self._is_leaderless:
                 self._record_waiting_member(old_id_text)
                 self._serve_on_leader(connection, request)
             case _:
-                parsed = parse_raft_command(request)
-                if not isinstance(parsed, AdminCommand):
-                    connection.reply(parsed)
-                elif parsed.needs_leadership:
-                    self._serve_on_leader(connection, request)
-                elif request[1].upper() == b"RECOVER":
-                    self._recover_command.serve(connection, request)
-                else:
-                    self._serve_locally(connection, request)
+                self._parse_and_serve(connection, request)
 
     @property
     def _is_leaderless(self) -> bool:

@@ -168,7 +168,7 @@ class ConfigChanges:
             setattr(runtime_config, field, value)
         runtime_config.tuning.update(self.tuning)
         status.clients.schedule_idle_check()
-        status.on_config_change()
+        status.store_status.on_config_change()
 
 
 def config_get(status: ServerStatus, patterns: Request) -> Reply:

@@ -149,7 +149,9 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
         case b"TRANSFER", [name]:
             return AdminCommand(lambda node, on_reply: _transfer_leadership(node, name, on_reply))
         case b"COMPARE", []:
-            return AdminCommand(lambda node, on_reply: node.start_consistency_check(on_reply))
+            return AdminCommand(
+                lambda node, on_reply: node.store_commands.start_consistency_check(on_reply)
+            )
         case b"PRIORITY", [name, text]:
             return _parse_priority(name, text)
         case b"ROLE", [name, text]:
@@ -157,7 +159,9 @@ def parse_raft_command(request: Request) -> AdminCommand | Reply:
         case b"LEASE", [text]:
             return _parse_lease(text)
         case b"SPLIT" | b"DIVIDE" | b"MEET" | b"SERVE" | b"WEIGH", _:
-            return AdminCommand(lambda node, on_reply: node.serve_shard_command(request, on_reply))
+            return AdminCommand(
+                lambda node, on_reply: node.store_commands.serve_shard_command(request, on_reply)
+            )
         case b"REPLACE", [_, _]:
             return _parse_replace(request[2], request[3])
         case b"UPGRADE", []:

@@ -10,7 +10,8 @@ from typing import Final
 
 from leto.kv import Command, CommandGroup, Kind, subcommand_for
 from leto.resp import NULL_ARRAY, ErrorReply, MapReply, Reply, Request, Simple
-from leto.server.admin.topology import Topology, TopologyNode, format_node_id
+from leto.server.admin.shard_view import TopologyNode
+from leto.server.admin.topology import Topology, format_node_id
 from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.log.member import LocalMember

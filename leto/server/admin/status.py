@@ -3,8 +3,8 @@
 The view holds references to the node's parts, so each value is current when it is read.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, TypeAlias
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -12,8 +12,8 @@ from leto.kv.eviction import eviction_parameters
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
 from leto.server.admin.check_result import CheckResult
-from leto.server.admin.condition import Condition
 from leto.server.admin.progress_history import ProgressHistory
+from leto.server.admin.store_status import StoreStatus
 from leto.server.clients.auth import AccessControl
 from leto.server.clients.client_table import ClientTable
 from leto.server.host.disk_queue import DiskQueue
@@ -34,9 +34,6 @@ from leto.server.world import ProcessUsage
 if TYPE_CHECKING:
     from leto.kv import KeyValueMachine
 
-InfoFields: TypeAlias = Iterator[tuple[str, str | int]]
-"""The names and values of the fields in an INFO section."""
-
 
 @attrs.define(kw_only=True)
 class ServerStatus:
@@ -46,6 +43,8 @@ class ServerStatus:
     runtime_config: RuntimeConfig
     turn: Turn
     machine: LoggedMachine
+    store: "KeyValueMachine | None"  # the same machine, unless a program embeds this node
+    store_status: StoreStatus
     log_clock: LogClock
     clients: ClientTable
     access_control: AccessControl
@@ -71,19 +70,16 @@ class ServerStatus:
     unrelated_archive_folders: Sequence[str] = ()
     data_directory: str = ""  # its path, if the I/O layer has one
     started_at: Micros | None = None
-    # The key-value frontend sets the remaining fields.
-    store: "KeyValueMachine | None" = None
     # The result of the last consistency check that this node has received.
     last_check_result: CheckResult | None = None
-    # Returns additional fields for the INFO section with the given title.
-    extra_info_fields: Callable[[str], InfoFields] = lambda _section: iter(())
-    # Returns the fields of each shard; empty if the cluster has never split.
-    shard_fields: Callable[[], list[dict[str, str]]] = list
-    # Returns the health conditions that concern shards.
-    extra_conditions: Callable[[], Iterator[Condition]] = lambda: iter(())
-    can_evict: Callable[[], bool] = lambda: False  # returns whether eviction can free memory
-    on_stats_reset: Callable[[], None] = lambda: None
-    on_config_change: Callable[[], None] = lambda: None  # called after CONFIG SET
+
+    def shard_fields(self) -> list[dict[str, str]]:
+        """Return the fields of each shard; nothing if the cluster has never split."""
+        return self.store_status.shard_fields()
+
+    def can_evict(self) -> bool:
+        """Return whether eviction can free memory."""
+        return self.store_status.can_evict()
 
     @property
     def cluster_view(self) -> ClusterView | None:
@@ -146,7 +142,7 @@ class ServerStatus:
         self.clients.memory_rejection_count = 0
         self.access_control.reset_denial_counts()
         self.applier.commands_applied = 0
-        self.on_stats_reset()
+        self.store_status.reset_stats()
 
     @property
     def uptime_us(self) -> Micros:

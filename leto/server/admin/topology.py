@@ -11,38 +11,15 @@ Invariants:
 from collections.abc import Callable
 from typing import Final
 
-import attrs
-
-from leto.kv.sharding.slots import SLOT_COUNT
 from leto.raft.types import Micros, NodeId
 from leto.server.addresses import Address, parse_address
+from leto.server.admin.shard_view import TopologyNode
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.client_modes import ClientMode
 from leto.server.host.timers import Timers
 from leto.server.settings import is_valid_name
 
 _MASTER_NAMES_MAX: Final = 16  # how many of the names that Sentinel clients use are remembered
-
-
-@attrs.frozen(kw_only=True)
-class TopologyNode:
-    """A node of the cluster, as clients see it."""
-
-    node_id: NodeId
-    address: Address  # the address for clients
-    is_self: bool
-    is_up: bool
-    is_leader: bool
-    last_index: int  # the node's last log index, as far as this node knows
-
-
-@attrs.frozen
-class ShardView:
-    """A shard's hash slots and nodes, as Redis Cluster clients see them."""
-
-    slots: range
-    nodes: list[TopologyNode]  # the leader first
-    is_down: bool = False  # another shard that has had no leader for some seconds
 
 
 def format_node_id(node_id: NodeId | None) -> bytes:
@@ -61,9 +38,6 @@ class Topology:
         self._was_leader = False
         self.needs_poll = False  # the frontend should call `poll`
         self._requested_names: dict[bytes, None] = {}  # master names that clients have used
-        # The key-value frontend replaces these two: see `leto.server.sharding`.
-        self.own_slots: Callable[[], range] = lambda: range(SLOT_COUNT)
-        self.other_shards: Callable[[], list[ShardView]] = list
 
     @property
     def is_self_leader(self) -> bool:

@@ -45,6 +45,7 @@ from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timer, Timers
 from leto.server.keys.put_back import Pop, PutBack
 from leto.server.keys.stream_readers import StreamReaders
+from leto.server.log.applier import Applier
 from leto.server.log.batches import FAR_FUTURE_US, WriteBatcher
 from leto.server.log.errors import (
     DISK_FULL,
@@ -206,8 +207,9 @@ class BlockedClients:
     _after_read_barrier: ReadBarrier
     attempt_timeout_us: Micros  # how long to wait for an attempt after the client's timeout
     _shard_manager: ShardManager
-    _stream_readers: StreamReaders
+    _applier: Applier
     _overload: OverloadControl
+    stream_readers: StreamReaders = attrs.field(init=False)
     _put_back: PutBack = attrs.field(init=False)
     # The blocked clients in arrival order, by database index and key, and then by queue.
     _queues: dict[tuple[int, bytes], dict[_QueueId, dict[BlockedClient, None]]] = attrs.field(
@@ -226,7 +228,7 @@ class BlockedClients:
     def __attrs_post_init__(self) -> None:
         proxy = self._shard_manager.proxy
         self._put_back = PutBack(self.timers, self._machine, self._batches, proxy)
-        self._stream_readers.find_reads = self._find_stream_reads
+        self.stream_readers = StreamReaders(self._applier, self._machine, self._find_stream_reads)
 
     def block(self, connection: ClientConnection, request: Request) -> None:
         """Block a client on the keys of a blocking command; attempt at once if it may succeed.
@@ -247,7 +249,7 @@ class BlockedClients:
             queues = self._queues.setdefault((blocked.db_index, key), {})
             queues.setdefault(blocked.queue_id, {})[blocked] = None
             self._machine.add_blocking_key(blocked.db_index, key)
-        self._stream_readers.count_readers(command.is_read_only)
+        self.stream_readers.count_readers(command.is_read_only)
         self._make_first_attempt(blocked)
 
     def _make_first_attempt(self, blocked: BlockedClient) -> None:
@@ -415,7 +417,7 @@ class BlockedClients:
     def remove(self, blocked: BlockedClient) -> None:
         """Remove a client from the queues of all its keys, and cancel its timeout."""
         if blocked.client.blocked is blocked:
-            self._stream_readers.count_readers(-blocked.command.is_read_only)
+            self.stream_readers.count_readers(-blocked.command.is_read_only)
         blocked.client.blocked = None
         # Both refer back to `blocked`, and such a cycle would keep its reply in memory.
         blocked.timeout_timer.close()

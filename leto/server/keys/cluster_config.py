@@ -75,7 +75,7 @@ class ClusterConfig:
         stored, startup = self._machine.settings, self._startup_values
         settings = {name: startup[name] for name in self._stored_names if name in startup} | stored
         self._stored_names = list(stored)
-        self._status.on_config_change()  # a removed parameter of eviction has no value to apply
+        self._status.store_status.on_config_change()  # a removed parameter of eviction has no value to apply
         for setting in settings.items():
             changes = parse_config_changes(self._status, setting)
             if not isinstance(changes, ErrorReply):  # skip settings from a later release

@@ -34,7 +34,6 @@ from leto.server.keys.overrides import Overrides
 from leto.server.keys.routing import Router
 from leto.server.keys.slowlog import SlowLog
 from leto.server.keys.slowlog_command import diagnostics_reply
-from leto.server.keys.stream_readers import StreamReaders
 from leto.server.keys.submission import Submitter
 from leto.server.keys.tracking import ClientTracking
 from leto.server.keys.transactions import Transactions
@@ -43,11 +42,14 @@ from leto.server.sharding.manager import ShardManager
 from leto.wire import CheckMessage, UsageReport
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from leto.kv import KeyValueMachine
     from leto.raft.types import Micros, NodeId
-    from leto.resp import ErrorReply
+    from leto.resp import ErrorReply, Reply, Request
+    from leto.server.admin.condition import Condition
+    from leto.server.admin.shard_view import ShardView
+    from leto.server.admin.store_status import InfoFields
     from leto.server.host.host import Host
     from leto.server.log.log import ReplicatedLog
     from leto.server.log.member import FrontendMessage, LocalMember
@@ -80,8 +82,10 @@ class KeyValueFrontend(AdminFrontend):
         self._boot_acl: BootAcl | None = None
         self._lazy_free: LazyFree | None = None
         self._keyspace_events = ""  # the classes of keyspace events that this node publishes
-        self._shard_manager = shard_manager = ShardManager(host, log, machine)
-        self._stream_readers = StreamReaders(log.applier, machine)
+        self._has_eviction_policy = False
+        self._shard_manager = shard_manager = ShardManager(
+            host, log, machine, self._pause_for_split, self._on_slots_changed
+        )
         self._blocked_clients = BlockedClients(
             timers,
             machine,
@@ -89,15 +93,15 @@ class KeyValueFrontend(AdminFrontend):
             log.reads.after_read_barrier,
             limits.reply_within_us,
             shard_manager,
-            self._stream_readers,
+            log.applier,
             log.overload,
         )
-        runtime_config = RuntimeConfig.from_limits(limits)
+        self._runtime_config = runtime_config = RuntimeConfig.from_limits(limits)
         connected: dict[ConnectionId, ClientConnection] = {}
         pubsub = PubSub(machine.meter.count_work_towards_pause)
         statistics = Statistics(turn, KeyspaceStats(machine, host.background, clock))
         statistics.script_calls = machine.script_calls
-        leader_proxy = LeaderProxy(host, log, shard_manager.proxy)
+        leader_proxy = LeaderProxy(host, log, shard_manager.proxy, self._send_to_leader)
         submitter = Submitter(
             host, log, machine, self._blocked_clients, leader_proxy, shard_manager.proxy.inbound
         )
@@ -119,10 +123,12 @@ class KeyValueFrontend(AdminFrontend):
             self._tracking,
             shard_manager.proxy,
         )
-        super().__init__(host, log, runtime_config, clients, access_control, process_usage)
-        self._register_status_hooks(machine)
-        self._register_shard_hooks()
-        self._set_up_memory_limit()
+        super().__init__(host, log, runtime_config, clients, access_control, process_usage, machine)
+        self._keyspace_info = KeyspaceInfo(machine, self._tracking, self._blocked_clients)
+        self._shard_info = shard_manager.create_info(self.status)
+        self._memory_limit = MemoryLimit(turn, self.status, machine.sandbox)
+        self._eviction = Eviction(host, log, machine, self.status, self._memory_limit)
+        self._memory_timer = Timer(timers, self._update_memory_limit)
         self._acl = AclCommands(self.status, timers, submitter, log.upgrade, host.secure_random)
         cluster_config = ClusterConfig(
             self.status,
@@ -141,12 +147,11 @@ class KeyValueFrontend(AdminFrontend):
         )
         router.handlers.update(self._acl.handlers)
         router.handlers["config"] = cluster_config.serve_config
-        router.handlers["join"] = shard_manager.wrap_join_handler(router.handlers["join"])
         overrides = Overrides(
             log.upgrade, submitter, self._acl, cluster_config, shard_manager.shared_changes
         )
-        router.handlers["raft"] = overrides.wrap_raft_handler(
-            shard_manager.wrap_raft_handler(router.handlers["raft"])
+        self._node_commands.raft_handlers.update(
+            {**shard_manager.raft_handlers(), b"OVERRIDE": overrides.serve}
         )
         router.handlers["monitor"] = self._interceptors.start_monitor
         router.immediate_handlers["client"] = lambda connection, request: client(
@@ -154,73 +159,21 @@ class KeyValueFrontend(AdminFrontend):
         )
         for name in ("slowlog", "latency", "module"):
             router.immediate_handlers[name] = lambda _, request: diagnostics_reply(request, slowlog)
-        leader_proxy.send_to_leader = self.leader_commands.send_to_leader
         self.leader_commands.extra_handlers[PROXIED_REQUEST] = leader_proxy.serve
-        log.admission.users_fingerprint = access_control.users_fingerprint
         log.applier.set_change_hook(self._tracking.dirty_keys, self._tracking.send_invalidations)
         log.applier.set_empty_pop_hook(self._blocked_clients.on_remote_empty_pop)
+        machine.memory_headroom = self._memory_limit.headroom
+        machine.set_script_denial_hook(access_control.log_script_denial)
         machine.set_flush_hook(self._on_flush)
         machine.set_client_hooks(
             pubsub.publish, self._on_users_changed, cluster_config.on_settings_changed
         )
 
-    def _register_shard_hooks(self) -> None:
-        """Let a split pause the clients, and tell them that keys have moved."""
-        self._shard_manager.set_clients_paused = self._interceptors.set_split_pause
-        self._shard_manager.on_slots_changed = self._on_slots_changed
+    def _pause_for_split(self, is_splitting: bool) -> None:  # noqa: FBT001 - a callback
+        self._interceptors.set_split_pause(is_splitting=is_splitting)
 
-    def _set_up_memory_limit(self) -> None:
-        """Create the memory limit and eviction, and let them decide which writes are admitted."""
-        host, log, machine = self._host, self._log, self._machine
-        self._memory_limit = MemoryLimit(host.turn, self.status, machine.sandbox)
-        self._eviction = Eviction(host, log, machine, self.status, self._memory_limit)
-        self._memory_timer = Timer(host.timers, self._update_memory_limit)
-        self.status.can_evict = self._eviction.can_free_memory
-        machine.memory_headroom = self._memory_limit.headroom
-        log.admission.available_memory_bytes = self._memory_limit.available_bytes
-
-    def _register_status_hooks(self, machine: KeyValueMachine) -> None:
-        """Connect the keyspace and the shards to the node's status, INFO and topology."""
-        machine.set_script_denial_hook(self.access_control.log_script_denial)
-        status = self.status
-        keyspace_info = KeyspaceInfo(machine, self._tracking, self._blocked_clients)
-        shard_info = self._shard_manager.create_info(status)
-        status.store, status.shard_fields, status.extra_conditions = (
-            machine,
-            shard_info.shard_fields,
-            shard_info.conditions,
-        )
-        status.extra_info_fields = lambda section: chain(
-            keyspace_info.info_fields(section), shard_info.info_fields(section)
-        )
-        self.topology.own_slots = lambda: shard_info.own_slots
-        self.topology.other_shards = shard_info.other_shards
-        status.on_config_change = self._on_config_change
-
-        def reset_stats() -> None:
-            keyspace_info.reset()
-            self._slowlog.latencies.reset_histograms()
-
-        status.on_stats_reset = reset_stats
-
-    def _on_config_change(self) -> None:
-        """Propagate the runtime configuration to the parts that depend on it, after CONFIG SET.
-
-        If `notify-keyspace-events` has changed, the applier gets a new target: the object to which
-        it applies log entries, and which publishes those events.
-        """
-        events = self.status.runtime_config.keyspace_events
-        if events != self._keyspace_events:
-            self._keyspace_events = events
-            self._stream_readers.set_target(self._machine.configure_keyspace_events(events))
-        self._tracking.enforce_key_limit()
-        self._interceptors.refresh_hooks()
-        self._eviction.on_reconfigured()
-        memory_limit = self._memory_limit
-        if self._machine.eviction_rules is None:
-            self._log.admission.available_memory_bytes = memory_limit.available_bytes
-        else:
-            self._log.admission.available_memory_bytes = memory_limit.available_bytes_with_eviction
+    def _send_to_leader(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
+        self.leader_commands.send_to_leader(request, on_reply)
 
     # --- node lifecycle ---
 
@@ -230,7 +183,6 @@ class KeyValueFrontend(AdminFrontend):
         self._health_monitor.start()
         self._lazy_free = LazyFree(host, log, self._machine, member)
         self._consistency_check = ConsistencyCheck(host, log, self._machine, member, self.status)
-        member.start_consistency_check = self._consistency_check.start
         self._shard_manager.router.clients = self.clients.connected.values()
         self._shard_manager.on_boot(member, restored.entries)
         self._boot_acl = BootAcl(
@@ -307,6 +259,10 @@ class KeyValueFrontend(AdminFrontend):
         if self._boot_acl is not None:
             self._boot_acl.on_restored()
 
+    def on_configuration_change(self) -> None:
+        """Let a split react to a change of the members."""
+        self._shard_manager.on_configuration_change()
+
     def on_role_change(self) -> None:
         """Propagate a change of the Raft role, term or leader to the parts of the frontend.
 
@@ -363,3 +319,75 @@ class KeyValueFrontend(AdminFrontend):
                 user=user,
                 client=requester.remote_address,
             )
+
+    # --- `WritePolicy` ---
+
+    def available_memory_bytes(self) -> int | None:
+        if not self._runtime_config.memory_max_bytes:
+            return None  # saves each write a call
+        if self._has_eviction_policy:
+            return self._memory_limit.available_bytes_with_eviction()
+        return self._memory_limit.available_bytes()
+
+    def slots_end(self) -> int:
+        return self._shard_manager.slots_end()
+
+    # --- `StoreCommands` ---
+
+    def start_consistency_check(self, on_reply: Callable[[Reply], None]) -> None:
+        assert self._consistency_check is not None, "only a booted node executes commands"
+        self._consistency_check.start(on_reply)
+
+    def serve_shard_command(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
+        self._shard_manager.execute_admin_command(request, on_reply)
+
+    def may_remove_splitting_member(self, node_id: NodeId) -> bool:
+        return self._shard_manager.may_remove_splitting_member(node_id)
+
+    # --- `StoreStatus` ---
+
+    def info_fields(self, section: str) -> InfoFields:
+        return chain(
+            self._keyspace_info.info_fields(section), self._shard_info.info_fields(section)
+        )
+
+    def conditions(self) -> Iterator[Condition]:
+        return self._shard_info.conditions()
+
+    def shard_fields(self) -> list[dict[str, str]]:
+        return self._shard_info.shard_fields()
+
+    def own_slots(self) -> range:
+        return self._shard_info.own_slots
+
+    def other_shards(self) -> list[ShardView]:
+        return self._shard_info.other_shards()
+
+    def check_node_request(
+        self, connection: ClientConnection, request: Request
+    ) -> ErrorReply | None:
+        return self._shard_manager.check_node_request(connection, request)
+
+    def can_evict(self) -> bool:
+        return self._eviction.can_free_memory()
+
+    def reset_stats(self) -> None:
+        self._keyspace_info.reset()
+        self._slowlog.latencies.reset_histograms()
+
+    def on_config_change(self) -> None:
+        """Propagate the runtime configuration to the parts that depend on it, after CONFIG SET.
+
+        If `notify-keyspace-events` has changed, the applier gets a new target: the object to which
+        it applies log entries, and which publishes those events.
+        """
+        events = self.status.runtime_config.keyspace_events
+        if events != self._keyspace_events:
+            self._keyspace_events = events
+            self._blocked_clients.stream_readers.set_target(
+                self._machine.configure_keyspace_events(events)
+            )
+        self._tracking.enforce_key_limit()
+        self._interceptors.refresh_hooks()
+        self._eviction.on_reconfigured()
+        self._has_eviction_policy = self._machine.eviction_rules is not None

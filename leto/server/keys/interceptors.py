@@ -75,7 +75,7 @@ class Interceptors:
         self._pause_client(connection)
         self._timer.set_in(0)
 
-    def set_split_pause(self, is_splitting: bool) -> None:  # noqa: FBT001 - see `ShardManager.set_clients_paused`
+    def set_split_pause(self, *, is_splitting: bool) -> None:
         """Start or end the pause of key commands while this node's shard is being split.
 
         The pause ends by itself before the clients' reply deadline.

@@ -2,7 +2,7 @@
 
 from leto.kv import KeyValueMachine
 from leto.kv.storage.databases import SCRIPTS_DB
-from leto.server.admin.status import InfoFields
+from leto.server.admin.store_status import InfoFields
 from leto.server.keys.blocked_clients import BlockedClients
 from leto.server.keys.tracking import ClientTracking
 

@@ -169,6 +169,6 @@ class LargeWrites:
 
     def _unpacked_limit_bytes(self, dump: bytes) -> int:
         """Return the largest unpacked size allowed for a dump: its own cap, or the free memory."""
-        available_bytes = self._admission.available_memory_bytes()
+        available_bytes = self._admission.policy.available_memory_bytes()
         cap_bytes = value_bytes_max(dump)
         return cap_bytes if available_bytes is None else min(available_bytes, cap_bytes)

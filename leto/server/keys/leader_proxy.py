@@ -53,7 +53,13 @@ _SHARD_UNKNOWN: Final = ErrorReply("CLUSTERDOWN the key has moved to a new shard
 class LeaderProxy:
     """Both ends of the proxy from a follower with a full disk to the leader."""
 
-    def __init__(self, host: Host, log: ReplicatedLog, proxy: ShardProxy) -> None:
+    def __init__(
+        self,
+        host: Host,
+        log: ReplicatedLog,
+        proxy: ShardProxy,
+        send_to_leader: Callable[[Request, ReplyCallback], None],
+    ) -> None:
         self._proxy = proxy
         self._turn = host.turn
         self._batches = log.batches
@@ -61,8 +67,7 @@ class LeaderProxy:
         self._admission = log.admission
         self._deadlines = log.deadlines
         self._preconditions = log.preconditions
-        # Set by `KeyValueFrontend`; it always calls the callback.
-        self.send_to_leader: Callable[[Request, ReplyCallback], None]
+        self._send_to_leader = send_to_leader  # it always calls the callback
 
     # --- on the follower with the full disk ---
 
@@ -91,15 +96,15 @@ class LeaderProxy:
         if they are stale.
         """
         kind = _WRITE if is_write else _READ
-        assumptions = b"%d" % self._admission.users_fingerprint()
+        assumptions = b"%d" % self._admission.policy.users_fingerprint()
         if has_whole_cluster_command(request) and self._does_leader_check_slots():
             # If leadership moves to an older release, it rejects this as a wrong fingerprint.
-            assumptions += b"_%d" % self._preconditions.slots_end()
+            assumptions += b"_%d" % self._admission.policy.slots_end()
         proxied_request = (PROXIED_REQUEST, kind, assumptions, *request)
 
         def send() -> None:
             pending.timeout_error = errors.UNKNOWN if is_write else errors.READ_TIMED_OUT
-            self.send_to_leader(proxied_request, on_response)
+            self._send_to_leader(proxied_request, on_response)
 
         def on_response(reply: Reply) -> None:
             connection.served_by_leader_in_turn = self._turn.number
@@ -188,7 +193,7 @@ class LeaderProxy:
         self, slots_end: int, split_error: ErrorReply, on_reply: ReplyCallback, reply: Reply
     ) -> None:
         """Pass `reply` on, or `split_error` if the shard was split while the request was served."""
-        is_complete = self._preconditions.slots_end() == slots_end
+        is_complete = self._admission.policy.slots_end() == slots_end
         on_reply(reply if is_complete or reply == errors.SLOTS_CHANGED else split_error)
 
 

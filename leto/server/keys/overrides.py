@@ -13,7 +13,7 @@ from leto.kv.acl import DEFAULT_USER
 from leto.kv.sharding.shared_state import CHANGE_SHARED_STATE, OVERRIDE, RESET, shared_command
 from leto.levels import LOCAL_CHANGES_LEVEL
 from leto.resp import OK, ErrorReply, Request
-from leto.server.clients.connections import ClientConnection, CommandHandler
+from leto.server.clients.connections import ClientConnection
 from leto.server.keys.acl_command import AclCommands
 from leto.server.keys.cluster_config import ClusterConfig
 from leto.server.keys.submission import Submitter
@@ -38,19 +38,9 @@ class Overrides:
     _cluster_config: ClusterConfig
     _shared_changes: SharedChanges
 
-    def wrap_raft_handler(self, serve_raft: CommandHandler) -> CommandHandler:
-        """Wrap the RAFT handler so that it also serves OVERRIDE."""
-
-        def serve(connection: ClientConnection, request: Request) -> None:
-            if request[1].upper() == b"OVERRIDE":
-                self._serve(connection, request[2:])
-            else:
-                serve_raft(connection, request)
-
-        return serve
-
-    def _serve(self, connection: ClientConnection, change: Request) -> None:
-        """Serve RAFT OVERRIDE, given the arguments after the subcommand."""
+    def serve(self, connection: ClientConnection, request: Request) -> None:
+        """Serve RAFT OVERRIDE."""
+        change = request[2:]
         is_reset = [arg.upper() for arg in change] == [RESET]
         # As long as the shards share nothing, an ordinary change of this shard lasts.
         prefix = (CHANGE_SHARED_STATE, OVERRIDE) if self._shared_changes.is_state_shared else ()

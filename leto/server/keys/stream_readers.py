@@ -7,25 +7,24 @@ Redis, it sees a transaction or a script only as a whole.
 The applier executes requests on a `StreamReaders` only while such a client waits.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from leto.resp import Reply, Request
 from leto.server.log.applier import Applier, ApplyTarget
 from leto.steps import Incremental, Steps
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 
 class StreamReaders:
     """A wrapper of the applier's target, which serves the waiting readers after each request.
 
-    Attributes:
+    Args:
         find_reads: Returns the reads that the latest request has made possible.
     """
 
-    def __init__(self, applier: Applier, target: ApplyTarget) -> None:
-        self.find_reads: Callable[[], list[Steps[None]]] = list
+    def __init__(
+        self, applier: Applier, target: ApplyTarget, find_reads: Callable[[], list[Steps[None]]]
+    ) -> None:
+        self._find_reads = find_reads
         self._applier = applier
         self._target = target
         self._reader_count = 0
@@ -51,12 +50,12 @@ class StreamReaders:
         result = self._target.begin(request, stamp_ms)
         if isinstance(result, Incremental):
             return Incremental(self._finish_and_read(result))
-        reads = self.find_reads()
+        reads = self._find_reads()
         return Incremental(_read_and_return(reads, result)) if reads else result
 
     def _finish_and_read(self, result: Incremental[Reply]) -> Steps[Reply]:
         reply = yield from result.steps
-        return (yield from _read_and_return(self.find_reads(), reply))
+        return (yield from _read_and_return(self._find_reads(), reply))
 
 
 def _read_and_return(reads: list[Steps[None]], reply: Reply) -> Steps[Reply]:

@@ -18,5 +18,5 @@ Suggested reading order:
   follows a forced recovery.
 - Assembly: `log` bundles the parts above. `member` connects them to the parts that exist after
   `boot`: `storage` (log files and snapshots) and `members` (cluster membership). `cluster_view` is
-  a read-only view of those.
+  a read-only view of those, and `frontend` has the log's questions to the layer above.
 """

@@ -15,13 +15,12 @@ from leto.server.log.compat.unticketed_batches import all_support_tickets
 from leto.wire import NO_CLUSTER, BatchRejected, ForwardedBatch, RejectionCode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from leto.raft.types import Micros, NodeId
     from leto.resp import ErrorReply
     from leto.server.host.turn import Turn
     from leto.server.log.batches import WriteBatcher
     from leto.server.log.cluster_view import ClusterView
+    from leto.server.log.frontend import WritePolicy
     from leto.server.log.machine import LoggedMachine
     from leto.server.log.overload import OverloadControl
 
@@ -70,10 +69,7 @@ class AdmissionControl:
         # reported that it is out of disk space or memory.
         self._leader_full_until: Micros = 0
         self._leader_full_error = errors.DISK_FULL
-        # A frontend replaces these two hooks if it enforces ACLs or a memory limit. The first
-        # returns a hash of the ACL rules, and the second the memory left, or None if unlimited.
-        self.users_fingerprint: Callable[[], int] = _no_users
-        self.available_memory_bytes: Callable[[], int | None] = _no_limit
+        self.policy: WritePolicy  # the frontend, which is built on this log; `ServerLoop` binds it
 
     def on_boot(self, cluster_view: ClusterView) -> None:
         """Store the view of the booted node, which lets requests be admitted."""
@@ -173,7 +169,7 @@ class AdmissionControl:
             return errors.from_refusal(refusal)
         if self._turn.now < self._leader_full_until:
             return self._leader_full_error
-        bytes_left = self.available_memory_bytes()
+        bytes_left = self.policy.available_memory_bytes()
         return errors.OUT_OF_MEMORY if bytes_left is not None and bytes_left < 0 else None
 
     # --- forwarded writes ---------------------------------------------------------------
@@ -209,13 +205,3 @@ class AdmissionControl:
             error,
             self._turn.now + _LEADER_FULL_BACKOFF_US,
         )
-
-
-def _no_users() -> int:
-    """Return the ACL fingerprint of a node that has no users."""
-    return 0
-
-
-def _no_limit() -> None:
-    """Return None, meaning unlimited; this is the default for `available_memory_bytes`."""
-    return

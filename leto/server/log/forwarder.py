@@ -109,7 +109,7 @@ class Forwarder:
             if sealed.needs_preparation:
                 self._overload.on_scripts_forwarded(sealed.append_timeout_ms * 1000)
             self._last_sent_batch_id, self._sent_on_connection = sealed.batch_id, None
-            self._acl_fingerprint = self._admission.users_fingerprint()
+            self._acl_fingerprint = self._admission.policy.users_fingerprint()
             self._append_deadline_ms = self._log_clock.log_time_ms() + sealed.append_timeout_ms
         if (
             connection != self._sent_on_connection

@@ -22,7 +22,7 @@ from leto.raft.entries import Entry
 from leto.raft.events import DiskSpaceChanged, Event, WriteFailed
 from leto.raft.node import Node
 from leto.raft.types import EntryId, NodeId
-from leto.resp import ErrorReply, Reply, Request, encode_request
+from leto.resp import Reply, Request, encode_request
 from leto.server.host.host import EXIT_BAD_DATA, EXIT_FAILED, Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import LinkListener, Links
@@ -31,6 +31,7 @@ from leto.server.log.cluster_view import ClusterView
 from leto.server.log.entries import encode_entry
 from leto.server.log.forced_history import ForcedHistory
 from leto.server.log.forwarder import Forwarder
+from leto.server.log.frontend import StoreCommands
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.log_clock import CLOCK_CHECK_INTERVAL_US
 from leto.server.log.machine_files import as_machine_files
@@ -79,6 +80,10 @@ class LogListener(Protocol):
         """Handle a completed restore of the state machine from a snapshot."""
         ...
 
+    def on_configuration_change(self) -> None:
+        """Handle a change of the members."""
+        ...
+
     def on_role_change(self) -> None:
         """Handle a change of the Raft role, term or leader."""
         ...
@@ -86,26 +91,6 @@ class LogListener(Protocol):
     def on_peer_message(self, sender: NodeId, message: FrontendMessage) -> None:
         """Handle a message that another node has sent to a frontend."""
         ...
-
-
-def _reject_consistency_check(on_reply: Callable[[Reply], None]) -> None:
-    """Reply with an error: this is the default handler, for nodes without a key-value store.
-
-    The request is to compare the nodes' data. Nodes that replicate an embedding program's own state
-    machine do that continuously instead.
-    """
-    on_reply(
-        ErrorReply(
-            "ERR the nodes of a replicated Python object compare their command results automatically"
-        )
-    )
-
-
-def _reject_shard_command(_request: Request, on_reply: Callable[[Reply], None]) -> None:
-    """Reply with an error: this is the default handler, for nodes that cannot be sharded."""
-    on_reply(
-        ErrorReply("ERR only a key-value cluster can be split, not a replicated Python object")
-    )
 
 
 class LocalMember(LinkListener):
@@ -119,12 +104,14 @@ class LocalMember(LinkListener):
         opened: Opened,
         identity: NodeIdentity,
         listener: LogListener,
+        store_commands: StoreCommands,
     ) -> None:
         """Create and connect the components on top of the recovered log, and open the links."""
         self._host = host
         self._log = log
         self._admission = log.admission
         self._listener = listener
+        self.store_commands = store_commands
         self._turn = host.turn
         self._events: deque[Event] = deque()
         self.identity = identity
@@ -214,21 +201,12 @@ class LocalMember(LinkListener):
         )
         self._proposer = Proposer(host, log, driver, self.storage, links)
         self._forwarder = Forwarder(host, log, driver.status, links)
-        self.membership = Membership(host, log.machine, driver, links, identity)
+        self.membership = Membership(host, log.machine, driver, links, identity, store_commands)
         self._address_changes = AddressChanges(host, driver, links, identity)
         self._configuration: Configuration | None = None
         self._discovery = PeerDiscovery(
             host, identity, driver.status, links, self.own_membership, self.cluster_mismatch
         )
-        # `KeyValueFrontend` replaces this.
-        self.start_consistency_check: Callable[[Callable[[Reply], None]], None] = (
-            _reject_consistency_check
-        )
-        # `leto.server.sharding` replaces these two hooks.
-        self.serve_shard_command: Callable[[Request, Callable[[Reply], None]], None] = (
-            _reject_shard_command
-        )
-        self.on_configuration_change: Callable[[], None] = lambda: None
         # The id of the new shard during a split, until the core has issued the write that stores
         # it.
         self._destination_shard_id: ClusterId | None = None
@@ -417,7 +395,7 @@ class LocalMember(LinkListener):
             and self._destination_shard_id == self.storage.log.cluster_id
         ):
             self._enter_new_shard(self._destination_shard_id)
-        self.on_configuration_change()
+        self._listener.on_configuration_change()
 
     def _log_automatic_transfer(self) -> None:
         """Log a leadership transfer that the core has started by itself, once for each transfer.

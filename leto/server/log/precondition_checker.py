@@ -1,7 +1,5 @@
 """The check of a request's `Preconditions`, just before it is proposed or forwarded."""
 
-from typing import TYPE_CHECKING
-
 from leto.resp import ErrorReply
 from leto.server.host.turn import Turn
 from leto.server.log import errors
@@ -9,9 +7,6 @@ from leto.server.log.admission import AdmissionControl
 from leto.server.log.pending import PendingWrite
 from leto.server.log.preconditions import ANY_LEVEL, Preconditions
 from leto.server.log.upgrade import Upgrade
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 
 class PreconditionChecker:
@@ -21,7 +16,6 @@ class PreconditionChecker:
         self._turn = turn
         self._admission = admission
         self._upgrade = upgrade
-        self.slots_end: Callable[[], int] = _no_slots  # a frontend with shards replaces this
 
     def check(self, preconditions: Preconditions) -> ErrorReply | None:
         """Return the error for the first condition that does not hold, or None if all do."""
@@ -29,9 +23,9 @@ class PreconditionChecker:
         if deadline is not None and deadline < self._turn.now:
             return errors.NOT_PROPOSED
         fingerprint = preconditions.users_fingerprint
-        if fingerprint is not None and fingerprint != self._admission.users_fingerprint():
+        if fingerprint is not None and fingerprint != self._admission.policy.users_fingerprint():
             return errors.USERS_CHANGED
-        if slots_end is not None and slots_end != self.slots_end():
+        if slots_end is not None and slots_end != self._admission.policy.slots_end():
             return errors.SLOTS_CHANGED
         if preconditions.level != ANY_LEVEL and not self._upgrade.can_reach(preconditions.level):
             return errors.LOADING  # the sender had not caught up; a retry gets the precise error
@@ -40,7 +34,3 @@ class PreconditionChecker:
     def check_write(self, write: PendingWrite) -> ErrorReply | None:
         """Check the preconditions of a queued write, if it has any."""
         return None if write.preconditions is None else self.check(write.preconditions)
-
-
-def _no_slots() -> int:
-    return 0

@@ -11,6 +11,7 @@ There are two reasons for it:
   their disks, and have bootstrapped an empty cluster. This fence stays until the process ends.
 """
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from leto.kv.sharding.slots import format_slot_range
@@ -22,8 +23,6 @@ from leto.server.log.cluster_view import ClusterView
 from leto.server.sharding.gossip import ShardGossip
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from leto.raft.types import Micros
 
 _CONFIRMATION_TIMEOUT_US: Final = 2_000_000
@@ -41,13 +40,15 @@ class Fence:
     Attributes:
         error: The reply to requests for those keys, or None if they are served.
         lost_shard_warning: What the operator must know if this node is at a lost shard's address.
+
+    Args:
         on_change: Called when `error` may have changed.
     """
 
-    def __init__(self, host: Host, gossip: ShardGossip) -> None:
+    def __init__(self, host: Host, gossip: ShardGossip, on_change: Callable[[], None]) -> None:
         self.error: ErrorReply | None = None
         self.lost_shard_warning = ""
-        self.on_change: Callable[[], None] = lambda: None
+        self._on_change = on_change
         self._host = host
         self._gossip = gossip
         self._timer = Timer(host.timers, self._poll_confirmation)
@@ -110,4 +111,4 @@ class Fence:
     def _set_error(self, error: ErrorReply | None) -> None:
         """Set the error for requests with keys (None to serve them), and notify the listener."""
         self.error = error
-        self.on_change()
+        self._on_change()

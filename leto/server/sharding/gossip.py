@@ -303,11 +303,17 @@ class ShardGossip:
     belong to this node's shard.
     """
 
-    def __init__(self, host: Host, machine: KeyValueMachine, overload: OverloadControl) -> None:
+    def __init__(
+        self,
+        host: Host,
+        machine: KeyValueMachine,
+        overload: OverloadControl,
+        on_change: Callable[[], None],
+    ) -> None:
         self.overload = overload
         self.shard_map: ShardMap | None = None
         self.remote_shards: dict[int, RemoteShard] = {}
-        self.on_change: Callable[[], None] = lambda: None
+        self._on_change = on_change
         self._host = host
         self._machine = machine
         self._cluster_view: ClusterView | None = None
@@ -374,7 +380,7 @@ class ShardGossip:
                 self.remote_shards[shard.shard_id] = remote
         for remote in previous_remotes.values():
             remote.close()
-        self.on_change()
+        self._on_change()
 
     def leave_shard(self) -> None:
         """Stop serving the current shard, because this node is moving to a new one.

@@ -18,8 +18,9 @@ from leto.raft.types import NodeId
 from leto.resp.quoting import quote_arg
 from leto.server.addresses import parse_address
 from leto.server.admin.condition import Condition, Severity
-from leto.server.admin.status import InfoFields, ServerStatus
-from leto.server.admin.topology import ShardView, TopologyNode
+from leto.server.admin.shard_view import ShardView, TopologyNode
+from leto.server.admin.status import ServerStatus
+from leto.server.admin.store_status import InfoFields
 from leto.server.host.secret import SECRET_REMEDY
 from leto.server.sharding.fence import Fence
 from leto.server.sharding.gossip import RemoteShard, ShardGossip

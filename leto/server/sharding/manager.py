@@ -25,6 +25,7 @@ from leto.kv.sharding.slots import SLOT_COUNT, parse_slots
 from leto.levels import SHARDING_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
+from leto.raft.types import NodeId
 from leto.resp import OK, ErrorReply, Request, encode_requests, parse_integer
 from leto.server.addresses import parse_address
 from leto.server.admin.raft_command import decode_arg
@@ -53,8 +54,6 @@ from leto.server.sharding.split_point import find_split_point
 from leto.steps import Steps
 from leto.wire import ClusterId
 
-_RELAY_ARGUMENT_COUNT: Final = 3  # PUBLISH channel message
-_EXPECT_ARGUMENT_COUNT: Final = 3  # name slots address
 _USER_NOT_REPLICATED_YET: Final = ErrorReply("CLUSTERDOWN this shard does not know that user")
 _PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
@@ -86,35 +85,41 @@ def _expects_node(shard: Shard, name: str) -> bool:
 class ShardManager:
     """The owner of this node's gossip, redirector, proxy and split procedure.
 
-    The key-value frontend sets the callbacks `set_clients_paused` and `on_slots_changed`.
+    Args:
+        set_clients_paused: Holds back the clients' requests during a split, or releases them.
+        on_slots_changed: Called in the turn after this shard's slots have changed.
     """
 
-    def __init__(self, host: Host, log: ReplicatedLog, machine: KeyValueMachine) -> None:
+    def __init__(
+        self,
+        host: Host,
+        log: ReplicatedLog,
+        machine: KeyValueMachine,
+        set_clients_paused: Callable[[bool], None],
+        on_slots_changed: Callable[[], None],
+    ) -> None:
         self._host = host
         self._log = log
         self._machine = machine
-        self.gossip = ShardGossip(host, machine, log.overload)
-        self.fence = Fence(host, self.gossip)
+        self.gossip = ShardGossip(host, machine, log.overload, self._on_shard_map_change)
+        self.fence = Fence(host, self.gossip, self._on_fence_change)
         self._replaced_shard_notifier = ReplacedShardNotifier(host, log, machine, self.gossip)
         self.redirector = Redirector(host.turn, self.gossip, self.fence)
         self.proxy = ShardProxy(host, log, machine, self.gossip)
         self._shared_state = SharedStateSync(log, machine, self.proxy.routes)
         self.shared_changes = SharedChanges(log, machine, self.proxy, self._shared_state)
         self.router = ShardRouter(machine, self.redirector, self.proxy, self.shared_changes)
-        self.set_clients_paused: Callable[[bool], None] = lambda _is_paused: None
-        self.on_slots_changed: Callable[[], None] = lambda: None
+        self._set_clients_paused = set_clients_paused
+        self._on_slots_changed = on_slots_changed
         self._member: LocalMember | None = None  # this and `_splitter` are set in `on_boot`
         self._splitter: ShardSplitter | None = None
         self._is_moving = False  # moving to a new shard, whose first command is not applied yet
         self._own_slots: range | None = None
         # The index of the last split entry, and the id of the shard that it has created.
         self._last_split: tuple[int | None, int] = (None, 0)
-        log.preconditions.slots_end = self._slots_end
-        self.fence.on_change = self.router.update_checked_commands
-        self.gossip.on_change = self._on_shard_map_change
         machine.on_shard_map_changed = self._on_shard_change_applied
 
-    def _slots_end(self) -> int:
+    def slots_end(self) -> int:
         """Return the end of this shard's range of slots, which each split lowers."""
         shard_map = self.gossip.shard_map
         return SLOT_COUNT if shard_map is None else shard_map.own_slots.stop
@@ -139,10 +144,6 @@ class ShardManager:
         self._member = member
         self._splitter = ShardSplitter(self._host, self._log, self._machine, member, self.gossip)
         self.gossip.on_boot(member.cluster_view)
-        member.serve_shard_command, member.on_configuration_change = (
-            self._execute_admin_command,
-            self._on_configuration_change,
-        )
 
     def on_role_change(self) -> None:
         """Notify the split procedure of a change of the Raft role, term or leader."""
@@ -165,7 +166,7 @@ class ShardManager:
         elif self.gossip.serves_shard(member.identity.cluster_id):
             self._is_moving = False
         self.gossip.refresh()
-        self._on_configuration_change()
+        self.on_configuration_change()
         if not args and shard_map is not None:
             self.fence.await_confirmation(member.cluster_view)
         if args and changes.is_last_sweep_command(args):
@@ -192,7 +193,7 @@ class ShardManager:
             )
             self.gossip.leave_shard()
 
-    def _on_configuration_change(self) -> None:
+    def on_configuration_change(self) -> None:
         """Pause clients just before a split, and wake the split procedure.
 
         Without the pause, the split could cut a pipeline in two. A node that moves to the new shard
@@ -202,8 +203,11 @@ class ShardManager:
         assert member is not None, "`on_boot` must have been called"
         assert splitter is not None, "`on_boot` must have been called"
         is_splitting = member.identity.node_id in member.raft_driver.status.configuration.splitting
-        self.set_clients_paused(is_splitting or self._is_moving or splitter.is_split_imminent)
+        self._set_clients_paused(is_splitting or self._is_moving or splitter.is_split_imminent)
         splitter.schedule_poll()
+
+    def _on_fence_change(self) -> None:
+        self.router.update_checked_commands()
 
     def _on_shard_map_change(self) -> None:
         """Propagate a new shard map to the redirector, the relay, the split and the frontend."""
@@ -222,7 +226,7 @@ class ShardManager:
                 self._host.turn.log_info("slots of this shard", first=slots[0], last=slots[-1])
             else:
                 self._host.turn.log_info("this shard owns no slots")
-            self._host.timers.call_in(0, self.on_slots_changed)  # not while applying an entry
+            self._host.timers.call_in(0, self._on_slots_changed)  # not while applying an entry
 
     def _on_publish(self, publish_request: Request) -> None:
         """Relay an applied PUBLISH to the other shards, if this node is the caught-up leader.
@@ -238,41 +242,46 @@ class ShardManager:
 
     # --- commands from other shards ---
 
-    def wrap_raft_handler(self, serve_raft: CommandHandler) -> CommandHandler:
-        """Wrap the RAFT handler so that it also serves the subcommands that other shards send.
+    def raft_handlers(self) -> dict[bytes, CommandHandler]:
+        """Return the handlers of the RAFT subcommands that the module's docstring lists."""
+        names = (b"GROUP", b"TELL", b"RELAY", b"EXPECT", b"PROXY", b"DEADLINE", b"UNDO")
+        return {
+            **dict.fromkeys(names, self._serve_other_shard),
+            b"SHARED": self._shared_state.serve,
+        }
 
-        The module's docstring lists them. After GROUP, the connection's requests get MOVED instead
-        of being proxied.
-        """
-
-        def serve(connection: ClientConnection, request: Request) -> None:
-            subcommand, args = request[1].upper(), request[2:]
-            if subcommand == b"GROUP" and len(args) == 1:
-                connection.client_mode = ClientMode.CLUSTER
-                connection.reply(OK if self._serves_shard(args[0]) else WRONG_SHARD)
-            elif subcommand == b"TELL" and args:
+    def _serve_other_shard(self, connection: ClientConnection, request: Request) -> None:
+        args = request[2:]
+        match request[1].upper(), args:
+            case b"GROUP", (shard_id_hex,):
+                connection.client_mode = ClientMode.CLUSTER  # so it gets MOVED, and is not proxied
+                connection.reply(OK if self._serves_shard(shard_id_hex) else WRONG_SHARD)
+            case b"TELL", (_shard_id_hex, *_rows):
                 self._serve_gossip(connection, args)
-            elif subcommand == b"RELAY" and len(args) == _RELAY_ARGUMENT_COUNT:
+            case b"RELAY", (_command, _channel, _message):
                 connection.reply(self._publish_relayed(args) or OK)
-            elif subcommand == b"EXPECT" and len(args) == _EXPECT_ARGUMENT_COUNT:
-                self._serve_raft_expect(*[decode_arg(arg) for arg in args])
+            case b"EXPECT", (_name, _slots, _address):
+                self._serve_raft_expect(*map(decode_arg, args))
                 connection.reply(OK)
-            elif subcommand == b"PROXY" and len(args) == 1:
-                connection.reply(self.proxy.inbound.register(connection, args[0]))
-            elif subcommand == b"DEADLINE" and len(args) <= 1:
+            case b"PROXY", (argument,):
+                connection.reply(self.proxy.inbound.register(connection, argument))
+            case b"DEADLINE", () | (_,):
                 connection.reply(self.proxy.inbound.set_deadline(connection, args))
-            elif subcommand == b"UNDO" and not args:
+            case b"UNDO", ():
                 connection.reply(self.proxy.inbound.undo_last_pop(connection))
-            elif subcommand == b"SHARED":
-                self._shared_state.serve(connection, request)
-            elif subcommand == b"AS" and self._must_wait_for_user(connection, args):
-                connection.reply(_USER_NOT_REPLICATED_YET)
-            elif subcommand == b"REPLACE" and (redirect := self._redirect_to_shard_of(args)):
-                connection.reply(redirect)
-            else:
-                serve_raft(connection, request)
+            case _:
+                connection.reply(help_or_error(request))
 
-        return serve
+    def check_node_request(
+        self, connection: ClientConnection, request: Request
+    ) -> ErrorReply | None:
+        """Return an error if a JOIN or RAFT command must go to another shard, or come again."""
+        if request[0].upper() == b"JOIN":
+            return self._redirect_joiner(decode_arg(request[2]))
+        subcommand, args = request[1].upper(), request[2:]
+        if subcommand == b"AS" and self._must_wait_for_user(connection, args):
+            return _USER_NOT_REPLICATED_YET
+        return self._redirect_to_shard_of(args) if subcommand == b"REPLACE" else None
 
     def _must_wait_for_user(self, connection: ClientConnection, args: Request) -> bool:
         """Return whether another node's `RAFT AS user` names a user who is not known here yet.
@@ -363,22 +372,15 @@ class ShardManager:
             self._log.deadlines.add_pending(self._log.batches.submit([request]))
         return rejection
 
-    def wrap_join_handler(self, serve_join: CommandHandler) -> CommandHandler:
-        """Wrap the JOIN handler so that it redirects a node that belongs to another shard.
+    def _redirect_joiner(self, name: str) -> ErrorReply | None:
+        """Return a redirect if the node with this name belongs to another shard.
 
         A node keeps its `-join` flag when it moves to a new shard. If it then loses its disk, it
         sends JOIN to the old shard.
         """
-
-        def serve(connection: ClientConnection, request: Request) -> None:
-            shard = self._shard_of_node(decode_arg(request[2]))
-            remote = self.gossip.remote_shards.get(shard.shard_id) if shard else None
-            if remote is None:
-                serve_join(connection, request)
-            else:
-                connection.reply(errors.not_leader(remote.likely_leader.inner_address))
-
-        return serve
+        shard = self._shard_of_node(name)
+        remote = self.gossip.remote_shards.get(shard.shard_id) if shard else None
+        return None if remote is None else errors.not_leader(remote.likely_leader.inner_address)
 
     def _shard_of_node(self, name: str) -> Shard | None:
         """Return the other shard to which a joining node belongs, judging by its name.
@@ -398,7 +400,7 @@ class ShardManager:
 
     # --- commands from operators, on the leader ---
 
-    def _execute_admin_command(self, request: Request, on_reply: ReplyCallback) -> None:
+    def execute_admin_command(self, request: Request, on_reply: ReplyCallback) -> None:
         """Execute RAFT WEIGH, MEET, SERVE or SPLIT on the leader, and pass on the reply.
 
         WEIGH finds the slot that halves the data. MEET and SERVE put a restored shard into service.
@@ -424,6 +426,10 @@ class ShardManager:
             self._serve_split(splitter, args, on_reply)
         else:
             on_reply(help_or_error(request))
+
+    def may_remove_splitting_member(self, node_id: NodeId) -> bool:
+        """Return whether LEAVE may remove this member during a split."""
+        return self._splitter is not None and self._splitter.may_remove_splitting_member(node_id)
 
     def _serve_split(self, splitter: ShardSplitter, args: Request, on_reply: ReplyCallback) -> None:
         """Serve RAFT SPLIT, given the arguments after the subcommand."""

@@ -255,7 +255,7 @@ class SharedChanges:
             needs_trial=True,
             preconditions=Preconditions(
                 deadline=None,
-                users_fingerprint=log.admission.users_fingerprint(),
+                users_fingerprint=log.admission.policy.users_fingerprint(),
                 slots_end=None,
                 may_grow=adds_data,
                 level=LOCAL_CHANGES_LEVEL,

@@ -116,7 +116,6 @@ class ShardSplitter:
         self._probed_node_ids: list[NodeId] = []  # nodes with a probe in flight
         self._moved_node_ids: dict[int, None] = {}  # nodes that have confirmed their move
         self._timer = Timer(host.timers, self._poll)
-        member.membership.may_remove_splitting_member = self._may_remove_splitting_member
 
     def schedule_poll(self) -> None:
         """Schedule an immediate step, because the shard map, members or leader have changed."""
@@ -369,7 +368,7 @@ class ShardSplitter:
             begins_epoch=True,  # the lost shard may have served clients behind a partition
         )
 
-    def _may_remove_splitting_member(self, node_id: NodeId) -> bool:
+    def may_remove_splitting_member(self, node_id: NodeId) -> bool:
         """Return whether a node is a splitting member whose new shard has a quorum.
 
         Until then, it must stay a member, so that it can still get the split entry from this shard.
@@ -529,7 +528,7 @@ class ShardSplitter:
             elif all(node.node_id != node_id for node in row.nodes):
                 # A quorum of the new shard has removed the node, or named it in a further split.
                 member_changes.append(RemoveMember(node_id))
-            elif self._should_stop_waiting_for(row) and self._may_remove_splitting_member(node_id):
+            elif self._should_stop_waiting_for(row) and self.may_remove_splitting_member(node_id):
                 node_name = next(node.name for node in row.initial_nodes if node.node_id == node_id)
                 self._host.turn.log_warning(
                     "removing a node that has not moved to its new shard", node=node_name

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from leto.server.host.host import Host
     from leto.server.host.identity import NodeIdentity
     from leto.server.host.links import Links
+    from leto.server.log.frontend import StoreCommands
     from leto.server.log.machine import LoggedMachine
     from leto.server.log.raft_driver import RaftDriver
     from leto.wire import Hello
@@ -99,6 +100,7 @@ class Membership:
         raft_driver: RaftDriver,
         links: Links,
         identity: NodeIdentity,
+        store_commands: StoreCommands,
     ) -> None:
         self._turn = host.turn
         self._timers = host.timers
@@ -107,8 +109,7 @@ class Membership:
         self._status: Status = raft_driver.status
         self._links = links
         self._identity = identity
-        # Returns whether a member may be removed during a split; set by `leto.server.sharding`.
-        self.may_remove_splitting_member: Callable[[NodeId], bool] = lambda _node_id: False
+        self._store_commands = store_commands
 
     # --- JOIN --------------------------------------------------------------------
 
@@ -413,7 +414,8 @@ class Membership:
             [member.name for member in configuration.members if member.role is MemberRole.SPLITTING]
         )
         if not names or (
-            isinstance(change, RemoveMember) and self.may_remove_splitting_member(change.node_id)
+            isinstance(change, RemoveMember)
+            and self._store_commands.may_remove_splitting_member(change.node_id)
         ):
             return None
         return ErrorReply(

@@ -64,7 +64,7 @@ def test_the_rejection_of_a_forwarded_batch_tells_the_sender_what_to_do(world):
         term=leader.raft.current_term,
         incarnation=1,
         batch_id=1,
-        acl_fingerprint=admission.users_fingerprint(),
+        acl_fingerprint=admission.policy.users_fingerprint(),
         may_grow=True,
         has_scripts=False,
         until_ms=0,

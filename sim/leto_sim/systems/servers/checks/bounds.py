@@ -54,6 +54,7 @@ _WALKER: Final = ObjectWalker(
         "CommandDispatcher.immediate_handlers",
         "LeaderCommands.extra_handlers",
         "NodeCommands.handlers",
+        "NodeCommands.raft_handlers",
         "NodeCommands.immediate_handlers",
         "AclCommands.handlers",
         "Statistics.calls",  # one per command

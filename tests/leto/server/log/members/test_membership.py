@@ -200,7 +200,9 @@ class Bench:
         self.client_addresses.on_hello(leader)
         self.machine = machine.node.status.machine
         self.timers = Timers(self.turn)
-        self.membership = Membership(self, self.machine, self, self, machine.consensus.identity)
+        self.membership = Membership(
+            self, self.machine, self, self, machine.consensus.identity, machine.door
+        )
 
     def request_changes(self, changes, then):
         (change,) = changes
