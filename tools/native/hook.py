@@ -38,6 +38,9 @@ def compile_sqlite_extension(source: Path, library: Path) -> bool:
     """Compile the extension, and return whether that has worked. Leto is slower without it."""
     for compiler in filter(shutil.which, ("cc", _compiler())):
         command = [compiler, "-O2", "-pthread", "-shared", "-fPIC", str(source), "-o", str(library)]
+        if sys.platform == "linux":
+            # SQLite loads extensions globally, so a second copy would use the first's variables.
+            command.append("-Wl,-Bsymbolic")
         if subprocess.run(command, capture_output=True, check=False).returncode == 0:
             return True
     return False
