@@ -60,7 +60,10 @@ def _addresses() -> dict[str, int]:
     if not hasattr(sqlite3.Connection, "enable_load_extension"):
         remedy = "and cannot load extensions: use another build of Python"
     elif not EXTENSION.exists():
-        remedy = "and Leto was installed without a C compiler: install one, and then Leto again"
+        remedy = (
+            "and Leto was built without a C compiler: install one, and then Leto again, with"
+            " `--no-binary leto-raft`"
+        )
     else:
         return addresses_from_extension(EXTENSION)
     raise sqlite3.NotSupportedError(f"this Python hides the functions of SQLite, {remedy}")
