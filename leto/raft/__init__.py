@@ -11,7 +11,7 @@ The modules, in reading order:
       `roles`, `state`.
     - Protocol rules: `dispatch`, `role_changes`, `log_updates`, `election`, `replication`,
       `commitment`, `snapshots`, `snapshot_sending`, `snapshot_receiving`, `membership`, `transfer`,
-      `reads`, `leases`, `forced_recovery`, `split`, `fail_stop`.
+      `reads`, `leases`, `slow_disks`, `forced_recovery`, `split`, `fail_stop`.
     - Interface: `boot` builds the initial state, `node` is the entry point, `status` is a
       read-only view, and `observation` lets a simulator watch every node.
 """

@@ -42,6 +42,7 @@ from leto.raft.role_changes import (
     vote_for,
 )
 from leto.raft.roles import Candidate, Follower, Leader, PreCandidate, PreVoteRound, Recovery
+from leto.raft.slow_disks import extra_election_us
 from leto.raft.state import State
 from leto.raft.traces import Reason, Record
 from leto.raft.traces.elections import (
@@ -75,6 +76,10 @@ def on_election_timer(state: State, role: Follower | PreCandidate | Candidate) -
     records in `postponed_since` when it lost its leader, which a forced recovery later checks.
     """
     if state.now < role.deadline:
+        return
+    is_writing_vote = state.write_queue.hard_state_seq > state.write_queue.written_seq
+    if is_writing_vote and state.leader is None and not state.disk_has_hung:
+        role.deadline = state.now + state.election_timeout()  # its vote has not even left yet
         return
     if isinstance(role, Candidate) and role.recovery is not None:
         _abort_recovery(state, role.recovery)
@@ -335,6 +340,8 @@ def on_request_vote_response(state: State, sender: NodeId, message: RequestVoteR
     """Count a granted vote, ignoring duplicates. A denied vote aborts a forced recovery."""
     role = state.role
     if not isinstance(role, Candidate):
+        if isinstance(role, PreCandidate) and message.vote_granted:
+            state.late_vote_us = state.now - state.votes_requested_at
         return
     if message.vote_granted:
         role.votes.add(sender)
@@ -350,11 +357,21 @@ def on_own_vote_written(state: State, role: Candidate) -> None:
     Its requests leave only now, so this is when the short timeout of a fast failover starts.
     """
     if state.write_queue.written_seq >= role.own_vote_seq and state.node_id not in role.votes:
-        if state.is_in_fast_failover:
+        state.votes_requested_at = state.now
+        if extra_us := extra_election_us(state):
+            role.deadline = state.now + state.campaign_timeout() + extra_us
+        elif state.is_in_fast_failover:
             role.deadline = min(role.deadline, state.now + state.campaign_timeout())
         role.votes.add(state.node_id)
         state.trace(VoteCounted, state.node_id, len(role.votes))
         _count_votes(state, role)
+
+
+def on_vote_written(state: State, role: Follower) -> None:
+    """Give the election more time if this voter's disk was slow, since others may be too."""
+    queue = state.write_queue
+    if queue.written_seq == queue.hard_state_seq and (extra_us := extra_election_us(state)):
+        role.deadline = max(role.deadline, state.now + extra_us)
 
 
 def pre_vote_rejection_reason(state: State, message: PreVote) -> Reason:

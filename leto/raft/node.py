@@ -24,6 +24,7 @@ from leto.raft import (
     membership,
     reads,
     replication,
+    slow_disks,
     snapshot_sending,
     snapshots,
     split,
@@ -266,7 +267,7 @@ class Node:
     def _on_written(self, event: Written) -> None:
         """Release the messages that waited for a write, and act on what is now durable."""
         state = self._state
-        state.actions.extend(state.write_queue.complete(event.seq))
+        state.actions.extend(state.write_queue.complete(event.seq, state.now))
         if state.snapshots.recording is not None:
             snapshots.on_snapshot_recorded(state)
         if state.snapshots.needs_compaction:
@@ -276,6 +277,8 @@ class Node:
                 role.may_commit = True  # §10.2.1: the leader's own log counts towards the quorum
             case Follower() as role:
                 replication.acknowledge_written(state, role)
+                if role.leader is None:
+                    election.on_vote_written(state, role)
             case Candidate() as role:
                 election.on_own_vote_written(state, role)
             case _:
@@ -350,11 +353,12 @@ class Node:
     def _on_heartbeat_timer(self, leader: Leader) -> None:
         """Do the leader's periodic work: check-quorum, timeouts, promotions and heartbeats.
 
-        It may also start a leadership transfer: away from a full disk, or back to a voter with a
-        higher priority (a hand-back).
+        It may also start a leadership transfer: away from a full or slow disk, or back to a voter
+        with a higher priority (a hand-back).
         """
         state = self._state
-        disk_has_hung = replication.must_step_down_for_hung_disk(state)
+        slow_disks.compare_with_followers(state, leader)
+        disk_has_hung = slow_disks.must_step_down(state, leader)
         if disk_has_hung or replication.has_lost_quorum(state, leader):
             state.trace(SteppedDown, Reason.DISK_HANGS if disk_has_hung else Reason.QUORUM_LOST)
             become_follower(state, state.current_term, None)
@@ -363,6 +367,8 @@ class Node:
         reads.expire_unconfirmed_reads(state, leader)
         transfer.abort_if_timed_out(state, leader)
         transfer.transfer_if_disk_full(state, leader)
+        if slow_disks.should_hand_over(leader):
+            transfer.transfer_from_slow_disk(state, leader)
         if state.config.hand_back_after_us:
             transfer.hand_back_if_due(state, leader)
         previous_heartbeat_at = leader.heartbeat_deadline - state.config.heartbeat_interval_us

@@ -299,10 +299,11 @@ def send_commit_index(state: State, leader: Leader, progress: Progress) -> None:
 def reset_probes(leader: Leader) -> None:
     """Forget each probe that a later heartbeat has overtaken, so that it is sent again.
 
-    This runs at every heartbeat. A timeout could not tell a lost probe from one on a slow link.
+    This runs at every heartbeat. A timeout could not tell a lost probe from one on a slow link. Nor
+    is a probe repeated to a lagging follower, which may only be withholding its acknowledgement.
     """
     for progress in leader.progress.values():
-        if progress.acked_round > progress.probe_round:
+        if progress.acked_round > progress.probe_round and not progress.is_lagging:
             progress.probe = None
 
 
@@ -485,16 +486,6 @@ def is_caught_up(state: State, progress: Progress) -> bool:
     )
 
 
-def must_step_down_for_hung_disk(state: State) -> bool:
-    """Return whether the leader should step down because its disk has hung for an election timeout.
-
-    A leader that is a quorum by itself keeps waiting, because no other node could take over.
-    """
-    return state.disk_has_hung and not state.configuration.has_quorum(
-        lambda node_id: node_id == state.node_id
-    )
-
-
 def abandon_proposals(state: State) -> None:
     """Answer `Unknown` to the uncommitted proposals of a former leader.
 
@@ -576,9 +567,10 @@ def _match_index(state: State, role: Follower) -> Index:
     """Return the last index that is both durable here and known to match the leader's log.
 
     Departure: the index stands still while the state machine has a large backlog. A follower that
-    stores entries faster than it applies them would otherwise run out of memory.
+    stores entries faster than it applies them would otherwise run out of memory. Each new leader
+    first gets the true index once, so that it can stop probing.
     """
-    if state.last_applied < state.commit_index and _has_large_backlog(state):
+    if state.last_applied < state.commit_index and role.acked_index and _has_large_backlog(state):
         return role.acked_index
     return min(state.write_queue.durable_index, role.matched_index)
 

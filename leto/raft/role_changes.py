@@ -42,7 +42,7 @@ def become_follower(state: State, term: Term, leader: NodeId | None) -> Follower
     if term > state.current_term:
         _set_hard_state(state, attrs.evolve(state.hard_state, current_term=term, voted_for=None))
     if leader is not None:
-        state.fast_failover_since = None
+        state.fast_failover_since, state.late_vote_us = None, 0
     role = Follower(leader=leader, deadline=state.now + state.election_timeout())
     _enter_role(state, role)
     state.trace(BecameFollower, leader)
@@ -91,6 +91,7 @@ def become_leader(state: State) -> Leader:
     """Become the leader of the current term, and initialize the progress of every follower."""
     assert isinstance(state.role, Candidate), "§3.4: only a candidate is elected"
     assert state.hard_state.voted_for == state.node_id, "§3.4: a candidate votes for itself"
+    state.late_vote_us = 0
     next_index = state.log.last.index + 1
     role = Leader(
         noop_index=next_index,

@@ -33,6 +33,7 @@ class DeferredTakeover:
 
     message: TimeoutNow
     deadline: Micros
+    last_index: Index  # a longer log shows that the leader has given up the transfer
 
 
 @attrs.define(kw_only=True)
@@ -99,8 +100,18 @@ class TransferReason(Enum):
 
     REQUESTED = "requested"
     DISK_FULL = "full disks block commands"
+    SLOW_DISK = "the leader's disk is slower than the others"
     HAND_BACK = "the target has a higher priority"
     REMOVED = "the leader is no longer a voter"
+
+
+@attrs.define
+class OvertakenWrite:
+    """A leader's write whose entries were committed without it; see `leto.raft.slow_disks`."""
+
+    seq: Seq
+    committed_after_us: Micros
+    is_counted: bool = False
 
 
 @attrs.define
@@ -150,6 +161,8 @@ class Leader:
     has_sent_timeout_now: bool = False  # disables the lease for the rest of the term
     has_sought_successor: bool = False  # it was removed, and has tried to transfer its leadership
     disk_full_transfer_at: Micros | None = None  # when to transfer leadership if disks stay full
+    overtaken_write: OvertakenWrite | None = None  # the latest one
+    overtaken_count: int = 0  # the slow writes in a row that were overtaken
     joint_request: RequestId | None = None  # the request to answer when C_new is committed
     name = RoleName.LEADER
 

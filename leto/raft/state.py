@@ -68,6 +68,8 @@ class State:
     reads_awaiting_apply: deque[ReadableAt] = attrs.field(factory=deque[ReadableAt])
     ids_issued: int = 0
     fast_failover_since: Micros | None = None  # see `leto.raft.election`; None once a node leads
+    votes_requested_at: Micros = 0  # when this node's last RequestVote left
+    late_vote_us: Micros = 0  # how long a vote took that came too late; 0 once a node leads
     promised_until: Micros = 0  # the lease promise: the node does not vote until then (§6.4.1)
     disk_full_since: Micros | None = None  # None while the disk has free space
     has_disk_reserve: bool = False  # commands that free space may use the reserve of a full disk
@@ -107,7 +109,7 @@ class State:
 
     @property
     def disk_has_hung(self) -> bool:
-        """True if a write has been pending for longer than the minimum election timeout."""
+        """True if a write has been pending for an election timeout, and far longer than usual."""
         return self.write_queue.has_hung(self.now, self.config.election_timeout_min_us)
 
     @property

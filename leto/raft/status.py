@@ -17,6 +17,7 @@ from leto.raft.progress import Mode
 from leto.raft.reads import pending_read_ids
 from leto.raft.replication import check_disk_space
 from leto.raft.roles import Follower, Leader, TransferReason
+from leto.raft.slow_disks import is_slow
 from leto.raft.state import State
 from leto.raft.types import EntryId, Index, Micros, NodeId, Term
 
@@ -335,6 +336,11 @@ class Status:
         """True if the leader has started a leadership transfer to a voter of a higher priority."""
         return self._is_transferring_for(TransferReason.HAND_BACK)
 
+    @property
+    def is_transferring_for_slow_disk(self) -> bool:
+        """True if the leader has started a leadership transfer because other disks are faster."""
+        return self._is_transferring_for(TransferReason.SLOW_DISK)
+
     def _is_transferring_for(self, reason: TransferReason) -> bool:
         role = self._state.role
         transfer = role.leadership_transfer if isinstance(role, Leader) else None
@@ -377,9 +383,15 @@ class Status:
     def disk_has_hung(self) -> bool:
         """True if, at the last event, a write had been pending for longer than an election timeout.
 
-        The node ignores all messages while that lasts.
+        A disk that has been slow gets longer. The node ignores all messages while this lasts.
         """
         return self._state.disk_has_hung
+
+    @property
+    def slow_write_us(self) -> Micros:
+        """How long the last write took, if that was over a fifth of an election timeout; else 0."""
+        write_us = self._state.write_queue.last_write_us
+        return write_us if is_slow(self._state, write_us) else 0
 
     @property
     def is_storage_damaged(self) -> bool:

@@ -15,8 +15,8 @@ Invariants:
     3. A node whose state machine is lagging is never the target, because the cluster could serve no
        commands until it had caught up. A target with a few unapplied entries applies them first.
     4. A leader that is a voter starts a transfer by itself only after full disks have blocked
-       commands for an election timeout, or to hand back. Either succeeds only if a quorum with free
-       space would vote for the target.
+       commands for an election timeout, to hand back, or because its disk is slow (`slow_disks`).
+       Each succeeds only if a quorum with free space would vote for the target.
     5. A hand-back goes only to a higher priority, so the leadership comes to rest.
 """
 
@@ -35,7 +35,11 @@ from leto.raft.traces.reads import LeaseVoided
 from leto.raft.types import NodeId, RequestId
 
 _HAND_BACK_DOUBLINGS_MAX: Final = 6
-_REASONS_WITH_PRE_VOTE: Final = (TransferReason.DISK_FULL, TransferReason.HAND_BACK)
+_REASONS_WITH_PRE_VOTE: Final = (
+    TransferReason.DISK_FULL,
+    TransferReason.SLOW_DISK,
+    TransferReason.HAND_BACK,
+)
 
 
 def on_transfer_requested(state: State, event: TransferRequested) -> None:
@@ -79,6 +83,21 @@ def transfer_if_disk_full(state: State, leader: Leader) -> None:
         return
     if state.configuration.has_quorum(may_have_space):
         _start_transfer(state, leader, target, TransferReason.DISK_FULL)
+
+
+def transfer_from_slow_disk(state: State, leader: Leader) -> None:
+    """Hand over to a follower that keeps up, and whose priority is not lower."""
+    leader.overtaken_count = 0
+    own_priority = _priority_of(state, state.node_id)
+    targets = [
+        (progress.slow_at is None, progress.match_index, node_id)
+        for node_id, progress in leader.progress.items()
+        if _priority_of(state, node_id) >= own_priority
+        and not progress.failed_transfer_count
+        and _is_ready_to_take_over(state, leader, progress)
+    ]
+    if targets and not leader.is_changing_membership:
+        _start_transfer(state, leader, max(targets)[-1], TransferReason.SLOW_DISK)
 
 
 def hand_back_if_due(state: State, leader: Leader) -> None:
@@ -205,7 +224,9 @@ def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
         return
     if state.has_unapplied_entries:
         deadline = state.now + state.config.election_timeout_min_us
-        role.deferred_takeover = DeferredTakeover(message=message, deadline=deadline)
+        role.deferred_takeover = DeferredTakeover(
+            message=message, deadline=deadline, last_index=state.log.last.index
+        )
     else:
         _take_over(state, role, message)
 
@@ -215,7 +236,7 @@ def on_log_applied(state: State, role: Follower) -> None:
     takeover = role.deferred_takeover
     if takeover is not None:
         role.deferred_takeover = None
-        if state.now < takeover.deadline:
+        if state.now < takeover.deadline and state.log.last.index == takeover.last_index:
             _take_over(state, role, takeover.message)
 
 

@@ -27,6 +27,9 @@ It is far more than accumulate in one election timeout, after which a node with 
 incoming messages.
 """
 
+_SLOWDOWN_MAX = 3  # compared with the last write
+_TIMEOUTS_MAX = 10
+
 
 @attrs.define
 class _OutstandingWrite:
@@ -45,7 +48,9 @@ class WriteQueue:
     issued_seq: Seq = 0
     written_seq: Seq = 0
     hard_state_seq: Seq = 0  # the write that contains the current term and vote
+    last_write_us: Micros = 0  # how long the last completed write was pending
     next_write: Write | None = None  # the write being assembled for the current event
+    _chunk_seq: Seq = 0  # the last write that contains a snapshot chunk
     _appended: list[Entry] = attrs.field(factory=list[Entry])
     _outstanding: deque[_OutstandingWrite] = attrs.field(factory=deque[_OutstandingWrite])
     _delayed_messages: deque[tuple[Seq, Send]] = attrs.field(factory=deque[tuple[Seq, Send]])
@@ -55,9 +60,20 @@ class WriteQueue:
         """The sequence number of the write that completes all changes recorded so far."""
         return self.issued_seq if self.next_write is None else self.next_write.seq
 
+    def pending_us(self, now: Micros) -> Micros:
+        """Return how long the oldest write has been pending; 0 if there is none."""
+        return now - self._outstanding[0].issued_at if self._outstanding else 0
+
     def has_hung(self, now: Micros, timeout_us: Micros) -> bool:
-        """Return whether the oldest write has been pending for longer than `timeout_us`."""
-        return bool(self._outstanding) and now - self._outstanding[0].issued_at > timeout_us
+        """Return whether the oldest write has been pending for longer than `timeout_us`.
+
+        A disk whose last write was slow too gets more time, because it is slow and not broken. A
+        snapshot chunk does not: a leader takes it for lost if the follower keeps responding.
+        """
+        if not self._outstanding or now - self._outstanding[0].issued_at <= timeout_us:
+            return False
+        usual_us = min(_SLOWDOWN_MAX * self.last_write_us, _TIMEOUTS_MAX * timeout_us)
+        return self.pending_us(now) > usual_us or self._chunk_seq > self.written_seq
 
     def record_hard_state(self, hard_state: HardState) -> None:
         """Add a new term or vote to the next write. Later messages wait for that write."""
@@ -96,6 +112,7 @@ class WriteQueue:
     def record_chunk(self, chunk: SnapshotChunk) -> None:
         """Add a received snapshot chunk to the next write."""
         self._ensure_next_write().chunk = chunk
+        self._chunk_seq = self.latest_seq
 
     def record_snapshot(self, snapshot: SnapshotMark) -> None:
         """Add a snapshot's metadata to the next write."""
@@ -120,7 +137,7 @@ class WriteQueue:
         self._outstanding.append(_OutstandingWrite(write.seq, last_index, now))
         return write
 
-    def complete(self, seq: Seq) -> list[Action]:
+    def complete(self, seq: Seq, now: Micros) -> list[Action]:
         """Mark the writes up to `seq` as durable, and return the messages that waited.
 
         Raises:
@@ -131,6 +148,7 @@ class WriteQueue:
                 f"Written({seq}) matches no pending write: the writes up to {self.issued_seq} were"
                 f" issued, and those up to {self.written_seq} are already complete"
             )
+        self.last_write_us = now - self._outstanding[0].issued_at
         while self._outstanding and self._outstanding[0].seq <= seq:
             self.durable_index = self._outstanding.popleft().last_index
         self.written_seq = seq

@@ -338,6 +338,43 @@ def test_a_transfer_avoids_the_voters_that_are_being_removed():
     assert cluster.longest_outage_us(2 * SECOND) < 100 * MS
 
 
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+def test_the_target_of_an_aborted_transfer_does_not_campaign(seed, is_removed):
+    cluster = TimedCluster(seed=seed)
+    leader, target, _ = cluster.elect()
+    cluster.machine_us[target.id] = 900 * MS
+    leader.propose(b"slow")
+    cluster.run(20 * MS)
+    cluster.machine_us[target.id] = 100
+    request = transfer(leader, target.id)
+    cluster.run(SECOND, until=lambda: request in leader.answers)
+
+    if is_removed:
+        leader.change(RemoveMember(target.id))
+
+    assert cluster.longest_outage_us(2 * SECOND) < 100 * MS
+    assert cluster.leader is leader
+
+
+def test_a_follower_with_a_backlog_tells_a_new_leader_what_it_stores():
+    cluster = TimedCluster(unapplied_bytes_max=4 * KIB)
+    old_leader, slow, leader = cluster.elect()
+    cluster.machine_us[slow.id] = 60 * SECOND
+    write_steadily(cluster, old_leader, 8)
+    stored_index = slow.status.last_log.index
+    transfer(old_leader, leader.id)
+    cluster.run(100 * MS)
+    cluster.payload_bytes.clear()
+
+    leader.propose(bytes(10 * KIB))
+    cluster.run(3 * SECOND)
+
+    (progress,) = [each for each in leader.status.followers if each.node_id == slow.id]
+    assert stored_index == progress.match_index
+    assert cluster.payload_bytes[slow.id] < 11 * KIB
+
+
 # --- answers -------------------------------------------------------------------------
 
 

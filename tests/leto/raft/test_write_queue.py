@@ -31,10 +31,10 @@ def test_what_is_not_outstanding_cannot_become_durable(seq):
     for term in (1, 2, 3):
         lane.record_hard_state(HardState(term, None))
         lane.issue(last_index=0, now=0)
-    lane.complete(1)
+    lane.complete(1, now=0)
 
     with pytest.raises(EventOutOfOrder, match=rf"Written\({seq}\) .* up to 3 .* up to 1 "):
-        lane.complete(seq)
+        lane.complete(seq, now=0)
 
     assert 1 == lane.written_seq
 
@@ -48,9 +48,9 @@ def test_a_held_message_leaves_with_its_write_in_the_order_of_holding():
     lane.delay_message(message(2), after_seq=1)
     lane.delay_message(message(3), after_seq=3)
 
-    assert [] == lane.complete(1)
-    assert [message(1), message(2)] == lane.complete(2)
-    assert [message(3)] == lane.complete(3)
+    assert [] == lane.complete(1, now=0)
+    assert [message(1), message(2)] == lane.complete(2, now=0)
+    assert [message(3)] == lane.complete(3, now=0)
 
 
 def test_the_oldest_write_tells_whether_the_disk_hangs():
@@ -61,7 +61,7 @@ def test_the_oldest_write_tells_whether_the_disk_hangs():
         lane.record_hard_state(HardState(term, None))
         lane.issue(last_index=0, now=now)
     seen += [lane.has_hung(now, 50) for now in (150, 151)]
-    lane.complete(1)
+    lane.complete(1, now=0)
     seen += [lane.has_hung(now, 50) for now in (250, 251)]
 
     assert [False, False, True, False, True] == seen
@@ -75,7 +75,7 @@ def test_what_is_held_is_bounded():
     for term in range(DELAYED_MESSAGES_MAX + 1):
         lane.delay_message(message(term), after_seq=1)
 
-    assert [message(term) for term in range(DELAYED_MESSAGES_MAX)] == lane.complete(1)
+    assert [message(term) for term in range(DELAYED_MESSAGES_MAX)] == lane.complete(1, now=0)
 
 
 steps = st.lists(
@@ -100,7 +100,7 @@ def test_durable_is_what_a_disk_that_performs_the_writes_shares_with_the_log(ste
         if what == "complete":
             if queue:
                 done, queue = queue[:number], queue[number:]
-                lane.complete(done[-1][0])
+                lane.complete(done[-1][0], now=0)
                 disk = done[-1][1]
         else:
             if what == "truncate":
