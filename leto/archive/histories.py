@@ -232,10 +232,15 @@ def _name_group(group: list[LogCopy], groups: Sequence[list[LogCopy]]) -> tuple[
     name = f"{group[0].history_id:016x}"
     own = [copy for copy in group if all(copy not in g or g is group for g in groups)]
     own.sort(key=lambda copy: (copy.medium.value, copy.location))  # files outlast nodes
-    labels = [copy.node_name if copy.medium is Medium.NODE else copy.location for copy in own]
-    labels += [copy.node_name for copy in own if copy.medium is Medium.DIRECTORY]
-    long_names = [f"{name}-{crc32(ascii(label).encode()):08x}" for label in labels]
+    long_names = [f"{name}-{crc32(ascii(_label(copy)).encode()):08x}" for copy in own]
     return (name, *long_names) if len(groups) == 1 else (*long_names, name)
+
+
+def _label(copy: LogCopy) -> str:
+    """Return what identifies a copy in the next run. An archive may then have another path."""
+    if copy.medium is Medium.NODE:
+        return copy.node_name
+    return copy.location.rpartition("/")[2] if copy.medium is Medium.FOLDER else copy.location
 
 
 def _find_slots(group: Sequence[LogCopy]) -> range | None:

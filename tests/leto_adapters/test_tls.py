@@ -18,7 +18,7 @@ from cryptography import x509
 
 from leto.server.world import Port
 from leto_adapters import command_line, logs
-from leto_adapters.commands import certs, status
+from leto_adapters.commands import certs, recover, status
 from leto_adapters.network.certificates import Tls
 from leto_adapters.network.dialer import CannotConnect, connect
 from leto_adapters.network.tls import AcceptedStream, DialledStream, HandshakeQueue
@@ -416,3 +416,29 @@ def test_an_expired_certificate_is_one_sentence_for_all_nodes(tmp_path, monkeypa
         f"leto status: {nodes[0]} has an expired certificate: create a new one with leto certs;"
         f" the node will use it automatically (the same for {nodes[1]})\n"
     ) == capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "speaks_tls, reason",
+    [(True, "cannot be examined: it has a certificate"), (False, "no node with data")],
+)
+def test_recover_tells_a_certificate_error_from_a_closed_connection(
+    tmp_path, capsys, speaks_tls, reason
+):
+    assert 0 == certs.main([str(tmp_path), "node=127.0.0.1"])
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "node.crt", tmp_path / "node.key")
+
+    def serve(listener):
+        with suppress(OSError), listener.accept()[0] as accepted:
+            if speaks_tls:
+                context.wrap_socket(accepted, server_side=True)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
+        threads.submit(serve, listener)
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        assert 1 == recover.main(["--address", address, "--tls", "--dry-run"])
+
+    output = capsys.readouterr().out
+    assert reason in output
+    assert speaks_tls != (f"{address} does not answer: " in output)

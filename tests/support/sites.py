@@ -6,7 +6,7 @@ JSON output says.
 
 import json
 import shutil
-from contextlib import redirect_stdout
+from contextlib import chdir, redirect_stdout
 from importlib import import_module
 from io import StringIO
 
@@ -17,6 +17,7 @@ from leto.archive.log_files import Batch
 from leto.kv.sharding.slots import slot_of
 from leto.resp import OK, encode_request
 from leto.server import WriteMode
+from leto.server.admin.backups import describe_backup
 from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.cluster_client.connection import Unreachable
@@ -70,23 +71,35 @@ class WorldNetwork:
 class Site:
     """The machines of one cluster. `shards` lists them by shard."""
 
-    def __init__(self, root, sizes):
-        self.root, self.world, self.shards = root, World(), []
+    def __init__(self, root, sizes, seed=1):
+        self.root, self.world, self.shards = root, World(seed), []
         self.locks = {}
         self.local_names = set()  # the nodes on the operator's host
         self.paths = []  # the operator's archives and copies
         self.operations_until_interrupt = None
         self.losses, self.actions = [], []  # of all plans that were followed
+        self.questions = []  # the results in which the operator had to choose
+        self.answer = None  # returns the flags with which the operator replies to a refusal
+        self.on_stopped = lambda machine: None  # the supervisor
+        self.archive = root / "archive"
         self._folders = {}
+        self._archived = {}  # the last index and the slots of each folder that `archive_all` writes
         for size in sizes:
             first_number = len(self.world.machines) + 1
-            self.shards.append([self._add_machine(first_number + n) for n in range(size)])
+            self.shards.append([self.add_machine(first_number + n) for n in range(size)])
         for upper in self.shards[1:]:
-            for machine in upper:
-                assert OK == self.execute(self.machines[0], f"RAFT ROLE {machine.name} LEARNER")
-            names = " ".join(machine.name for machine in upper)
-            assert OK == self.execute(self.machines[0], f"RAFT SPLIT 8192 {names}")
-            self.world.run(2_500)
+            self.split(upper)
+        self.set_join_addresses()
+
+    def split(self, upper):
+        leader = self.world.leader(self.shards[0])
+        for machine in upper:
+            assert OK == self.execute(leader, f"RAFT ROLE {machine.name} LEARNER")
+        names = " ".join(machine.name for machine in upper)
+        assert OK == self.execute(leader, f"RAFT SPLIT 8192 {names}")
+        self.world.run(2_500)
+
+    def set_join_addresses(self):
         for shard in self.shards:
             join = ",".join(dict.fromkeys(map(address, (*shard, *self.machines))))
             for machine in shard:
@@ -96,7 +109,7 @@ class Site:
     def machines(self):
         return self.world.machines
 
-    def _add_machine(self, number):
+    def add_machine(self, number):
         machine = self.world.machine(
             number,
             join=None if number == 1 else 1,
@@ -106,7 +119,7 @@ class Site:
             repairs=True,
         )
         self.start(machine)
-        self.world.run_until(lambda: len(self.machines[0].members) == number)
+        self.world.run_until(lambda: machine.name in self.machines[0].members)
         return machine
 
     def named(self, name):
@@ -209,6 +222,38 @@ class Site:
         )
         folder.write_record(record, is_durable=False)
 
+    def folder_of(self, machine):
+        identity = machine.consensus.identity
+        return Folder.for_node(self.archive, machine.name, identity.cluster_id, identity.node_id)
+
+    def archive_all(self):
+        """Do what the archivers of all nodes would have done by now."""
+        for machine in self.machines:
+            status = machine.server and machine.node.status
+            if not (status and status.raft and status.raft.leader and machine.applied):
+                continue
+            folder, index = self.folder_of(machine), machine.raft.last_applied
+            unix_ms = status.log_clock.unix_time_ms()
+            description = describe_backup(status, status.member, unix_ms)
+            last_index, slots = self._archived.get(folder, (None, None))
+            entries = machine.applied
+            if last_index is None and "slots" in description:
+                entries = entries[-1:]  # the others may be from before the split
+            LogWriter(folder).append([Batch(tuple(entries), status.store.correction_ms)])
+            has_gap = last_index is None or entries[0].id.index > last_index + 1
+            if has_gap or slots != description.get("slots"):
+                chunks = ((0, chunk) for chunk in status.store.snapshot())
+                write_backup(folder.backup_path(index, unix_ms), [description], chunks)
+            record = FolderRecord(retention_ms=1, complete_until_ms=unix_ms, complete_index=index)
+            folder.write_record(record, is_durable=False)
+            self._archived[folder] = index, description.get("slots")
+        self.paths = list(dict.fromkeys([str(self.archive), *self.paths]))
+
+    def set_clocks(self, ahead_ms):
+        for machine in self.machines:
+            machine.clock_ahead_ms = ahead_ms
+        self.world.run(3_000)
+
     # --- the operator ---
 
     def count_operation(self):
@@ -228,7 +273,7 @@ class Site:
         arguments += ["--state", str(self.root / "state.json"), *flags]
         for name in sorted(self.local_names):
             arguments += ["--node", f"{name}={self.root / name}"]
-        with redirect_stdout(StringIO()) as output:
+        with chdir(self.root), redirect_stdout(StringIO()) as output:
             exit_code = recover.main(arguments, lambda *_: WorldNetwork(self))
         return exit_code, output.getvalue()
 
@@ -253,13 +298,16 @@ class Site:
                 confirmation = ["--yes", "--stopped", ",".join(names)]
             elif result["result"] == "operator_steps":
                 for step in result["operator_steps"]:
-                    self._perform(step)
+                    self.perform(step)
                 self.world.run(1_500)
+            elif result["result"] == "refused" and self.answer and (reply := self.answer(result)):
+                self.questions.append(result)
+                flags += reply
             else:
                 return result
         raise AssertionError(json.dumps(results[-3:], indent=1))
 
-    def _perform(self, step):
+    def perform(self, step):
         machine = self.named(step["node"])
         self.actions.append(step["text"])
         for command in step["commands"]:
@@ -268,6 +316,7 @@ class Site:
             ]:
                 case ["systemctl", "stop", "leto"]:
                     self.stop(machine)
+                    self.on_stopped(machine)
                 case ["systemctl", "start", "leto"]:
                     self.start(machine)
                 case ["scp", "-rp", source, target]:

@@ -244,7 +244,7 @@ class ShardHistories:
     # --- the present -------------------------------------------------------------------------
 
     def _choose_present(self) -> History | None:
-        choice = self._choose(self._histories, self._names, [self._shard.shard_id])
+        choice = self._choose(self._histories, self._names, self._find_claimants())
         candidates = [choice] if isinstance(choice, History) else list(choice.candidates)
         if any(not self._names.isdisjoint(each.names) for each in candidates):
             return self._decide(choice)
@@ -276,6 +276,20 @@ class ShardHistories:
                 self._histories,
             )
         return history
+
+    def _find_claimants(self) -> set[int]:
+        """Return the shard's id, and those of the clusters that its nodes may have had instead."""
+        shard, observations = self._shard, self._observations
+        has_only_set_aside = not (self._node_logs or observations.sources or observations.running)
+        if shard.slots is not None or not (self._node_logs or has_only_set_aside):
+            return {shard.shard_id}  # running nodes have named it
+        stored = [
+            node for node in observations.stored if has_only_set_aside or not node.is_set_aside
+        ]
+        ids = {
+            node.cluster_id for node in stored if node.name in shard.names and node.last_id.index
+        }
+        return {shard.shard_id, *ids.difference(shard.former_ids)}
 
     def _challenges(self, other: History, serving: History) -> bool:
         """Return whether a history has replaced the serving one, or shows that it was reverted."""

@@ -34,7 +34,7 @@ def find_shards(observations: Observations) -> tuple[list[Shard], list[str]]:
     for speaker in speakers:
         conflicts += _add_running_shard(shards, speaker, observations)
     for candidate in _shards_in_files(observations):
-        _add_if_unknown(shards, candidate, conflicts)
+        _add_if_unknown(shards, candidate)
     shards = [_update_nodes(shard, observations) for shard in shards]
     if all(shard.slots for shard in shards):
         for speaker in speakers:
@@ -102,7 +102,7 @@ def _collide(shard: Shard, other: Shard) -> bool:
     return not set(shard.names).isdisjoint(other.names)
 
 
-def _add_if_unknown(shards: list[Shard], new: Shard, conflicts: list[str] | None = None) -> None:
+def _add_if_unknown(shards: list[Shard], new: Shard) -> None:
     """Add a shard, unless it is known or collides with a known one."""
     for position, shard in enumerate(shards):
         if new.shard_id and new.shard_id == shard.shard_id:
@@ -110,14 +110,8 @@ def _add_if_unknown(shards: list[Shard], new: Shard, conflicts: list[str] | None
             return
         if new.shard_id in shard.former_ids:
             return
-    rival = next((shard for shard in shards if _collide(shard, new)), None)
-    if rival is None:
+    if not any(_collide(shard, new) for shard in shards):
         shards.append(new)
-    elif conflicts is not None and rival.slots is None and rival.rebuild is None:
-        conflicts.append(
-            f"the nodes {', '.join(rival.names)} have files of two clusters, {rival.shard_id:016x}"
-            f" and {new.shard_id:016x}: pass only the directories of the one with your data"
-        )
 
 
 def _is_restored_for(shard: Shard, node: RunningNode, observations: Observations) -> bool:
@@ -162,29 +156,24 @@ def _with_new_id(shard: Shard, first_node: RunningNode) -> Shard:
 
 
 def _shards_in_files(observations: Observations) -> Iterator[Shard]:
-    """Yield a shard for each cluster of which there are stopped or damaged nodes."""
-    replaced_ids = {
-        history_id
-        for log in observations.present_logs
-        for branch in log.lineage
-        if not branch.is_forced
-        for history_id, _ in branch.replaced
-    }
-    stored = [
-        node
-        for node in observations.stored
-        if node.cluster_id and node.members and node.log.history_id not in replaced_ids
-    ]
-    current = [node for node in stored if not node.is_set_aside]
-    # Files were set aside because they were unwanted, so they count only if there is nothing else.
-    is_last_resort = not (current or observations.running or observations.sources)
-    for node in sorted(
-        stored if is_last_resort else current, key=lambda node: node.last_id, reverse=True
-    ):
-        yield Shard(shard_id=node.cluster_id, slots=None, nodes=node.members)
+    """Yield a shard for each cluster of which there are damaged or stopped nodes.
+
+    If two have the same nodes, only the first is kept, and `choices` compares it with the other.
+    """
     for running in observations.running:
         if running.state is NodeState.DAMAGED and running.cluster_id:
             yield Shard(shard_id=running.cluster_id, slots=None, nodes=(Node(name=running.name),))
+    stored = [node for node in observations.stored if node.cluster_id and node.members]
+    current = [node for node in stored if not node.is_set_aside]
+    # Files were set aside because they were unwanted, so they count only if there is nothing else.
+    is_last_resort = not (current or observations.running or observations.sources)
+    local_paths = observations.local_directories.values()
+    for node in sorted(
+        stored if is_last_resort else current,
+        key=lambda node: (len(node.log.lineage), node.path in local_paths, node.last_id),
+        reverse=True,
+    ):
+        yield Shard(shard_id=node.cluster_id, slots=None, nodes=node.members)
 
 
 def _update_nodes(shard: Shard, observations: Observations) -> Shard:

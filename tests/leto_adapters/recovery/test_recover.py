@@ -10,25 +10,6 @@ from leto_adapters.archive.folders import format_time
 from leto_adapters.commands import recover, restore
 from tests.leto.server.sharding.conftest import Cluster
 from tests.leto.server.sharding.test_split import order_without
-from tests.support.sites import Site
-
-
-@pytest.fixture
-def new_site(tmp_path):
-    sites = []
-
-    def make(*sizes, key_count=3):
-        sites.append(site := Site(tmp_path.resolve(), sizes))
-        site.local_names = {machine.name for machine in site.machines}
-        for position in range(len(sizes)):
-            for number in range(key_count):
-                site.write(position, number)
-        site.world.run(1_100)
-        return site
-
-    yield make
-    for site in sites:
-        site.close()
 
 
 def lose_majority(site):

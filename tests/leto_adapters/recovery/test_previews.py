@@ -1,0 +1,155 @@
+"""What the operator learns about a rollback while the cluster still serves."""
+
+import json
+import threading
+
+import attrs
+import pytest
+
+from leto.resp import OK
+from leto_adapters.archive.folders import format_time
+from leto_adapters.recovery import previews, sources
+from leto_adapters.restoring import staging
+
+
+@pytest.fixture
+def site(new_site):
+    site = new_site(1)
+    site.archive_all()
+    return site
+
+
+def flush(site):
+    """Write a fourth key, delete all, and return the moment between."""
+    site.write(0, 3)
+    site.world.run(2_000)
+    moment = format_time(site.world.unix_ms)
+    site.world.run(2_000)
+    assert OK == site.execute(site.machines[0], "FLUSHALL")
+    site.archive_all()
+    return moment
+
+
+def test_a_restore_is_built_before_the_stop_and_installed_only_with_consent(site, monkeypatch):
+    moment, (machine,) = flush(site), site.machines
+
+    first = json.loads(site.run("--json", "--before", moment, "--yes")[1])
+    monkeypatch.delattr(staging, "replay")  # it is not needed again
+    site.write(0, 4)
+    late_index = machine.raft.last_applied
+    site.stop(machine)
+    second = json.loads(site.run("--json", "--before", moment, "--stopped", "id1")[1])
+
+    assert ["stop"] == [step["action"] for step in first["operator_steps"]]
+    assert first["restored_data"][0].startswith("id1 gets 4 keys, up to entry")
+    assert ("unconfirmed", first["restored_data"]) == (second["result"], second["restored_data"])
+    assert f"to {late_index} of the history" in second["losses"][1]
+    assert "recovered" == site.recover("--before", moment)["result"]
+    assert [0, 1, 2, 3] == site.read(0, 5)
+    assert [] == [*site.root.rglob("staged-*"), *site.root.glob("state.json")]
+
+
+def test_a_dry_run_shows_the_data_and_leaves_no_file(site):
+    moment = flush(site)
+    paths = set(site.root.rglob("*"))
+
+    assert "id1 gets 4 keys" in site.run("--before", moment, "--dry-run")[1]
+    assert paths == set(site.root.rglob("*"))
+
+
+def test_a_moment_in_the_future_is_refused(site):
+    plan = site.plan("--before", "2999-01-01T00:00Z")
+
+    assert ([], True) == (plan["steps"], "lies in the future" in plan["needs"][0])
+
+
+def test_no_node_is_stopped_for_a_directory_that_cannot_reach_the_moment(new_site):
+    site = new_site(3)
+    moment, follower, site.paths = flush(site), site.machines[2], []
+    follower.settings = attrs.evolve(
+        follower.settings, raft=attrs.evolve(follower.settings.raft, trailing_entries=0)
+    )
+    site.stop(follower)
+    site.start(follower)
+    site.world.run(1_000)
+    site.execute(follower, "SNAPSHOT")
+    assert "cannot be read while its node runs" in site.plan("--before", moment)["needs"][0]
+    site.stop(follower)
+
+    plan = site.plan("--before", moment)
+
+    assert ([], True) == (plan["steps"], "the snapshot is newer" in plan["needs"][0])
+
+
+@pytest.mark.parametrize(
+    "name, value, reason",
+    [("available_memory_bytes", lambda: 1, "memory"), ("_DISK_RESERVE_BYTES", 1 << 60, "No space")],
+)
+def test_without_room_for_a_preview_the_nodes_can_be_stopped_first(
+    site, monkeypatch, name, value, reason
+):
+    moment = flush(site)
+    monkeypatch.setattr(previews, name, value)
+
+    (need,) = site.plan("--before", moment)["needs"]
+    site.recover("--before", moment, "--no-preview")
+
+    assert (True, True) == (reason in need, "add --no-preview" in need)
+    assert [0, 1, 2, 3] == site.read(0, 4)
+
+
+@pytest.mark.parametrize("is_local", [True, False])
+def test_a_rollback_whose_last_run_was_omitted_does_not_steer_the_next_recovery(site, is_local):
+    moment, (machine,) = flush(site), site.machines
+    site.local_names = site.local_names if is_local else set()
+    for _ in range(2):
+        result = json.loads(site.run("--json", "--before", moment, "--yes", "--stopped", "id1")[1])
+        for step in result["operator_steps"]:
+            site.perform(step)
+    site.write(0, 4)
+    site.archive_all()
+    site.wipe(machine)
+
+    assert "recovered" == site.recover()["result"]
+
+    assert [0, 1, 2, 3, 4] == site.read(0, 5)
+
+
+def test_a_clock_that_was_ahead_does_not_cut_the_restore_short(site):
+    site.set_clocks(3_600_000)
+    site.write(0, 0)
+    site.set_clocks(0)
+    moment = flush(site)
+
+    assert "jumped past that time at entry" in site.plan("--before", moment)["notes"][0]
+    site.recover("--before", moment)
+
+    assert [0, 1, 2, 3] == site.read(0, 4)
+
+
+def test_the_operator_names_the_entry_if_the_clock_has_shown_the_moment_twice(site):
+    moment, (machine,) = flush(site), site.machines
+    first_index = machine.raft.last_applied
+    site.set_clocks(-20_000)
+    site.write(0, 4)
+    site.world.run(20_000)
+    site.write(0, 5)
+    site.archive_all()
+
+    (need,) = site.plan("--before", moment, "--yes")["needs"]
+    assert f"entries {first_index} and {machine.raft.last_applied}" in need
+    site.recover("--before", moment, f"--before-index={first_index}")
+
+    assert [0, 1, 2, 3] == site.read(0, 6)
+
+
+def test_a_hanging_archive_does_not_hang_the_command(site, monkeypatch, capsys):
+    is_back = threading.Event()
+    monkeypatch.setattr(sources, "RESPONSE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(sources, "find_folders", lambda _path: is_back.wait())
+
+    assert 1 == site.run()[0]
+    assert "archive has not responded" in capsys.readouterr().err
+    monkeypatch.setenv("LETO_ARCHIVE", site.paths.pop())
+    assert "cannot use the writes in that archive" in site.run()[1]
+    is_back.set()
