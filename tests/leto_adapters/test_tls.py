@@ -425,7 +425,7 @@ def test_an_expired_certificate_is_one_sentence_for_all_nodes(tmp_path, monkeypa
 def test_recover_tells_a_certificate_error_from_a_closed_connection(
     tmp_path, capsys, speaks_tls, reason
 ):
-    assert 0 == certs.main([str(tmp_path), "node=127.0.0.1"])
+    assert 0 == certs.main([str(tmp_path), "127.0.0.1"])
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "node.crt", tmp_path / "node.key")
 
