@@ -177,8 +177,8 @@ def test_a_node_that_has_ordered_nothing_is_answered_nothing(make):
 def observed(host):
     """What can be seen of a node."""
     status = host.status
-    names = [name for name in dir(type(status)) if not name.startswith("_")]
-    return [host.node.deadline, *(getattr(status, name) for name in names)]
+    names = [name for name, value in vars(type(status)).items() if isinstance(value, property)]
+    return [host.node.deadline, status.entries_after(0), *(getattr(status, name) for name in names)]
 
 
 # --- what peers may send -------------------------------------------------------------
