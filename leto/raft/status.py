@@ -389,8 +389,9 @@ class Status:
 
     @property
     def slow_write_us(self) -> Micros:
-        """How long the last write took, if that was over a fifth of an election timeout; else 0."""
-        write_us = self._state.write_queue.last_write_us
+        """The shorter of the last two writes, if over a fifth of an election timeout; else 0."""
+        queue = self._state.write_queue
+        write_us = min(queue.last_write_us, queue.previous_write_us)
         return write_us if is_slow(self._state, write_us) else 0
 
     @property

@@ -49,6 +49,7 @@ class WriteQueue:
     written_seq: Seq = 0
     hard_state_seq: Seq = 0  # the write that contains the current term and vote
     last_write_us: Micros = 0  # how long the last completed write was pending
+    previous_write_us: Micros = 0  # the same for the write before it
     next_write: Write | None = None  # the write being assembled for the current event
     _chunk_seq: Seq = 0  # the last write that contains a snapshot chunk
     _appended: list[Entry] = attrs.field(factory=list[Entry])
@@ -148,6 +149,7 @@ class WriteQueue:
                 f"Written({seq}) matches no pending write: the writes up to {self.issued_seq} were"
                 f" issued, and those up to {self.written_seq} are already complete"
             )
+        self.previous_write_us = self.last_write_us
         self.last_write_us = now - self._outstanding[0].issued_at
         while self._outstanding and self._outstanding[0].seq <= seq:
             self.durable_index = self._outstanding.popleft().last_index

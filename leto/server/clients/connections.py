@@ -118,6 +118,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
     ) -> None:
         """Create the request parser, reply queue and flow control for an accepted connection."""
         super().__init__(accepted, MemoryAccount(owner.memory, is_encrypted=accepted.is_encrypted))
+        self._statistics = owner.statistics
         self._command_stats = owner.statistics.command_stats
         self.replies = ReplyQueue(owner, self._command_stats, turn, limits.output_soft_bytes)
         # Two parts of the reply queue that other modules inspect: the replies that are not sent
@@ -139,6 +140,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self._connection_table = owner.connection_table
         self._turn = turn
         self._limits = limits
+        self._commands_max = limits.pipeline_commands_max
         self._parser = _new_parser(limits)
         self._is_flush_scheduled = False
         self._has_more_requests = False  # the parser or `_deferred_requests` may have more
@@ -250,7 +252,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
         Requests that have only waited for the budget are served first, as they would have been.
         """
-        capacity = self._limits.pipeline_commands_max - self.replies.command_count
+        capacity = self._commands_max - self.replies.command_count
         if (
             self._has_more_requests
             and self.is_serving
@@ -294,7 +296,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Queue the reply to the current request, after all earlier replies."""
         self.replies.add(encode_reply(reply, self.protocol))
         if isinstance(reply, ErrorReply):
-            self._owner.statistics.count_error(reply)
+            self._statistics.count_error(reply)
 
     def as_client(self) -> Client | None:
         """Return this connection, which implements the hooks for clients."""
@@ -306,7 +308,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
     def on_request_failed(self, request: Request, error: ErrorReply) -> None:
         """Count an error reply to a request in the statistics."""
-        self._owner.statistics.count_error(error, request)
+        self._statistics.count_error(error, request)
 
     def try_proxy(self, pending: PendingReply, replies: Sequence[Reply]) -> bool:
         """Proxy the rejected requests that belong to another shard; return whether any was."""
@@ -489,7 +491,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             return
         if self._reported_buffer_bytes >= _LARGE_REQUEST_BYTES and not self._claim_large_parse():
             return
-        capacity = self._limits.pipeline_commands_max - self.replies.command_count
+        capacity = self._commands_max - self.replies.command_count
         if self._budget.command_count:
             capacity = min(capacity, max(1, self._backpressure.allowance()))
         self._serve_requests(capacity)
@@ -508,7 +510,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         else:
             requests = self._current_requests = self._parser.take(capacity)
             self._has_more_requests = (request_count := len(requests)) == capacity
-            self._owner.statistics.request_count += request_count
+            self._statistics.request_count += request_count
             if request_count > 1 or (self.pending and request_count):
                 self._backpressure.charge(requests)
         if requests:
@@ -603,7 +605,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             stats = self._command_stats
             stats.sent_count += 1
             stats.sent_bytes += len(output)
-            is_last = self.closing is Closing.AFTER_REPLY and not self.pending
+            is_last = (self.close_after_reply and not self.pending) if self.closing else False
             self._connection_table.transmit(self.id, output, is_last=is_last)
 
     def _release_budget(self) -> None:
@@ -626,7 +628,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         if (
             (self.replies.exclusive and self.replies.holds_back_requests())
             or self.has_spent_cpu_allowance
-            or self.closing is Closing.AFTER_REPLY
+            or (self.closing and self.close_after_reply)
         ):
             return False
         return (

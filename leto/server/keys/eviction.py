@@ -64,6 +64,7 @@ class Eviction:
         self._prng = Prng()
         self._round: PendingWrite | None = None  # the EVICT commands that are in flight
         self._peer_limits_bytes: dict[NodeId, int] = {}  # from each peer's last report
+        self._highest_peer_limits_bytes: dict[NodeId, int] = {}
         self._update_timer = Timer(host.timers, self.update)
         self._report_timer = Timer(host.timers, self._send_report)
 
@@ -73,7 +74,7 @@ class Eviction:
 
     def on_reconfigured(self) -> None:
         """Schedule an `update` after CONFIG SET or a restore, and await the peers' new limits."""
-        self._peer_limits_bytes = {}
+        self._peer_limits_bytes, self._highest_peer_limits_bytes = {}, {}
         if self.is_enabled or self._machine.eviction_rules is not None:
             self._update_timer.set_in(0)
 
@@ -123,6 +124,8 @@ class Eviction:
         if self.is_enabled:
             self._tracker.record_reads(report.reads)
             self._peer_limits_bytes[sender] = report.memory_max_bytes
+            highest = self._highest_peer_limits_bytes
+            highest[sender] = max(highest.get(sender, 0), report.memory_max_bytes)
         elif report.memory_max_bytes:
             self._memory_limit.on_peer_limit(report.memory_max_bytes)
 
@@ -194,12 +197,14 @@ class Eviction:
     def _lowest_limit_bytes(self) -> int:
         """Return the lowest `maxmemory` of this node and the members, or 0 if none has a limit.
 
-        The limit of a member that is down still counts, because it must load the data again.
+        The limit of a member that is down still counts, because it must load the data again. But a
+        restart ends any fragmentation, so the highest limit that it has reported counts.
         """
-        raft = self._status.raft
-        assert raft is not None, "only a booted node can evict keys"
+        view = self._status.cluster_view
+        assert view is not None, "only a booted node can evict keys"
         limits = [self._status.runtime_config.memory_max_bytes]
-        limits += [
-            self._peer_limits_bytes.get(peer.node_id, 0) for peer in raft.configuration.members
-        ]
+        for peer in view.raft.configuration.members:
+            is_up = view.links.is_up(peer.node_id)
+            reported = self._peer_limits_bytes if is_up else self._highest_peer_limits_bytes
+            limits.append(reported.get(peer.node_id, 0))
         return min(filter(None, limits), default=0)

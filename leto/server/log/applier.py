@@ -231,12 +231,13 @@ class Applier:
         reply_bytes = 0  # the size of all replies to this batch so far
         for pending in batch.pending_replies:
             self.current_requester = pending.connection
-            is_read = isinstance(pending, PendingRead)
-            if is_read and pending.encoded_reply is not None:
-                continue
-            execute = self._execute_read if is_read else self._execute
-            if isinstance(pending, PendingRead) and pending.needs_acl_recheck:
-                execute = with_acl_recheck(pending, execute)
+            is_read, execute = False, self._execute
+            if isinstance(pending, PendingRead):
+                if pending.encoded_reply is not None:
+                    continue
+                is_read, execute = True, self._execute_read
+                if pending.needs_acl_recheck:
+                    execute = with_acl_recheck(pending, execute)
             replies: list[Reply] = []
             is_large, earlier_reply_bytes = False, reply_bytes
             requests: Iterable[Request] = pending.requests

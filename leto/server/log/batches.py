@@ -462,7 +462,8 @@ class WriteBatcher:
         batch = self._in_flight.pop(batch_id, None)
         if batch is None:
             return None
-        self.window.applying_count = batch.slow_count
+        if batch.slow_count:
+            self.window.on_batch_committed(batch.slow_count, batch.sent_at)
         if partial_count is not None:
             batch, remainder = batch.split_at(partial_count)
             self.window.on_partial_batch(batch.write_requests())

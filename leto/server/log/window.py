@@ -1,7 +1,7 @@
 """The limit on the slow writes in one batch, which keeps log entries short.
 
 A committed write cannot be cancelled, and its cost is known only after it has been applied. So when
-an entry takes longer than `ENTRY_TARGET_US`, the node records which *kinds* of writes took that
+an entry takes longer than its target time, the node records which *kinds* of writes took that
 time, such as "LREM" or "a transaction with SORT". The *window* is the number of such writes that
 one of its batches may hold. The others wait in front of the log, where they can still be rejected.
 
@@ -21,12 +21,14 @@ from leto.server.host.turn import Turn
 from leto.server.log.pending import PendingReply, PendingWrite
 
 ENTRY_TARGET_US: Final = 200_000
-"""The time that applying one node's batch should take: long enough to make its commit cheap."""
+"""The time that applying one node's batch should take, unless commits are slow."""
 
 NO_WINDOW: Final = 1 << 16
 """The most commands in a batch, if none of them is slow."""
 
 SLOW_KINDS_MAX: Final = 32
+_TARGET_PER_IDLE_TIME: Final = 8
+_TARGET_MAX_US: Final = 800_000
 _REMEMBERED_FOR_US: Final = 30_000_000
 _BLAMED_SHARE_MIN: Final = 1 / 16  # of an entry's steps; a step may end in any command by chance
 
@@ -50,6 +52,8 @@ class WriteWindow:
         # By a request's first word, which spares most other requests the call of `kind_of`.
         self._slow_kinds: dict[bytes, set[str]] = {}
         self._last_slow_at: Micros = 0
+        self._target_us = ENTRY_TARGET_US
+        self._entry_ended_at: Micros = 0
         self._step_counts: Counter[tuple[bytes, str]] = Counter()  # of the current entry, by kind
         self._step_count = 0
         self._paused_request: Request | None = None
@@ -65,6 +69,7 @@ class WriteWindow:
         """Return how many of the queued writes fit into a batch, and how many of those are slow."""
         if self._turn.now - self._last_slow_at > _REMEMBERED_FOR_US:
             self.size, self.is_active, self._slow_kinds = NO_WINDOW, False, {}
+            self._target_us = ENTRY_TARGET_US
         count = slow_count = 0
         for pending in queued:
             if isinstance(pending, PendingWrite):
@@ -75,6 +80,17 @@ class WriteWindow:
                         slow_count += 1
                     count += 1
         return NO_WINDOW, slow_count
+
+    def on_batch_committed(self, slow_count: int, sent_at: Micros) -> None:
+        """Record that the current entry has slow writes of this node, and set its target.
+
+        The target grows with the time in which the node has only waited for the commit. Otherwise
+        a distant or slow quorum would leave it idle between many short entries.
+        """
+        self.applying_count = slow_count
+        idle_since = self._turn.now if self._step_count else max(sent_at, self._entry_ended_at)
+        idle_us = self._turn.now - idle_since
+        self._target_us = min(max(ENTRY_TARGET_US, _TARGET_PER_IDLE_TIME * idle_us), _TARGET_MAX_US)
 
     def on_entry_paused(self, request: Request | None, duration_us: Micros) -> None:
         """Record a step of the current entry, which has ended in the middle of `request` if any.
@@ -87,19 +103,19 @@ class WriteWindow:
                 self._paused_request, self._paused_kind = request, self.kind_of(request)
                 self._paused_request_count += 1
             self._step_counts[request[0], self._paused_kind] += 1
-        if duration_us > ENTRY_TARGET_US:
+        if duration_us > self._target_us:
             self._on_target_missed(duration_us)
 
     def on_entry_applied(self, duration_us: Micros) -> None:
         """Adapt the window to an entry that has paused, or has had slow writes of this node."""
-        if duration_us > ENTRY_TARGET_US:
+        if duration_us > self._target_us:
             self._on_target_missed(duration_us)
         elif 2 * self.applying_count >= self.size:
             self.size = max(self.size, min(self._fitting_count(duration_us), 2 * self.size))
         if self._step_counts and self.applying_count:
             self._last_slow_at = self._turn.now
         self.applying_count = self._step_count = self._paused_request_count = 0
-        self._paused_request = None
+        self._paused_request, self._entry_ended_at = None, self._turn.now
         self._step_counts.clear()
 
     def on_partial_batch(self, logged: Sequence[Request]) -> None:
@@ -114,7 +130,7 @@ class WriteWindow:
     def _fitting_count(self, duration_us: Micros) -> int:
         """Return how many of the current entry's slow writes would have met the target."""
         count = max(self.applying_count, self._paused_request_count)
-        return count * ENTRY_TARGET_US // max(1, duration_us)
+        return count * self._target_us // max(1, duration_us)
 
     def _on_target_missed(self, duration_us: Micros) -> None:
         for (first_word, kind), step_count in self._step_counts.items():

@@ -98,6 +98,22 @@ def test_the_leader_rejects_writes_that_would_end_a_fragmented_follower(world):
     assert OK == client.execute("SET a b")
 
 
+def test_a_cache_grows_again_once_a_fragmented_follower_is_down(world):
+    leader, follower, _ = world.cluster(limits=Limits(derives_memory_max=True))
+    client = world.client(leader)
+    client.execute("CONFIG SET maxmemory-policy allkeys-lru")
+    world.run(100)
+    for resident_bytes in (40 * MIB, 245 * MIB):
+        measure(follower, resident_bytes)
+    fill(client, 5)
+    assert client.execute("DBSIZE") < 5
+
+    follower.kill()
+    fill(client, 5)
+
+    assert 5 == client.execute("DBSIZE")
+
+
 def send_burst(world, machine, prefix):
     """Let 20 clients send 0.8 MB each at once, and return all replies."""
     clients = [world.client(machine) for _ in range(20)]

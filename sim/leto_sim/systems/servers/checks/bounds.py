@@ -36,6 +36,7 @@ _WALKER: Final = ObjectWalker(
         "Keyspace.usage",  # statistics for eviction, one for each key
         "UsageTracker._databases",  # the same statistics
         "Eviction._peer_limits_bytes",  # one per member
+        "Eviction._highest_peer_limits_bytes",
         "Scripts._databases",  # the same data
         "Libraries._databases",
         "SourceCache._databases",

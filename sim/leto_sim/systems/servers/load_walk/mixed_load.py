@@ -72,7 +72,7 @@ class MixedLoad:
         count, step_count = rng.choice(_BURSTS)
         system.journal.log_event(f"bursts of {count} x {format_duration(step_count * STEP_US)}")
         farewell_count = rng.choice((0, 6))
-        clients = [
+        clients: list[Callable[[], None]] = [
             partial(self._send_burst, [self._connect() for _ in range(count)], step_count),
             *self._draw_clients(self._repeat, rng.choice((1, 4))),
             *self._draw_clients(self._multiplex, rng.randrange(3)),

@@ -26,6 +26,7 @@ from leto_sim.systems.servers.load_walk.limits import LOAD_LIMITS, VOTER_COUNT, 
 from leto_sim.systems.servers.load_walk.load import GETS_REAL_RESULT, Load
 from leto_sim.systems.servers.load_walk.mixed_load import NO_NEEDLESS_ERROR, TOTAL_MAX_US, MixedLoad
 from leto_sim.systems.servers.model.clients import ModelClients
+from leto_sim.systems.servers.nemesis import ServerNemesis
 from leto_sim.systems.servers.server_walk.faults import create_servers
 from leto_sim.systems.servers.server_walk.turns import TurnRecorder
 from leto_sim.systems.servers.sharding.system import ShardedSystem
@@ -163,7 +164,8 @@ class LoadWalk(Walk):
     @action(share=0.8, weight=4)
     def mix_loads(self, rng: Random) -> None:
         """Mix cheap and slow commands, with any round trip, sync time and socket buffer."""
-        cluster = self._cluster
+        cluster, nemesis = self._cluster, self._nemesis
+        assert isinstance(nemesis, ServerNemesis), "this walk runs servers"
         usual_network, usual_disk = cluster.network.conditions, cluster.disk_timing
         network = attrs.evolve(
             usual_network,
@@ -173,11 +175,11 @@ class LoadWalk(Walk):
         )
         disk = attrs.evolve(usual_disk, sync_least_us=rng.choice((200, 2 * MS, 20 * MS)))
         one_way_us = network.delay_least_us + network.delay_tail_us + cluster.scenario.round_us
-        self._nemesis.set_speeds(network, disk)
+        nemesis.set_speeds(network, disk)
         self._load.wait_max_us += TOTAL_MAX_US
         MixedLoad(self.system, rng, 2 * one_way_us + disk.sync_least_us + disk.sync_tail_us).run()
         self._load.wait_max_us -= TOTAL_MAX_US
-        self._nemesis.set_speeds(usual_network, usual_disk)
+        nemesis.set_speeds(usual_network, usual_disk)
 
     def _has_no_backlog(self) -> bool:
         nodes = filter(None, (machine.incarnation for machine in self._cluster.machines))
