@@ -454,6 +454,7 @@ class LocalMember(LinkListener):
 
     def _on_restored(self, last_included: EntryId) -> None:
         """Fail the in-flight writes and notify the listener after a snapshot has been restored."""
+        self._log.log_clock.invalidate_expiry_cache()
         self._log.batches.on_snapshot_restored(last_included.term)
         self._discovery.on_cluster_change()  # only now can it tell shards from other clusters
         self._listener.on_restored()

@@ -258,3 +258,19 @@ def test_only_statistics_look_at_keys_without_asking_whether_they_are_complete()
     }
 
     assert {"info.py", "keyspace_info.py", "keyspace_stats.py"} == callers
+
+
+def test_a_key_from_a_snapshot_expires_for_stale_reads(world):
+    raft = attrs.evolve(world.quick, trailing_entries=0, trailing_bytes=0)
+    leader, follower, _ = world.cluster(raft=raft)
+    operator, reader = world.client(leader), world.client(follower)
+    assert [OK, None] == [reader.execute("READONLY"), reader.execute("GET lock")]
+    follower.cut_off()
+    assert [OK, OK] == [operator.execute("SET lock 1 PX 3000"), operator.execute("SNAPSHOT")]
+    follower.unreachable = False
+    world.run_until(lambda: follower.node.status.key_count == 1)
+
+    follower.cut_off()
+    world.run(4_000)
+
+    assert reader.execute("GET lock") is None
