@@ -399,3 +399,18 @@ class ServerLoop(LogListener):
     def end(self, exit_code: int, message: str) -> None:
         """Call `terminate`; this is its name in earlier releases."""
         self.terminate(exit_code, message)
+
+    def check_invariants(self) -> None:
+        """Assert that the node's parts are consistent. Call this between turns; it changes nothing.
+
+        The simulator and the tests call it. A real node does not: the checks take time, and a
+        wrong one would stop all replicas together.
+
+        Raises:
+            AssertionError: Leto has a bug.
+        """
+        if self._member is not None and not self._has_stopped:
+            self._host.background.check_invariants()
+            self._links.check_invariants()
+            self._member.check_invariants()
+            self._frontend.check_invariants()

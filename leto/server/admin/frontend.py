@@ -160,6 +160,10 @@ class AdminFrontend:
         """Record the statistics of the commands that completed in this turn."""
         self._command_stats.end_turn(self._turn.now)
 
+    def check_invariants(self) -> None:
+        """Assert the invariants of the frontend's parts."""
+        self.clients.check_invariants()
+
     # --- events of the replicated log ---
 
     def on_applied(self) -> None:

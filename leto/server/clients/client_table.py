@@ -345,3 +345,14 @@ class ClientTable(ConnectionOwner):
                 self.disconnect(connection, None)
         if self.connected:
             self.schedule_idle_check()
+
+    def check_invariants(self) -> None:
+        """Assert that no client has been forgotten, and that none is remembered after it left."""
+        for client in self.connected.values():
+            client.replies.check_invariants()
+            assert client.closing or client.pending or not client.replies.command_count, (
+                "only unanswered commands count against a client's limit"
+            )
+        for client in self._buffered_bytes_by_client:
+            assert client.id in self.connected, "only connected clients have buffers"
+        self.pubsub.check_invariants()

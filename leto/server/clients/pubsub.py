@@ -250,6 +250,22 @@ class PubSub:
                 return tuple(self.subscribers[SubscriptionKind.PATTERN])
         return help_or_error(request)
 
+    def check_invariants(self) -> None:
+        """Assert that the clients and the tables agree about the subscriptions."""
+        patterns = self._compiled_patterns
+        assert patterns.keys() == self.subscribers[SubscriptionKind.PATTERN].keys(), (
+            "exactly the patterns with subscribers are matched"
+        )
+        assert self._pattern_cost_per_byte == sum(
+            [glob.cost_per_byte for glob in patterns.values()]
+        ), "the cost of matching is that of these patterns"
+        for kind, by_name in self.subscribers.items():
+            for name, clients in by_name.items():
+                assert clients, "a channel without subscribers is forgotten"
+                assert all(name in client.subscriptions.get(kind, ()) for client in clients), (
+                    "only subscribers get messages"
+                )
+
 
 def _subscription_bytes(name: bytes, glob: Glob | None) -> int:
     """Estimate the memory of one subscription, with its compiled pattern if it has one."""

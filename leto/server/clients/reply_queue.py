@@ -358,6 +358,14 @@ class ReplyQueue:
             read.encoded_reply = None
             read.reject(errors.CLIENT_MEMORY_EXCEEDED)
 
+    def check_invariants(self) -> None:
+        """Assert that everything that holds back a client is still in its queue."""
+        if not self.items:
+            assert not self.unbatched_reads, "an answered read joins no batch"
+            assert not any(map(_is_unresolved, self.exclusive)), "nothing holds back an idle client"
+        if self.partly_sent is not None:
+            assert self.items[0] is self.partly_sent, "nothing overtakes a partly sent reply"
+
 
 def _is_unresolved(item: PendingReply | bytes) -> bool:
     """Return whether an item of the reply queue is a placeholder whose result is still open.

@@ -45,3 +45,7 @@ class BackgroundJobs:
                 break
         if self._jobs:
             self._step_timer.set_in(_STEP_PAUSE_US)
+
+    def check_invariants(self) -> None:
+        """Assert that no job has been forgotten."""
+        assert bool(self._jobs) == (self._step_timer.deadline is not None), "jobs will continue"

@@ -817,6 +817,16 @@ class Links(LinkOwner):
             if remaining_link.hello is not None and remaining_link.hello.node_id == node_id:
                 self._sending_links[node_id] = remaining_link  # the last match is the newest
 
+    def check_invariants(self) -> None:
+        """Assert that messages go only to verified peers, on at most one link each way."""
+        ends = [
+            (link.hello.node_id, link.is_outbound) for link in self._links.values() if link.hello
+        ]
+        assert len(set(ends)) == len(ends), "a newer link has replaced the older one"
+        assert self._sending_links.keys() == dict(ends).keys(), "exactly the verified peers are up"
+        for link in self._sending_links.values():
+            assert self._links.get(link.connection) is link, "nothing is sent on a closed link"
+
 
 def _is_bulky(message: Message | ServerMessage | Ping) -> bool:
     """Return whether a message carries entries, snapshot data or statistics, and may be dropped."""

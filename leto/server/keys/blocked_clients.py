@@ -610,3 +610,16 @@ class BlockedClients:
         if self._machine.command_level < COMMAND_LEVEL:
             attempt.preconditions = only_level(required_level_with_envelope(attempt.requests[0]))
         self._batches.add(attempt, encode_requests(attempt.requests), may_grow=False)
+
+    def check_invariants(self) -> None:
+        """Assert that exactly the waiting clients are queued, each under all of its keys."""
+        for blocked in self._all_blocked():
+            assert blocked.encoded_reply is None, "a client with a reply has left the queues"
+            assert blocked.client.blocked is blocked, "its connection knows that it is blocked"
+            for key in blocked.command.keys:
+                queues = self._queues.get((blocked.db_index, key), {})
+                assert blocked in queues.get(blocked.queue_id, ()), "each of its keys can wake it"
+        if (data := self._machine.data) is not None:
+            for (db_index, key), queues in self._queues.items():
+                assert queues, "a key without clients is forgotten"
+                assert key in data.keyspace(db_index).blocking_keys, "the machine reports changes"

@@ -237,6 +237,13 @@ class KeyValueFrontend(AdminFrontend):
             self._eviction.record_reads(self._command_stats.completed)
         self._command_stats.end_turn(self._turn.now)
 
+    def check_invariants(self) -> None:
+        """Assert the invariants of the frontend's parts."""
+        super().check_invariants()
+        self._blocked_clients.check_invariants()
+        self._interceptors.check_invariants()
+        self._tracking.check_invariants()
+
     # --- events of the replicated log ---
 
     def on_applied(self) -> None:

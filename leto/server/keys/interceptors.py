@@ -244,6 +244,12 @@ class Interceptors:
         for monitor in self._monitors:
             monitor.push(line)
 
+    def check_invariants(self) -> None:
+        """Assert that each pause takes effect and will end."""
+        if self._paused_until or self._split_paused_until or self._monitors:
+            assert not self._is_inactive, "requests pass through here"
+        assert not self.paused_clients or self._timer.deadline is not None, "a pause ends"
+
 
 def _redact_passwords(request: Request) -> list[bytes]:
     """Return the request's arguments, with any that may be a password replaced by `(redacted)`."""

@@ -194,6 +194,15 @@ class ClientTracking:
                 encode_reply((b"message", _INVALIDATION_CHANNEL, keys), recipient.protocol)
             )
 
+    def check_invariants(self) -> None:
+        """Assert that each cached key will be invalidated at exactly the clients that cache it."""
+        for client, state in self.clients.items():
+            assert client.tracking is state, "a client has one state"
+            assert client.id in self._connected, "only connected clients are tracked"
+        assert sum([len(state.keys) for state in self.clients.values()]) == sum(
+            map(len, self._clients_by_key.values())
+        ), "both indexes have the same pairs of client and key"
+
 
 def _unwrap_commands(requests: Sequence[Request]) -> Iterator[Request]:
     """Yield the commands without their envelopes, including those inside transactions.

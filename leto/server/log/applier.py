@@ -336,6 +336,16 @@ class Applier:
         assert parser.error is None, parser.error
         assert parser.buffered_bytes == 0, "a log entry must not end in the middle of a request"
 
+    def check_invariants(self) -> None:
+        """Assert that nothing of an entry remains once it is applied."""
+        assert self.is_mid_entry == (self._entry_in_progress is not None), "a partial entry shows"
+        assert self.running_index is None, "no step runs between turns"
+        if not self.is_mid_entry:
+            assert not self.is_paused, "only an entry in progress can be paused"
+            assert self.current_requester is None, "no client is blamed for the next entry"
+            assert self._slow_request is None, "no request outlasts its entry"
+            assert not self._unfinished_reads, "long reads have moved to the background"
+
 
 def _fill_in_reply(steps: Steps[Reply], replies: list[Reply], position: int) -> Steps[None]:
     replies[position] = yield from steps

@@ -82,3 +82,7 @@ class BatchLinger:
         """
         missing = self._expected_count + in_flight_count
         return missing > 0 and missing * 100 >= (queued_count + missing) * _MISSING_PERCENT_MIN
+
+    def check_invariants(self) -> None:
+        """Assert that no client has been subtracted twice."""
+        assert self._expected_count >= 0, "only an expected client stops being expected"

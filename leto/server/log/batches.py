@@ -227,6 +227,17 @@ class Batch:
                 first_part.append(pending, body)
         return first_part, remainder
 
+    def check_invariants(self) -> None:
+        """Assert that the totals describe the runs."""
+        writes = [each for each in self.pending_replies if isinstance(each, PendingWrite)]
+        assert len(self.bodies) == len(self.pending_replies), "each run has a body"
+        assert self.size_bytes == sum(map(len, self.bodies)), "the size is that of the bodies"
+        assert self.command_count == len(self.write_requests()), "each write is counted"
+        assert self.may_grow == any(write.may_grow for write in writes), "growth is declared"
+        assert self.needs_preparation == any(
+            write.has_scripts or write.needs_trial for write in writes
+        ), "the leader prepares exactly the batches that need it"
+
 
 class WriteBatcher:
     """The open batch that collects new writes, and the in-flight batches that await their outcome.
@@ -605,3 +616,18 @@ class WriteBatcher:
         for batch in in_flight.values():
             for pending in batch.pending_replies:
                 pending.reject(pending.timeout_error)
+
+    def check_invariants(self) -> None:
+        """Assert that each run is in one batch, and that each batch in flight can still commit."""
+        runs: list[PendingReply] = []
+        for batch in (*self._in_flight.values(), self.open_batch):
+            batch.check_invariants()
+            runs += batch.pending_replies
+        assert len(set(runs)) == len(runs), "no run is sent twice"
+        for batch_id, batch in self._in_flight.items():
+            assert 0 < batch_id == batch.batch_id <= self._last_batch_id, "ids are never reused"
+            assert batch.term >= self.applied_term, "a batch of an earlier term has been requeued"
+            assert sum(map(len, batch.bodies[:-1])) < self._limits.batch_bytes_max, (
+                "a batch exceeds the limit by less than one run"
+            )
+        self._expected_clients.check_invariants()

@@ -243,3 +243,12 @@ class ReplyDeadlines:
         queue.clear()
         self._head_index = 0
         return None
+
+    def check_invariants(self) -> None:
+        """Assert that each request will time out."""
+        assert not any(self._pending[: self._head_index]), "the head has skipped no request"
+        if self._timer.deadline is None:
+            assert not any(each and each.is_unresolved() for each in self._pending), (
+                "a pending request has a timer"
+            )
+        assert not self._unread or self._unread_timer.deadline is not None, "so has an overdue read"

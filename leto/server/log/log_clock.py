@@ -290,7 +290,7 @@ class LogClock:
                 )
 
     def invalidate_expiry_cache(self) -> None:
-        """Mark the cached next expiry time as stale, because an entry is being applied."""
+        """Mark the cached next expiry time as stale, because the state machine changes."""
         self._is_expiry_cache_stale = True
 
     def _next_expiry_ms(self) -> int | None:
@@ -369,3 +369,17 @@ class LogClock:
             pending.first_ready_ms + self._machine.correction_ms,
         )
         return any(must_wait(request, unix_ms) for request in pending.requests)
+
+    def check_invariants(self) -> None:
+        """Assert that the clock and the cached expiry agree with a complete state machine."""
+        machine = self._machine
+        assert self.is_leader_clock_running == (self._own_leader_clock is not None), "one clock"
+        if self.is_leader_clock_running:
+            assert self.stamp_ms() >= machine.stamp_ms, "stamps never decrease"
+        else:
+            assert not self.needs_time_entry, "only a leader proposes time entries"
+            assert self._expiry_timer.deadline is None, "only a leader waits for keys to expire"
+        if not self._is_expiry_cache_stale:
+            unix_ms = machine.next_expiry_ms
+            expiry_ms = None if unix_ms is None else unix_ms - machine.correction_ms
+            assert self._cached_expiry_ms == expiry_ms, "reads know when the next key expires"

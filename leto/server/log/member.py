@@ -582,3 +582,23 @@ class LocalMember(LinkListener):
             self._forwarder.on_batch_rejected(message)
         else:
             self._listener.on_peer_message(sender, message)
+
+    def check_invariants(self) -> None:
+        """Assert the invariants of the log's parts, and those between them."""
+        log, driver = self._log, self.raft_driver
+        is_partial = self.storage.is_restoring or log.applier.is_mid_entry
+        assert log.reads.is_suspended == is_partial, "reads wait exactly while the state is partial"
+        assert driver.is_leading or not log.log_clock.is_leader_clock_running, (
+            "only a leader's clock defines the log time"
+        )
+        log.batches.check_invariants()
+        log.applier.check_invariants()
+        log.reads.check_invariants()
+        log.slow_reads.check_invariants()
+        log.deadlines.check_invariants()
+        log.overload.check_invariants()
+        driver.check_invariants()
+        self.storage.check_invariants()
+        self._proposer.check_invariants()
+        if not is_partial:
+            log.log_clock.check_invariants()

@@ -244,6 +244,10 @@ class OverloadControl:
         """True if no request must time out now, because requests may wait and the node works."""
         return self.timeout_cutoff(self.reply_timeout_us) == _NEVER
 
+    def check_invariants(self) -> None:
+        """Assert that a busy node will notice when it is idle again."""
+        assert not self.is_busy or self._idle_timer.deadline is not None, "being busy ends"
+
 
 def _no_leader() -> bool:
     return False

@@ -589,6 +589,18 @@ class Proposer:
             self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, rejection
         self._links.send(sender, rejection)
 
+    def check_invariants(self) -> None:
+        """Assert that only the current leader holds batches, and that its accounts are right."""
+        driver = self._raft_driver
+        if not driver.is_leading:
+            assert not self.is_building_entry, "only a leader builds entries"
+            assert not self._forwarded_queue, "a former leader has returned all batches"
+            assert not self._last_batch_by_node, "duplicates are detected within one term"
+        for _, batch in self._forwarded_queue:
+            assert batch.term == driver.status.current_term, "a batch is proposed only in its term"
+        if not (driver.events or driver.status.proposals_outstanding):
+            assert not self._proposed_bytes, "only undecided proposals are counted"
+
 
 def _reject_if_growing(error: ErrorReply, write: PendingWrite) -> ErrorReply | None:
     return error if write.may_grow else None

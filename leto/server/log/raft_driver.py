@@ -310,6 +310,18 @@ class RaftDriver:
                 self._on_applied(self._current_apply.entries)
                 self.events.append(self._make_applied_event(entry.id.index))
 
+    def check_invariants(self) -> None:
+        """Assert that the driver agrees with the core, and that it asks for the turns it needs."""
+        assert self.is_leading == (self.status.role is RoleName.LEADER), "the role is announced"
+        assert self.applied_index <= self.status.commit_index, "only committed entries are applied"
+        if not self.events:
+            assert self._storage.writes_in_flight == self.status.writes_outstanding, (
+                "each write of the core is on its way to the disk"
+            )
+        if self._apply_queue and not self._applier.is_paused:
+            assert self.deadline is not None, "entries remain to be applied"
+            assert self.deadline <= self._turn.now, "the next turn applies the remaining entries"
+
 
 def _commit_and_notify(
     machine_files: MachineFiles,

@@ -268,6 +268,17 @@ class ReadBatcher:
         self.queued = [pending for pending in reads if pending.encoded_reply is None] + self.queued
         self._retry_timer.set_in(RETRY_US)
 
+    def check_invariants(self) -> None:
+        """Assert that no queued read has been forgotten."""
+        is_delayed = (
+            self._retry_timer.deadline is not None or self._linger_timer.deadline is not None
+        )
+        assert (
+            self._in_flight or is_delayed or not any(map(PendingRead.is_unresolved, self.queued))
+        ), "a queued read has a barrier or a timer ahead of it"
+        assert self._lingered_turns <= LINGER_TURNS_MAX, "reads linger only briefly"
+        self._expected_clients.check_invariants()
+
 
 class _BarrierRequester(InternalRequester):
     """A fake client that waits for a read barrier, and calls a callback instead of reading."""

@@ -169,3 +169,7 @@ class SlowReadLimiter:
                 self._reject_if_late(read)
             read.connection.schedule_flush()
         self._timer.set_in(0)
+
+    def check_invariants(self) -> None:
+        """Assert that no waiting read has been forgotten."""
+        assert not self._waiting or self._timer.deadline is not None, "waiting reads will be woken"

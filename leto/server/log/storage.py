@@ -364,6 +364,13 @@ class Storage:
         self._on_restored(last_included)
         self._emit_event(SnapshotRestored(last_included))
 
+    def check_invariants(self) -> None:
+        """Assert that a snapshot in progress is visible, bounded, and will continue."""
+        if (snapshot := self._snapshot) is not None:
+            assert self.is_taking_snapshot, "a snapshot in progress is reported"
+            assert 0 <= snapshot.in_flight <= CHUNKS_IN_FLIGHT_MAX, "few chunks are in memory"
+            assert snapshot.in_flight or self._chunk_timer.deadline is not None, "it will continue"
+
 
 def _ignore_result(_data: tuple[bytes, ...]) -> None:
     """Do nothing; this is the callback for disk jobs that nothing waits for."""

@@ -34,7 +34,11 @@ from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.systems.servers.trace import EventRecorder
 from leto_sim.systems.servers.user_machine import UserStateMachine
 from leto_sim.world.durable_log import DurableState, ImpossibleWrite, LogImage
+from leto_sim.world.result import PropertyViolated, describe_exception
 from leto_sim.world.time import Scheduler
+
+INVARIANTS_INTERVAL_TURNS: Final = 7
+"""How often a server's invariants are checked. A prime does not fall in step with heartbeats."""
 
 WIPED_NODE_REJECTED: Final = "a wiped server rejoins only after its old id is removed"
 ONE_CLUSTER: Final = "empty nodes never bootstrap a second cluster"
@@ -275,6 +279,17 @@ class ServerIncarnation:
         if self._host_machine.damages and self.has_started:
             check_damage_detected(self._host_machine, self.status)
         self._cluster.event_recorder.after_turn(process)
+        if self.server.status.turn.number % INVARIANTS_INTERVAL_TURNS == 0:
+            self._check_invariants()
+
+    def _check_invariants(self) -> None:
+        try:
+            self.server.check_invariants()
+        except AssertionError as bug:
+            explanation = f"{self.name}: {describe_exception(bug)}"
+            raise PropertyViolated(
+                "the server's invariants hold", explanation, node=self.name
+            ) from bug
 
     def on_stop(self, process: SansIoProcess, stop: world.Stop) -> None:
         """Check the final state after a clean exit, and report the exit to the cluster."""
