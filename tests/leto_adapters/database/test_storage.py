@@ -176,3 +176,32 @@ def test_an_ordinary_database_is_imported_with_its_wal_and_exported(replica, tmp
     with closing(sqlite3.connect(tmp_path / "exported.db")) as exported:
         assert [("t", 1)] == exported.execute("select name, v from sqlite_master, t").fetchall()
         assert [("ok",)] == exported.execute("pragma integrity_check").fetchall()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_reclaiming_leaves_exactly_the_blocks_in_use_and_changes_no_checksum(replicas, seed):
+    rng, (replica, other), pending = random.Random(seed), replicas, []
+    numbers = [0, 1, 255, 256, 511, 700, 65536]
+    for step in range(50):
+        if not pending or rng.random() < 0.2:
+            count = rng.choice(numbers) + 1
+            pages = [number for number in numbers if number < count]
+            batches = [{rng.choice(pages): b"%d" % step} for _ in range(rng.randint(1, 4))]
+            pending = replica.parts(b"%d" % step, *batches, page_count=count)
+        part = pending.pop(0)
+        assert other.apply(part) == replica.apply(part)
+        if rng.random() < 0.2:
+            replica.machine.close()
+            replica.machine.open(replica.directory)
+        if rng.random() < 0.5:
+            replica.machine.reclaim()
+            continue
+
+        while replica.machine.reclaim() or replica.machine.reclaim():
+            pass
+
+        with closing(Snapshot()) as snapshot:
+            head = snapshot.begin(replica.machine.visible.file)
+            used = {*snapshot.tree.rows(head.root), *snapshot.tree.rows(head.staged_root)}
+        assert other.machine.visible.head == head
+        assert used == set(replica.edit_store("select * from blocks"))

@@ -11,5 +11,6 @@ Modules, in reading order:
 - `tree`: the pages under a tree of checksums
 - `native_reader`: reads that tree in C
 - `checkpoints`: keeps the store's WAL small
+- `reclaiming`: deletes the blocks that are no longer in use
 - `copies`: copies a store, and converts between a store and an ordinary database
 """

@@ -6,6 +6,7 @@ begins. So once the thread has caught up, the writer itself copies the little th
 """
 
 import sqlite3
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
 _CHANGES_PER_CHECKPOINT: Final = 2000  # rows, most of which fill a page
+_FRAMES_AT_ONCE: Final = 1000  # the writer itself may copy so many
 _FRAMES_FOR_WARNING: Final = 1 << 18  # 1 GiB
 
 
@@ -28,7 +30,7 @@ class Checkpoints:
         self._file = file
         self._writer = writer
         self._thread = BackgroundThread("leto-checkpoint")
-        self._running: Future[bool] | None = None
+        self._running: Future[int] | None = None
         self._changes_at_start = 0
         self._has_warned = False
 
@@ -45,11 +47,31 @@ class Checkpoints:
         elif self._running.done():
             finished, self._running = self._running, None
             backlog = self._writer.total_changes - self._changes_at_start
-            if finished.result() and backlog <= 2 * _CHANGES_PER_CHECKPOINT:
+            if finished.result() == 0 and backlog <= 2 * _CHANGES_PER_CHECKPOINT:
                 self._writer.execute("pragma wal_checkpoint(passive)").fetchall()
 
-    def _checkpoint(self) -> bool:
-        """Copy the WAL to the database file as far as readers allow; return whether that is all."""
+    def catch_up(self) -> Iterator[bool]:
+        """Copy nearly all of the WAL. Yield True to wait for the thread, and False for a reader."""
+        while True:
+            changes, running = self._writer.total_changes, self._thread.submit(self._checkpoint)
+            while not running.done():
+                yield True
+            if running.result() + self._writer.total_changes - changes <= _FRAMES_AT_ONCE:
+                return
+            yield False
+
+    def truncate(self) -> bool:
+        """Empty the WAL's file, just after `catch_up`. Return False if a reader still needs it."""
+        [(timeout_ms,)] = self._writer.execute("pragma busy_timeout")
+        self._writer.execute("pragma busy_timeout = 0")
+        try:
+            [(is_busy, _, _)] = self._writer.execute("pragma wal_checkpoint(truncate)")
+        finally:
+            self._writer.execute(f"pragma busy_timeout = {timeout_ms}")
+        return not is_busy
+
+    def _checkpoint(self) -> int:
+        """Copy the WAL to the database file as far as readers allow; return the frames left."""
         with closing(sqlite3.connect(self._file)) as connection:
             connection.execute("pragma fullfsync = on")  # on macOS, an ordinary sync is not durable
             [(_, frames, copied)] = connection.execute("pragma wal_checkpoint(passive)").fetchall()
@@ -61,7 +83,7 @@ class Checkpoints:
                 file=f"{self._file}-wal",
             )
         self._has_warned = is_held_back
-        return bool(0 <= frames == copied)
+        return int(frames - copied) if frames >= 0 else _FRAMES_FOR_WARNING  # it could not start
 
     def close(self) -> None:
         """Wait for a running checkpoint, and end the thread."""

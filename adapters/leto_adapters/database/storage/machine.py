@@ -8,9 +8,11 @@ Invariants:
 """
 
 import os
+import shutil
 import sqlite3
+import threading
 from collections.abc import Callable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -19,10 +21,12 @@ from leto_adapters.database.errors import PageDamaged
 from leto_adapters.database.storage.checkpoints import Checkpoints
 from leto_adapters.database.storage.commits import CommitPart, Verdict
 from leto_adapters.database.storage.copies import copy_store, import_file
+from leto_adapters.database.storage.reclaiming import Reclaimer
 from leto_adapters.database.storage.store import (
     HEAD_KEY,
     Head,
     Snapshot,
+    can_shrink,
     create_store,
     find_store,
     read_head,
@@ -36,6 +40,7 @@ from leto_adapters.runtime.directory import DirectoryUnusable, sync_directory, s
 
 _HISTORY_SLOTS: Final = 1 << 16
 _WAL_BYTES_KEPT: Final = 32 << 20
+_BLOAT_FOR_REWRITE: Final = 3  # more than the two rows of each page can explain
 _INCOMING_NAME: Final = "pages-incoming.partial"
 
 
@@ -59,11 +64,14 @@ class PageMachine(MachineHooks):
     _store: sqlite3.Connection
     _tree: PageTree
     _checkpoints: Checkpoints
+    _reclaimer: Reclaimer
     _head: Head
 
     def __init__(self) -> None:
         self.on_new_version: Callable[[bytes], None] = lambda _version_id: None
         self.on_damage: Callable[[str], None] = lambda _reason: None
+        self._is_open = False
+        self._install_lock = threading.Lock()  # `install` runs in another thread
 
     def open(self, directory: Path) -> Mapping[bytes, bytes]:
         """Open or create the store, and return Leto's notes.
@@ -91,10 +99,23 @@ class PageMachine(MachineHooks):
                 raise
             raise DataDamaged(f"{file.name} cannot be opened: {error}") from error
         _delete_leftovers(file)
+        self._rewrite_if_bloated()
         return notes
+
+    def _rewrite_if_bloated(self) -> None:
+        """Replace a store that cannot shrink, and is mostly unused, if the disk has the space."""
+        file, head = self.visible
+        limit_bytes = _BLOAT_FOR_REWRITE * head.size_bytes + (1 << 20)
+        if not can_shrink(self._store) and limit_bytes < min(
+            file.stat().st_size, shutil.disk_usage(file).free
+        ):
+            with suppress(PageDamaged):  # the node repairs that once it runs
+                self.install(file)
+            _delete_leftovers(self.visible.file)
 
     def _open_store(self, file: Path) -> Mapping[bytes, bytes]:
         store = sqlite3.connect(file, check_same_thread=False)
+        checkpoints = Checkpoints(file, store)
         try:
             store.executescript(f"""
                 pragma journal_mode = wal;
@@ -105,18 +126,22 @@ class PageMachine(MachineHooks):
             """)
             head = read_head(store)
             notes = dict(store.execute("select * from notes where key != ?", [HEAD_KEY]))
+            self._store, self._tree, self._head = store, PageTree(store), head
+            self._reclaimer = Reclaimer(store, self._tree, checkpoints, lambda: self._head)
         except BaseException:
+            checkpoints.close()
             store.close()
             raise
-        self._store, self._tree, self._head = store, PageTree(store), head
-        self._checkpoints = Checkpoints(file, store)
+        self._checkpoints, self._is_open = checkpoints, True
         self.visible = Visible(file, head)
         return notes
 
     def apply(self, command: bytes, now_ms: int) -> bytes:  # noqa: ARG002 - of `DiskMachine`
         """Apply a part of a commit. Return the verdict, and the root for the nodes to compare."""
+        part, before = CommitPart.decode(command), self._head
         try:
-            verdict = self._apply(CommitPart.decode(command))
+            verdict = self._apply(part)
+            self._reclaimer.on_applied(before, self._head, part.pages)
         except sqlite3.DatabaseError as error:
             if not is_corruption(error):
                 raise
@@ -178,6 +203,15 @@ class PageMachine(MachineHooks):
             self.on_new_version(self._head.version_id)
         self._checkpoints.on_committed()
 
+    def reclaim(self) -> bool:
+        """Delete a few unused blocks, unless the store is busy. Return whether more can be."""
+        if not self._install_lock.acquire(blocking=False):
+            return False
+        try:
+            return self._is_open and not self._store.in_transaction and self._reclaimer.step()
+        finally:
+            self._install_lock.release()
+
     def sync(self) -> None:
         """Sync the WAL. SQLite itself syncs the store's file before it overwrites the WAL."""
         file = self.visible.file
@@ -205,7 +239,9 @@ class PageMachine(MachineHooks):
         """Replace the state by a copy of a store or of an ordinary database; return its notes."""
         old_file, old_store, old_checkpoints = self.visible.file, self._store, self._checkpoints
         import_file(file, old_file.with_name(_INCOMING_NAME))
-        notes = self._open_store(_name_incoming(old_file.parent, store_number(old_file) + 1))
+        new_file = _name_incoming(old_file.parent, store_number(old_file) + 1)
+        with self._install_lock:
+            notes = self._open_store(new_file)
         old_checkpoints.close()
         old_store.close()
         _delete_leftovers(self.visible.file)
@@ -217,7 +253,10 @@ class PageMachine(MachineHooks):
 
     def close(self) -> None:
         """Discard an open transaction, and close the store."""
+        self._is_open = False
         self._checkpoints.close()
+        with suppress(sqlite3.Error):  # the store may be damaged, or the disk full
+            self._reclaimer.close()
         self._store.close()
 
 

@@ -35,6 +35,7 @@ STORE_NAME: Final = re.compile(r"pages-(\d+)-[0-9a-f]+\.db")
 _SCHEMA: Final = f"""
     pragma journal_mode = off;
     pragma synchronous = off;
+    pragma auto_vacuum = incremental;
     pragma application_id = {APPLICATION_ID};
     create table blocks (key integer primary key, content blob);
     create table history (slot integer primary key, number integer, id blob);
@@ -99,6 +100,11 @@ def create_store(file: Path) -> sqlite3.Connection:
     store = sqlite3.connect(file)
     store.executescript(_SCHEMA)
     return store
+
+
+def can_shrink(store: sqlite3.Connection) -> bool:
+    """Return False for a store of release 0.4, whose file keeps its free pages."""
+    return store.execute("pragma auto_vacuum").fetchall() != [(0,)]
 
 
 def find_store(machine_directory: Path) -> Path | None:

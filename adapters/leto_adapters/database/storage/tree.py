@@ -6,15 +6,15 @@ therefore detects a page that is missing or outdated, and not only one that is g
 
 Each block has two rows in the store, and the lowest bit of a reference says which one it means. A
 small transaction overwrites the rows in use. A large one builds a second tree in the other rows,
-over several log entries, and then only the root's reference changes. The old rows stay until they
-are overwritten, so the store needs at most twice the size of the database.
+over several log entries, and then only the root's reference changes. `reclaiming` later deletes
+the old rows.
 
 The reference 0 stands for pages that were never written, which read as zeros.
 """
 
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from xxhash import xxh3_64_intdigest
@@ -34,6 +34,8 @@ _REFERENCE_BYTES: Final = 8
 _CACHED_NODES_MAX: Final = 1024
 
 PAGES_MAX: Final = 1 << _CHILD_BITS * _ROOT_LEVEL
+PAGES_PER_GROUP: Final = _CHILDREN
+"""The number of pages under one inner node."""
 
 
 def page_count(size_bytes: int) -> int:
@@ -70,6 +72,41 @@ class PageTree:
                     for child in reversed(children)
                     if (child_reference := _child_reference(content, child))
                 ]
+
+    def count_groups(self) -> int:
+        """Return the number of groups up to the last one that has a row."""
+        [(key,)] = self._execute("select max(key) from blocks")
+        return 0 if key is None else int(key >> 1) % PAGES_MAX // PAGES_PER_GROUP + 1
+
+    def delete_unused(self, group: int, roots: Sequence[int]) -> int:
+        """Delete the rows of a group and its ancestors that these trees do not use; count them."""
+        deleted_count, references, nodes = 0, roots, list[bytes]()
+        for level in range(_ROOT_LEVEL, 0, -1):
+            index = group >> _CHILD_BITS * (level - 1)
+            nodes = [self._node(level, index, reference) for reference in references]
+            used = {_row_key(level, index, reference) for reference in references if reference}
+            deleted_count += self._delete_other_rows(level, range(index, index + 1), used)
+            if level > 1:
+                child = group >> _CHILD_BITS * (level - 2)
+                references = [_child_reference(node, child) for node in nodes]
+        pages = range(group * PAGES_PER_GROUP, (group + 1) * PAGES_PER_GROUP)
+        used = {
+            _row_key(0, page, reference)
+            for node in filter(None, nodes)
+            for page in pages
+            if (reference := _child_reference(node, page))
+        }
+        return deleted_count + self._delete_other_rows(0, pages, used)
+
+    def _delete_other_rows(self, level: int, indexes: range, used_keys: set[int]) -> int:
+        rows = self._execute(
+            "select key from blocks where key between ? and ?",
+            (_row_key(level, indexes[0], 0), _row_key(level, indexes[-1], 1)),
+        )
+        unused = [row for row in rows if row[0] not in used_keys]
+        for row in unused:
+            self._execute("delete from blocks where key = ?", row)
+        return len(unused)
 
     def write(
         self,
@@ -108,7 +145,8 @@ class PageTree:
         row_bit = reference & 1 if kept is None else int(kept != 0 and not kept & 1)
         reference = _checksum(level, index, content) | row_bit
         self._execute(
-            "insert into blocks values (?1, ?2) on conflict (key) do update set content = ?2",
+            "insert into blocks values (?, ?)"
+            " on conflict (key) do update set content = excluded.content",
             (_row_key(level, index, reference), content),
         )
         if level:
