@@ -38,6 +38,7 @@ class Outcome:
     local_commits_per_s: float
     commits_per_s: float  # of one writer, as the median of the hosts
     contended_commits_per_s: float
+    busy_worker_ratio: float  # one writer's rate beside a worker that computes, to that without
     lost_updates: int
 
     @property
@@ -58,6 +59,7 @@ class Outcome:
                 f"six writers: {self.contended_commits_per_s:.0f} commits/s,"
                 f" {self.contended_commits_per_s / self.commits_per_s:.2f} of one writer"
             ),
+            f"one writer beside a worker that computes: {self.busy_worker_ratio:.2f} of its rate",
         ]
 
 
@@ -128,6 +130,12 @@ def write_until(open_connection, end_at: float) -> int:
     return commit_count
 
 
+def compute_until(end_at: float) -> None:
+    """Keep the interpreter busy until a time."""
+    while time.time() < end_at:
+        sum(number * number for number in range(1000))
+
+
 def measure(root: Path, seconds: float) -> Outcome:
     """Run all measurements in a directory."""
     local_file = root / "local.db"
@@ -147,7 +155,12 @@ def measure(root: Path, seconds: float) -> Outcome:
             ]
             return sum(writer.result() for writer in running)
 
-        alone = [count_commits([writer]) for writer in writers[3:]]
+        alone, beside_busy = [], []
+        for host, process in writers[3:]:
+            alone.append(count_commits([(host, process)]))
+            computing = host.process.submit(compute_until, time.time() + seconds)
+            beside_busy.append(count_commits([(host, process)]))
+            computing.result()
         together = count_commits(writers)
         host, worker = writers[-1]
         [(count,)] = worker.submit(query, host.directory, "select max(count) from items").result()
@@ -161,7 +174,8 @@ def measure(root: Path, seconds: float) -> Outcome:
         local_commits_per_s=local_count / seconds,
         commits_per_s=median(alone) / seconds,
         contended_commits_per_s=together / seconds,
-        lost_updates=sum(alone) + together - count,
+        busy_worker_ratio=sum(beside_busy) / sum(alone),
+        lost_updates=sum(alone) + sum(beside_busy) + together - count,
     )
 
 

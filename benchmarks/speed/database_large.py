@@ -77,6 +77,12 @@ def current_term(address: str) -> int:
         return int(client.information("raft")["term"])
 
 
+def node_peak_bytes(directory: Path) -> int:
+    """Return the peak memory of a node's process, on Linux."""
+    status = Path(f"/proc/{int((directory / 'LOCK').read_text())}/status").read_text()
+    return int(status.partition("VmHWM:")[2].split()[0]) << 10
+
+
 def measure(root: Path, size_bytes: int) -> Outcome:
     """Migrate a table of this size on a cluster, and then in a local file."""
     file, row_count = root / "local.db", size_bytes // ROW_BYTES
@@ -95,6 +101,7 @@ def measure(root: Path, size_bytes: int) -> Outcome:
         ]
         is_complete = all(size.result() == [(row_count * ROW_BYTES,)] for size in sizes)
         peak_bytes = [host.process.submit(process_use).result().peak_bytes for host in hosts]
+        peak_bytes += [node_peak_bytes(host.directory) for host in hosts]
         election_count = current_term(hosts[0].address) - first_term
     local_s = migrate(sqlite3.connect(file, isolation_level=None))
     return Outcome(local_s, replicated_s, peak_bytes, election_count, is_complete)

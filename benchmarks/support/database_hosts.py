@@ -15,7 +15,7 @@ from leto_adapters.database import connect, start_node
 
 @attrs.frozen
 class DatabaseHost:
-    """A node's directory, its address, and the process that runs it."""
+    """A node's directory, its address, and the process that has started it."""
 
     directory: Path
     address: str

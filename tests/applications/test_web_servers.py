@@ -121,7 +121,10 @@ class Host:
 
     def recycle_worker(self):
         worker = min(self.workers())
-        os.kill(worker, signal.SIGHUP if self.server == "uwsgi" else signal.SIGTERM)
+        if self.server == "celery":  # its pool would hang if a signal ended an idle worker
+            (self.folder / f"recycle-{worker}").touch()
+        else:
+            os.kill(worker, signal.SIGHUP if self.server == "uwsgi" else signal.SIGTERM)
         self.wait_for_workers({worker})
 
     def reload(self):

@@ -23,15 +23,19 @@ def main(arguments: Sequence[str]) -> int:
         credentials = subcommand.load_credentials(options)
         leaders = LeaderFinder(options.address, credentials)
         try:
-            slots = leaders.find_for_member(options.name).slots
+            leader = leaders.find_for_member(options.name)
         except RetryLater as error:
             raise Failed(
                 f"the shard of {options.name} has no leader: leto recover shows what to do"
             ) from error
+        slots, is_database = leader.slots, "write_lock" in leader.info
         retry_until_done(lambda: _leave(leaders, options.name))
-        print(
-            f"{options.name} no longer serves the slots {slots}. Remove it from -join on all nodes"
-        )
+        if is_database:
+            print(f"{options.name} is no longer a member. Remove it from peers= on all hosts")
+        else:
+            print(
+                f"{options.name} no longer serves the slots {slots}. Remove it from -join on all nodes"
+            )
         return 0
 
     return subcommand.run("remove", remove)

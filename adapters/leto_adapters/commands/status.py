@@ -537,6 +537,8 @@ def format_report(report: Report, shard_reports: Sequence[Report]) -> str:
         if shard.check_result:
             slots_text = f" of slots {shard.slots}" if len(shard_reports) > 1 else ""
             lines.append(f"content{slots_text}: {shard.check_result}")
+    if holder := report.leader_info.get("write_lock"):
+        lines.append(f"database: {holder}")
     lines += [f"problem: {problem}" for problem in report.problems]
     lines += [f"warning: {warning}" for warning in report.warnings]
     lines += [f"note: {note}" for note in _find_notes(shard_reports)]

@@ -9,6 +9,7 @@ Modules, in reading order:
 - `errors`: the exceptions
 - `connection`: the subclasses of `sqlite3`'s connection and cursor
 - `blob`: a proxy for its blobs
+- `statements`: guesses whether a statement writes
 - `vfs`: the callbacks through which SQLite uses the file
 - `file`: turns SQLite's locks, reads and commits into requests to the node
 - `overlay`: the pages that a transaction has written

@@ -15,7 +15,6 @@ They close five gaps between Python's `sqlite3` and a file whose commits can fai
 
 # ruff: noqa: SLF001 - the two classes share their state, and hide it from programs' subclasses
 
-import re
 import sqlite3
 import threading
 import time
@@ -23,13 +22,19 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import cache, lru_cache, wraps
+from functools import cache, wraps
 from typing import Any, Final, Self, TypeVar, cast
 
 from leto_adapters.database.blob import Blob
 from leto_adapters.database.errors import Conflict
 from leto_adapters.database.file import DatabaseFile, Intent
 from leto_adapters.database.forks import MAY_FORK_UNNOTICED, notice_fork
+from leto_adapters.database.statements import (
+    START_LENGTH,
+    StatementKind,
+    classify,
+    may_add_database,
+)
 from leto_adapters.database.vfs import calls, is_in_callback
 
 ResultT = TypeVar("ResultT")
@@ -39,13 +44,7 @@ _UNCHECKED: Final = Intent.UNCHECKED
 _ATTEMPTS_MAX: Final = 3  # of a statement that is a transaction of its own
 _FINALIZER_WAIT_S: Final = 1.0
 _FINALIZER_POLL_S: Final = 0.001
-_WRITE: Final = re.compile(
-    r"(?:\s|--[^\n]*\n|/\*(?>.*?\*/))*+"
-    r"(?:insert|update|delete|replace|create|drop|alter|vacuum|reindex|analyze"
-    r"|begin\s+(?:immediate|exclusive))\b",
-    re.IGNORECASE | re.DOTALL,
-)
-_START_LENGTH: Final = 200  # how much of a statement is matched against `_WRITE`
+_READS: Final = StatementKind.READS
 # The other methods that enter SQLite. `interrupt` is missing, because it must not wait.
 _LOCKED_METHODS: Final = (
     *("backup", "close", "rollback", "serialize", "load_extension", "enable_load_extension"),
@@ -53,12 +52,6 @@ _LOCKED_METHODS: Final = (
     *("set_authorizer", "set_progress_handler", "set_trace_callback"),
     *("getconfig", "setconfig", "getlimit", "setlimit"),
 )
-
-
-@lru_cache(maxsize=256)
-def _is_write(start_of_sql: str) -> bool:
-    """Guess whether a statement writes. A wrong guess only costs time."""
-    return _WRITE.match(start_of_sql) is not None
 
 
 @cache
@@ -82,6 +75,7 @@ class Connection(sqlite3.Connection):
         self._leto_unfinished: dict[int, weakref.ref[Cursor]] = {}  # by `id`
         self._leto_deferred_closes: list[Callable[[], None]] = []
         self._leto_shares_barrier = False
+        self._leto_has_other_databases = False
         super().__init__(*arguments, **keywords)
 
     def share_read_barrier(self, is_shared: bool = True, /) -> None:  # noqa: FBT001, FBT002
@@ -120,6 +114,12 @@ class Connection(sqlite3.Connection):
             file.intent = outer_intent
             if error is not None:
                 raise error from None
+
+    def _expects_write(self, kind: StatementKind) -> bool:
+        """Return whether a statement that does not just read will write the replicated database."""
+        if kind is StatementKind.ADDS_DATABASE:
+            self._leto_has_other_databases = True
+        return kind is StatementKind.LOCKS or not self._leto_has_other_databases
 
     def _close_without_waiting(self, close: Callable[[], None]) -> None:
         """Close a cursor or a blob now, or else when the connection can enter SQLite again."""
@@ -274,6 +274,7 @@ class Cursor(sqlite3.Cursor):
             self._forget_statement()
             connection._finish_cursors()
             connection._call(Intent.READ, super().executescript, script)
+            connection._leto_has_other_databases |= may_add_database(script)
         return self
 
     def _run(self, method: Callable[[str, Any], object], sql: str, parameters: object) -> Self:
@@ -284,9 +285,10 @@ class Cursor(sqlite3.Cursor):
             if not is_in_transaction:
                 connection._finish_cursors()
         self._leto_rows = self._leto_error = None
-        if isinstance(sql, str) and _is_write(sql[:_START_LENGTH]):  # type: ignore[redundant-expr]  # `sqlite3` reports it
+        kind = classify(sql[:START_LENGTH]) if isinstance(sql, str) else _READS  # type: ignore[redundant-expr]  # `sqlite3` reports it
+        if kind is not _READS and connection._expects_write(kind):
             intent = Intent.WRITE
-        elif connection._leto_shares_barrier and not is_in_transaction:
+        elif connection._leto_shares_barrier and kind is _READS and not is_in_transaction:
             intent = Intent.SHARED_BARRIER_READ
         else:
             intent = Intent.READ

@@ -37,6 +37,7 @@ SHARED: Final = 1
 
 # SQLite reads these bytes of the header to learn whether the pages in its cache are still valid.
 _CHANGE_COUNTER: Final = slice(24, 40)
+_FREE_PAGE_COUNT: Final = slice(36, 40)
 _FILE_FORMAT: Final = slice(18, 20)
 _ROLLBACK_JOURNAL_FORMAT: Final = b"\1\1"
 
@@ -96,8 +97,16 @@ class DatabaseFile:
     def end_call(self) -> None:
         """Release the write lock if the call has not written after all."""
         self._has_call_passed_barrier = self._retries_as_writer = False
-        if self._new_id is not None and self._lock_level <= SHARED:
+        if self._new_id is None:
+            return
+        if self._lock_level <= SHARED:
             self._release_write_lock()
+        else:
+            self._link.show_activity()
+
+    def set_lock_timeout(self, seconds: float) -> None:
+        """Set how long a transaction waits for the write lock."""
+        self._link.lock_timeout_s = seconds
 
     # --- locks ---------------------------------------------------------------------------
 
@@ -206,6 +215,8 @@ class DatabaseFile:
     def _page(self, number: int) -> bytes:
         if self._failure is not None:
             raise self._failure
+        if self._new_id is not None:
+            self._link.show_activity()
         if (page := self._overlay.get(number)) is not None:
             return page
         if number >= page_count(self._base.size_bytes):
@@ -229,6 +240,7 @@ class DatabaseFile:
         if self._failure is not None:
             raise self._failure
         self.snapshot.end_native_reads()  # they would not see the overlay
+        self._link.show_activity()
         end = offset + len(data)
         while data:
             number, start = divmod(offset, PAGE_BYTES)
@@ -263,16 +275,24 @@ class DatabaseFile:
         header = self._page(0)
         if header[_FILE_FORMAT] != _ROLLBACK_JOURNAL_FORMAT:  # it would ask for WAL mode
             self.write(_ROLLBACK_JOURNAL_FORMAT, _FILE_FORMAT.start)
+        frees_pages = self._frees_pages(header)
         self._cached_id = None
         self._failure = Conflict("the commit has failed while this cursor or blob was open")
         self.snapshot.end()  # it would keep a large transaction in the store's WAL
-        self._send_overlay(self._new_id)
+        self._send_overlay(self._new_id, frees_pages=frees_pages)
         self._base = Head(self._base.number + 1, self._new_id, self.size_bytes)
         self._cached_id, self._cached_counter = self._new_id, header[_CHANGE_COUNTER]
         self._new_id = self._failure = None  # the node has released the write lock
         self._overlay.clear()
 
-    def _send_overlay(self, new_id: bytes) -> None:
+    def _frees_pages(self, header: bytes) -> bool:
+        """Return whether the transaction shrinks the file, or adds to its list of free pages."""
+        if self.size_bytes != self._base.size_bytes:
+            return self.size_bytes < self._base.size_bytes
+        free_count = header[_FREE_PAGE_COUNT]  # big-endian, so it compares like a number
+        return any(free_count) and free_count > (self.snapshot.read(0) or header)[_FREE_PAGE_COUNT]
+
+    def _send_overlay(self, new_id: bytes, *, frees_pages: bool) -> None:
         numbers = self._overlay.numbers()
         for part_number, start in enumerate(range(0, len(numbers), PAGES_PER_PART)):
             part_numbers = numbers[start : start + PAGES_PER_PART]
@@ -285,6 +305,8 @@ class DatabaseFile:
                 size_bytes=self.size_bytes,
                 pages={number: self._overlay.get(number) or EMPTY_PAGE for number in part_numbers},
             )
+            if frees_pages:
+                self._link.hint(RequestType.FREES, (len(numbers) - start) * PAGE_BYTES)
             state = self._link.commit(part)
             if state.store_name != self._store_file.name:
                 self._store_file = self._store_file.with_name(state.store_name)

@@ -17,8 +17,9 @@ from leto_adapters.database.vfs import calls, uri_for
 
 NODE_ARGUMENTS: Final = frozenset(NodeArguments.__annotations__)
 
-# The file itself waits for the write lock. SQLite only repeats a write whose snapshot was outdated.
-_BUSY_TIMEOUT_S: Final = 0.01
+# The file itself waits for the write lock, but SQLite must repeat a write with an old snapshot.
+_BUSY_TIMEOUT_MIN_S: Final = 0.01
+_BUSY_TIMEOUT_MAX_S: Final = 2e6
 
 register_fork_handlers()
 
@@ -28,6 +29,7 @@ def connect(
     *,
     timeout: float = 5.0,
     cluster_timeout: float = 15.0,
+    idle_timeout: float | None = None,
     stale: bool = False,
     factory: type = Connection,
     **arguments: Any,  # noqa: ANN401 - those of a node and of `sqlite3`
@@ -42,6 +44,8 @@ def connect(
         directory: The node's data directory, which is created if necessary.
         timeout: How many seconds a transaction waits for the write lock.
         cluster_timeout: How many seconds a statement or commit waits for a majority of the nodes.
+        idle_timeout: After how many seconds a transaction that does nothing loses the write lock.
+            Its commit then raises `Conflict`. With None or 0, it never does.
         stale: Whether reads ask no other node. They then work without a majority, and may miss
             recent writes of other hosts.
         factory: A subclass of `sqlite3.Connection`, as in `sqlite3.connect`.
@@ -55,17 +59,22 @@ def connect(
         InvalidSettings: An argument is invalid.
         sqlite3.NotSupportedError: This Python hides SQLite's C interface.
     """
-    for name, seconds in (("timeout", timeout), ("cluster_timeout", cluster_timeout)):
+    for name, seconds in (
+        ("timeout", timeout),
+        ("cluster_timeout", cluster_timeout),
+        ("idle_timeout", idle_timeout or 0),
+    ):
         if not (isinstance(seconds, int | float) and 0 <= seconds < math.inf):  # type: ignore[redundant-expr]  # from a settings file
             raise InvalidSettings(f"{name}={seconds!r:.200}: it must be a number of seconds")
     node_arguments: Any = {name: arguments.pop(name) for name in NODE_ARGUMENTS & arguments.keys()}
     settings = NodeSettings.of(directory, **node_arguments)
-    arguments |= {"uri": True, "timeout": _BUSY_TIMEOUT_S, "factory": combine(Connection, factory)}
+    busy_timeout_s = min(max(timeout, _BUSY_TIMEOUT_MIN_S), _BUSY_TIMEOUT_MAX_S)
+    arguments |= {"uri": True, "timeout": busy_timeout_s, "factory": combine(Connection, factory)}
     notice_fork()
     hosts = current_hosts()
     with hosts.lock:
         uri = uri_for(settings.directory)
-        link = Link(hosts.start(settings), cluster_timeout, timeout)
+        link = Link(hosts.start(settings), cluster_timeout, timeout, idle_timeout)
         calls.opening = DatabaseFile(settings.directory, link, is_stale=bool(stale))
         try:
             connection: Connection = sqlite3.connect(uri, **arguments)

@@ -24,7 +24,7 @@ from leto_adapters.database.opening import NODE_ARGUMENTS, connect, start_node
 _OPTION_TYPES: Final[dict[str, Any]] = {
     **dict.fromkeys(("address", "peers", "advertise", "name", "secret", "initial"), str),
     **dict.fromkeys(("http", "archive", "archive_keep"), str),
-    **dict.fromkeys(("timeout", "cluster_timeout"), float),
+    **dict.fromkeys(("timeout", "cluster_timeout", "idle_timeout"), float),
     **dict.fromkeys(("detect_types", "cached_statements"), int),
     **dict.fromkeys(("stale", "check_same_thread"), util.asbool),
     "isolation_level": str,

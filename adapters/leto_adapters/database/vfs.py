@@ -13,6 +13,7 @@ No exception can pass through SQLite, so a callback leaves it in `calls.error`.
 import ctypes
 import errno
 import inspect
+import re
 import sqlite3
 import threading
 from collections.abc import Callable
@@ -139,7 +140,8 @@ def _lock(handle: Pointer, level: int) -> int:
     """Take a lock. BUSY leaves an open transaction intact, which an I/O error would roll back."""
     file = open_files[handle]
     if calls.error is not None and file.intent is not Intent.UNCHECKED:
-        return sqlite3.SQLITE_BUSY  # SQLite is repeating a request that has failed
+        # SQLite is repeating a request that has failed. This ends that, without a rollback.
+        return sqlite3.SQLITE_PROTOCOL
     if level > SHARED and file.intent is Intent.UNCHECKED and not file.is_writing:
         return sqlite3.SQLITE_READONLY  # Python's own cursor may drop the error of the commit
     try:
@@ -197,16 +199,26 @@ def _control(handle: Pointer, operation: int, argument: Pointer) -> int:
         return _OK
     if operation == _FCNTL_SYNC and argument:  # SQLite would ignore the result of the commit
         raise sqlite3.NotSupportedError(
-            "a transaction cannot write both the replicated database and an attached file"
+            "a transaction cannot write both the replicated database and an attached file, and"
+            " BEGIN IMMEDIATE counts as a write of both: to only read the file, use"
+            " ATTACH 'file:PATH?mode=ro'"
         )
     if operation == _FCNTL_PRAGMA and argument[2]:
         name, value = _ffi.string(argument[1]).lower(), _ffi.string(argument[2]).lower()
+        if name == b"busy_timeout":
+            open_files[handle].set_lock_timeout(_parse_milliseconds(value) / 1000)
         for (rejected_name, rejected_value), reason in _REJECTED_PRAGMAS.items():
             if name == rejected_name and len(value) > 0 and rejected_value.startswith(value):
                 raise sqlite3.NotSupportedError(
                     f"{name.decode()} = {value.decode()} is not supported, because {reason}"
                 )
     return sqlite3.SQLITE_NOTFOUND
+
+
+def _parse_milliseconds(text: bytes) -> int:
+    """Parse a number as SQLite does, for which anything invalid is 0."""
+    digits = re.match(rb"\+?(\d{1,10})(?!\d)", text)
+    return int(digits[1]) if digits and int(digits[1]) < 1 << 31 else 0
 
 
 def _close(handle: Pointer) -> int:

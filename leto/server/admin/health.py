@@ -43,6 +43,8 @@ def find_conditions(server: ServerStatus) -> list[Condition]:
             condition for check in _CLUSTER_CHECKS for condition in check(server, cluster_view)
         ]
     conditions += server.store_status.conditions()
+    if server.embedder is not None:
+        conditions = list(server.embedder.amend_conditions(conditions))
     return sorted(conditions, key=lambda condition: list(Severity).index(condition.severity))
 
 

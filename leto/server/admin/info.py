@@ -113,7 +113,12 @@ def info(server: ServerStatus, sections: tuple[bytes, ...]) -> Reply:
         wanted_sections |= titles.keys() - _NON_DEFAULT_SECTIONS
     texts = [
         _format_section(
-            title, chain(_SECTIONS[title](server), server.store_status.info_fields(title))
+            title,
+            chain(
+                _SECTIONS[title](server),
+                server.store_status.info_fields(title),
+                () if server.embedder is None else server.embedder.info_fields(title),
+            ),
         )
         for section_name, title in titles.items()
         if section_name in wanted_sections

@@ -71,6 +71,11 @@ class DiskSpace:
         return previous_flags != (self.has_space, self.has_reserve)
 
     @property
+    def usable_bytes(self) -> int:
+        """The free space that commands which delete data may still use."""
+        return max((self.free_bytes or 0) - self._reserve_bytes // 4 - self._snapshot_bytes, 0)
+
+    @property
     def time_until_full_us(self) -> Micros | None:
         """The estimated time until writes are rejected, or None if there is no forecast."""
         if self.free_bytes is None or not self.has_space:

@@ -63,6 +63,8 @@ class Program:
         self._checksum = checksum  # None for a key-value node
         self.queued_work = deque[Callable[[LocalMember], None]]()  # to run in the next turn
         self.watchers = Watchers()
+        # If set, the requests for which it returns False may use the reserve of a full disk.
+        self.may_grow: Callable[[Request], bool] | None = None
         self._own_role = RoleRequester(frontend.status, frontend.leader_commands, host.timers)
         self.schedule(self._own_role.start)
         self._checksum_exchange: ChecksumExchange | None = None
@@ -300,7 +302,8 @@ class Program:
         if rejection is not None:
             pending.reject(rejection)
         else:
-            self._batches.add(pending, encoded_request)
+            may_grow = self.may_grow is None or self.may_grow(request)
+            self._batches.add(pending, encoded_request, may_grow=may_grow)
             if self._checksum_exchange is not None:
                 self._checksum_exchange.on_command_proposed()
 

@@ -1,6 +1,8 @@
 """The site's queries as a task of Celery, whose broker is a directory."""
 
+import os
 from importlib import import_module
+from pathlib import Path
 
 from celery import Celery
 
@@ -16,3 +18,5 @@ app.conf.worker_enable_remote_control = False
 @app.task(name="run_queries")
 def run_queries():
     import_module("views").run_queries()
+    if Path(f"recycle-{os.getpid()}").exists():
+        os._exit(0)

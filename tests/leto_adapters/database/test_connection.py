@@ -242,7 +242,9 @@ def then(finish):
 INSERT = "insert into t values (?, 0)"
 ROUTES = {
     "execute": lambda db, key: db.execute(INSERT, [key]),
-    "unfetched returning": lambda db, key: db.execute(f"{INSERT}, (-?1, 0) returning id", [key]),
+    "unfetched returning": lambda db, key: db.execute(
+        f"{INSERT}, (?, 0) returning id", [key, -key]
+    ),
     "with returning": lambda db, key: db.execute(
         f"with c as (select 1) {INSERT} returning id", [key]
     ),
@@ -269,11 +271,11 @@ class Rival:
         self.wins = 0
         other, send = cluster.connect(2), DatabaseFile._send_overlay
 
-        def send_after_rival(file, new_id):
+        def send_after_rival(file, new_id, **options):
             if file is db._leto_file and self.wins:
                 self.wins -= 1
                 other.execute("update t set v = v + 1 where id = 1")
-            send(file, new_id)
+            send(file, new_id, **options)
 
         monkeypatch.setattr(DatabaseFile, "_send_overlay", send_after_rival)
 
@@ -355,13 +357,13 @@ def test_random_calls_have_the_effect_that_they_have_on_a_file(
 def test_ctrl_c_in_a_callback_is_raised_and_damages_nothing(cluster, monkeypatch, method, is_after):
     db, original, armed = cluster.connect(1), getattr(DatabaseFile, method), [True]
 
-    def interrupt(file, *arguments):
+    def interrupt(file, *arguments, **options):
         # At any time, the garbage collector may close a connection of an earlier test.
         if not armed or file is not db._leto_file:
-            return original(file, *arguments)
+            return original(file, *arguments, **options)
         armed.clear()
         if is_after:
-            original(file, *arguments)
+            original(file, *arguments, **options)
         raise KeyboardInterrupt
 
     rows(db)

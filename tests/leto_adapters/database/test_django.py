@@ -126,3 +126,10 @@ def test_a_file_whose_name_resembles_the_copy_of_a_test_is_not_used(run, tmp_pat
     )
 
     assert "pass a new directory, and this file as initial=" in result.stderr
+
+
+def test_a_system_check_warns_of_atomic_requests(run, tmp_path):
+    result = run("-m", "django", "check", ATOMIC_REQUESTS=True)
+
+    assert "(leto.W001) With ATOMIC_REQUESTS" in result.stderr
+    assert not (tmp_path / "data").exists()

@@ -130,7 +130,7 @@ def test_a_copy_of_a_directory_refuses_writes(new_cluster, caplog):
     cluster.start(1)
     wait_for(lambda: "TWO CLUSTERS" in caplog.text)
 
-    assert "runs on a copy" in error_of(cluster.connect(1), "insert into t values (1)")
+    assert "run on copies" in error_of(cluster.connect(1), "insert into t values (1)")
 
 
 def test_a_node_that_finds_itself_under_another_name_accepts_writes(new_cluster, caplog):
@@ -142,3 +142,16 @@ def test_a_node_that_finds_itself_under_another_name_accepts_writes(new_cluster,
 
     assert [""] * 20 == [error_of(db, "insert into t values (1)") for _ in range(20)]
     assert "TWO CLUSTERS" not in caplog.text
+
+
+@pytest.mark.parametrize("is_member", [False])
+def test_a_wrong_secret_is_named(new_cluster, is_member):
+    cluster = new_cluster(2).start(0)
+    if is_member:
+        cluster.start(1).connect(1).execute("create table t (v)")
+        values(cluster.connect(0))
+        cluster.stop(1)
+
+    db = cluster.start(1, secret="wrong").connect(1, cluster_timeout=0.2)
+
+    wait_for(lambda: "with the same secret=" in error_of(db))

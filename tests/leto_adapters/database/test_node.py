@@ -16,7 +16,6 @@ from leto_adapters.database import (
     Unavailable,
     connect,
 )
-from leto_adapters.database.node import service
 from leto_adapters.database.storage.store import find_store
 from leto_adapters.replicated import replicate_blocking
 from leto_adapters.replicated.sqlite import Sqlite
@@ -176,12 +175,7 @@ def garble(directory):
         pytest.param("the start", marks=pytest.mark.thorough),
     ],
 )
-def test_a_damaged_node_fetches_a_new_copy_under_open_connections(
-    new_cluster, monkeypatch, request, found_by
-):
-    if found_by == "the daily check":
-        request.getfixturevalue("in_threads")
-        monkeypatch.setattr(service, "VERIFY_INTERVAL_S", 0.2)
+def test_a_damaged_node_fetches_a_new_copy_under_open_connections(new_cluster, found_by):
     cluster = new_cluster().start()
     cluster.connect(0).executescript(CREATE)
     values(cluster.connect(1))  # it has become a voter, so two voters remain
@@ -192,6 +186,12 @@ def test_a_damaged_node_fetches_a_new_copy_under_open_connections(
         cluster.stop(2)
         for file in (directory / "machine").iterdir():
             file.write_bytes(b"garbage" * 1000)
+        cluster.start(2)
+    elif found_by == "the daily check":  # which a restart does not postpone
+        cluster.stop(2)
+        garble(directory)
+        verified_at = int((directory / "last-verified").read_text())
+        (directory / "last-verified").write_text(str(verified_at - 86_400))
         cluster.start(2)
     else:
         garble(directory)

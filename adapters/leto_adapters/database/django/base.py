@@ -5,16 +5,17 @@ Django's own backend in three ways:
 
 - Transactions begin with IMMEDIATE, so that they queue for the write lock instead of failing.
 - The reads of a request share one read barrier, except in transactions.
-- A web server starts the node when it loads the application, and not at the first query.
+- A web server or Celery starts the node when it loads the application, not at the first query.
 
 Django's test runner uses an ordinary database, in memory or in the file `TEST["NAME"]`.
 """
 
 import inspect
 import sqlite3
+import sys
 from typing import Any, Final
 
-from django.core import signals
+from django.core import checks, signals
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
 from django.db import connections
@@ -27,7 +28,7 @@ from leto_adapters.database.connection import Connection
 from leto_adapters.database.opening import NODE_ARGUMENTS, connect, start_node
 
 _ENGINE: Final = __name__.removesuffix(".base")
-_OWN_OPTIONS: Final = NODE_ARGUMENTS | {"cluster_timeout", "stale"}
+_OWN_OPTIONS: Final = NODE_ARGUMENTS | {"cluster_timeout", "idle_timeout", "stale"}
 _SERVER_ENTRY_POINTS: Final = frozenset({"get_wsgi_application", "get_asgi_application"})
 
 
@@ -114,8 +115,22 @@ def _on_request_signal(signal: object, **_: object) -> None:
         connections[alias].set_in_request(is_in_request=signal is signals.request_started)
 
 
+def _check_atomic_requests(**_: object) -> list[Any]:
+    return [
+        checks.Warning(
+            f"With ATOMIC_REQUESTS, every request takes the write lock of the database {alias!r},"
+            " even if it only reads. So the requests of all hosts run one at a time.",
+            hint="Use transaction.atomic() in the views that write.",
+            id="leto.W001",
+        )
+        for alias in _aliases()
+        if (settings := connections.settings[alias])["ATOMIC_REQUESTS"]
+        and str(settings["OPTIONS"].get("transaction_mode")).upper() != "DEFERRED"
+    ]
+
+
 def _start_nodes_in_a_server() -> None:
-    """Start the nodes if a web server is loading the application.
+    """Start the nodes if a web server or a worker of Celery is loading the application.
 
     Management commands import this module too, and must start no node unless they use the database.
     Django has no signal that tells the two apart.
@@ -123,8 +138,13 @@ def _start_nodes_in_a_server() -> None:
     frame = inspect.currentframe()
     while frame is not None and frame.f_code.co_name not in _SERVER_ENTRY_POINTS:
         frame = frame.f_back
-    if frame is None:
-        return
+    if frame is not None:
+        _start_nodes()
+    elif (celery_signals := sys.modules.get("celery.signals")) is not None:
+        celery_signals.worker_init.connect(_start_nodes)  # in the parent of its pool
+
+
+def _start_nodes(**_: object) -> None:
     for alias in _aliases():
         settings = connections.settings[alias]
         if _is_ordinary(settings):
@@ -138,6 +158,7 @@ def _start_nodes_in_a_server() -> None:
             raise ImproperlyConfigured(f"settings.DATABASES[{alias!r}]: {error}") from None
 
 
+checks.register(_check_atomic_requests)
 signals.request_started.connect(_on_request_signal)
 signals.request_finished.connect(_on_request_signal)
 _start_nodes_in_a_server()

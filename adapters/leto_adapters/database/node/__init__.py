@@ -14,4 +14,7 @@ Modules, in reading order:
 - `service`: the node's side of those requests
 - `link`: the connection's side
 - `write_lock`: the lock at the leader, for which writers queue
+- `status`: shows the holder of that lock to operators
+- `proposals`: replicates a commit, and `reserve`: one that frees space on full disks
+- `maintenance`: finds damaged pages, and reclaims disk space
 """

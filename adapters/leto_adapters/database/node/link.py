@@ -14,6 +14,8 @@ from leto_adapters.database.errors import Conflict, NotCommitted, OutcomeUnknown
 from leto_adapters.database.node.hosting import Host
 from leto_adapters.database.node.protocol import (
     FRAME_HEADER,
+    KNOWS_HINTS,
+    RENEWALS_PER_IDLE_LIMIT,
     SOCKET_NAME,
     TIMEOUTS,
     NodeState,
@@ -37,12 +39,18 @@ class Link:
         host: This process's view of the node.
         timeout_s: How long a request waits for the node and for a majority.
         lock_timeout_s: How long it then waits for the write lock.
+        idle_limit_s: How long the connection may hold that lock without a call of `show_activity`.
     """
 
-    def __init__(self, host: Host, timeout_s: float, lock_timeout_s: float) -> None:
+    def __init__(
+        self, host: Host, timeout_s: float, lock_timeout_s: float, idle_limit_s: float | None
+    ) -> None:
         self._host = host
         self._timeout_s = timeout_s
-        self._lock_timeout_s = max(lock_timeout_s, _LOCK_TIMEOUT_MIN_S)
+        self.lock_timeout_s = lock_timeout_s
+        self._idle_limit_s = idle_limit_s
+        self._renew_at = 0.0
+        self._node_knows_hints = False
         self._socket: socket.socket | None = None
 
     def request(self, request_type: RequestType, body: bytes = b"") -> NodeState:
@@ -51,8 +59,25 @@ class Link:
         Raises:
             NotCommitted: The request has failed.
         """
+        if request_type is RequestType.LOCK and self._idle_limit_s and not self._node_knows_hints:
+            self.request(RequestType.STALE)  # the process may be stopped while it is in the queue
         state, _ = self._repeat_until_answered(request_type, body, can_commit=False)
+        if not self._node_knows_hints and state.verdict == KNOWS_HINTS:
+            self._node_knows_hints, self._renew_at = True, 0.0
+            self.hint(RequestType.CLIENT, f"process {os.getpid()} on {socket.gethostname()}")
+            self.show_activity()
         return state
+
+    def show_activity(self) -> None:
+        """Tell the node, from time to time, that the holder of the write lock is not idle."""
+        if self._idle_limit_s and (now := time.monotonic()) >= self._renew_at:
+            self._renew_at = now + self._idle_limit_s / RENEWALS_PER_IDLE_LIMIT
+            self.hint(RequestType.ACTIVE, self._idle_limit_s)
+
+    def hint(self, request_type: RequestType, value: object) -> None:
+        """Send a hint, if the node knows hints."""
+        if self._node_knows_hints:
+            self.notify(request_type, str(value).encode(errors="replace"))
 
     def commit(self, part: CommitPart) -> NodeState:
         """Send a part of a commit, and return the node's state once it has been applied.
@@ -90,7 +115,7 @@ class Link:
             if reply_type is ReplyType.OK:
                 return NodeState.decode(payload), may_have_committed
             may_have_committed |= can_commit and reply_type is ReplyType.UNKNOWN
-            is_final = reply_type in {ReplyType.LOCKED, ReplyType.REJECTED}
+            is_final = reply_type in {ReplyType.LOCKED, ReplyType.EXPIRED, ReplyType.REJECTED}
             if is_final or time.monotonic() + _RETRY_S >= deadline:
                 raise _error_for(
                     reply_type, payload.decode(), may_have_committed=may_have_committed
@@ -106,7 +131,9 @@ class Link:
             return reply_type, reason.encode(errors="replace")
         assert self._socket is not None, "it has just connected"
         remaining_s = max(deadline - time.monotonic(), _RETRY_S)
-        lock_timeout_s = self._lock_timeout_s if request_type is RequestType.LOCK else 0
+        lock_timeout_s = 0.0
+        if request_type is RequestType.LOCK:
+            lock_timeout_s = max(self.lock_timeout_s, _LOCK_TIMEOUT_MIN_S)
         try:
             self._socket.settimeout(remaining_s + lock_timeout_s + _GRACE_S)
             payload = TIMEOUTS.pack(remaining_s, lock_timeout_s) + body
@@ -140,7 +167,7 @@ class Link:
 
     def close(self) -> None:
         """Close the socket, which releases the write lock. The next request reconnects."""
-        connection, self._socket = self._socket, None
+        connection, self._socket, self._node_knows_hints = self._socket, None, False
         if connection is not None:
             connection.close()
 
@@ -161,6 +188,8 @@ def _error_for(reply_type: ReplyType, reason: str, *, may_have_committed: bool) 
         return OutcomeUnknown(f"the commit may or may not take effect: {reason}")
     if reply_type is ReplyType.LOCKED:
         return NotCommitted(f"database is locked: {reason}")
+    if reply_type is ReplyType.EXPIRED:
+        return Conflict(reason)
     if reply_type is ReplyType.REJECTED:
         return NotCommitted(reason)
     return Unavailable(f"the database is unavailable: {reason}")

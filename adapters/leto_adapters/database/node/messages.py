@@ -21,6 +21,7 @@ _REPLACEMENTS: Final = {
     r", or lower -diskreserve": "",
     r"even delete keys": "even delete rows",
     r"delete keys,? or other files": "delete rows and run VACUUM, or delete other files",
+    r"make room there": "delete rows and run VACUUM, or delete other files",
     r"has a state machine on disk": "has one database",
     r"has (?:\d+|an unknown number of) keys": "has another",
     r"with LEAVE\b": "with leto remove",
@@ -51,6 +52,8 @@ def reword_record(record: logging.LogRecord) -> bool:
 def describe_outage(server: ServerStatus) -> str:
     """Return the first reason why a node does not serve; empty if there is none."""
     conditions = find_conditions(server)
-    if conditions and conditions[0].severity is Severity.NOT_SERVING:
-        return reword(conditions[0].text)
-    return ""
+    if not conditions or conditions[0].severity is not Severity.NOT_SERVING:
+        return ""
+    view = server.cluster_view
+    rejections = [] if view is None else list(view.links.rejection_reasons.values())
+    return reword("; ".join([conditions[0].text, *rejections[:1]]))

@@ -1,8 +1,12 @@
 """The requests that a connection sends to its host's node, over a Unix socket in the directory.
 
 A frame is `u32 size | type | payload`. The payload of a request starts with two timeouts in
-seconds: one for the cluster, and one for the write lock. Each request except `UNLOCK` and `DAMAGE`
-gets one reply. The payload of `OK` is a `NodeState`, and that of the other replies is a reason.
+seconds: one for the cluster, and one for the write lock. Each request except `UNLOCK`, `DAMAGE`
+and the hints gets one reply. The payload of `OK` is a `NodeState`, and that of the other replies is
+a reason.
+
+Release 0.4 closes the socket at a hint, so a connection sends none until a reply has shown that its
+node `KNOWS_HINTS`.
 """
 
 from enum import Enum
@@ -12,6 +16,8 @@ from typing import Final, NamedTuple
 SOCKET_NAME: Final = "connections"
 FRAME_HEADER: Final = Struct(">Ic")
 TIMEOUTS: Final = Struct(">dd")
+KNOWS_HINTS: Final = b"+"
+RENEWALS_PER_IDLE_LIMIT: Final = 4
 _STATE: Final = Struct(">QQc")
 
 
@@ -24,6 +30,10 @@ class RequestType(Enum):
     UNLOCK = b"U"  # closing the socket, or the last part of a commit, has the same effect
     COMMIT = b"C"  # a `CommitPart`
     DAMAGE = b"D"  # the number of a page that seems damaged
+    # The hints:
+    CLIENT = b"P"  # the process and host, which others see while the connection holds the lock
+    ACTIVE = b"A"  # the seconds for which the connection may hold the lock without a request
+    FREES = b"F"  # the transaction frees pages, and has this many bytes of pages left to send
 
 
 class ReplyType(Enum):
@@ -31,6 +41,7 @@ class ReplyType(Enum):
 
     OK = b"O"
     LOCKED = b"L"  # the write lock has not become free
+    EXPIRED = b"E"  # the commit was not applied, because of the limit in `ACTIVE`
     REJECTED = b"R"  # the commit was not applied, and repeating it will not help
     UNAVAILABLE = b"N"  # the request had no effect, and may succeed later
     UNKNOWN = b"?"  # the commit may be applied
@@ -42,7 +53,7 @@ class NodeState(NamedTuple):
     Attributes:
         cluster_id: The cluster. A restore creates a new one.
         version_number: The last version that is visible on this host.
-        verdict: The value of the `Verdict` of a commit.
+        verdict: The value of the `Verdict` of a commit, or else `KNOWS_HINTS`.
         store_name: The name of the store's file.
     """
 

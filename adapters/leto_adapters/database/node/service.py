@@ -1,19 +1,23 @@
-"""The node's side of the requests of connections, and its checks for damaged pages."""
+"""The node's side of the requests of connections."""
 
 import asyncio
 import os
-from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
 
 from leto.raft.events import ReadPolicy
-from leto.server.program import NotDone, NotLeader, Refused
+from leto.server.program import NotDone
 from leto.server.world import LogLevel
+from leto.wire import NO_CLUSTER
 from leto_adapters import logs
-from leto_adapters.database.errors import PageDamaged
+from leto_adapters.database.node import maintenance, reserve
+from leto_adapters.database.node.messages import describe_outage
+from leto_adapters.database.node.proposals import DiskFull, Failure, propose
 from leto_adapters.database.node.protocol import (
     FRAME_HEADER,
+    KNOWS_HINTS,
+    RENEWALS_PER_IDLE_LIMIT,
     SOCKET_NAME,
     TIMEOUTS,
     NodeState,
@@ -21,20 +25,15 @@ from leto_adapters.database.node.protocol import (
     RequestType,
     encode_frame,
 )
+from leto_adapters.database.node.status import DatabaseStatus
 from leto_adapters.database.node.write_lock import LockQueue, LockRequest
 from leto_adapters.database.storage.commits import Verdict
-from leto_adapters.database.storage.copies import verify_store
 from leto_adapters.database.storage.machine import PageMachine
-from leto_adapters.database.storage.store import Snapshot
-from leto_adapters.replicated.background_thread import BackgroundThread
 from leto_adapters.replicated.disk_adapter import DiskAdapter
 from leto_adapters.replicated.disk_node import DiskNode
 from leto_adapters.replicated.socket_paths import socket_path
 
-VERIFY_INTERVAL_S: Final = 86_400.0
-
 _ATTACH_INTERVAL_S: Final = 0.5
-_NO_VERDICT: Final = b"-"
 
 
 class Service:
@@ -42,66 +41,57 @@ class Service:
 
     def __init__(self, node: DiskNode[PageMachine], machine: PageMachine, directory: Path) -> None:
         assert isinstance(node.caller.machine, DiskAdapter), "the machine is on disk"
+        assert machine.server_status is not None, "the node has started"
         self.node = node
         self.machine = machine
         self.adapter = node.caller.machine
+        self.server_status = machine.server_status
+        self.reserve = reserve.Reserve(node, machine)
         self._directory = directory
-        self._lock_queue = LockQueue(node, lambda: machine.visible.head.number)
-        self._sessions: set[asyncio.Task[None]] = set()
+        self._loop = asyncio.get_running_loop()
+        self._lock_queue = LockQueue(
+            node, lambda: machine.visible.head.number, {reserve.ACTION: self.reserve.on_request}
+        )
+        self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> NoReturn:
         """Serve until the task is cancelled."""
-        loop = asyncio.get_running_loop()
         self.machine.on_new_version = self._lock_queue.drop
-        self.machine.on_damage = lambda reason: _call_in(loop, self._on_damage, reason)
+        self.machine.on_damage = self._report_damage
+        self._attach()
         with socket_path(self._directory, SOCKET_NAME) as path:
             with suppress(FileNotFoundError):
                 os.unlink(path)  # noqa: PTH108 - too fast to block the loop
-            server = await asyncio.start_unix_server(self._start_session, path)
-        verification = asyncio.create_task(self._verify_daily())
+            server = await asyncio.start_unix_server(self._start_session, path, start_serving=False)
+        self._tasks.add(
+            asyncio.create_task(maintenance.verify_daily(self.machine, self._directory))
+        )
+        self._tasks.add(asyncio.create_task(maintenance.reclaim_space(self.machine)))
         try:
+            await server.start_serving()
             while True:
-                self._lock_queue.attach()
                 await asyncio.sleep(_ATTACH_INTERVAL_S)
+                self._attach()
         finally:
             server.close()
-            tasks = [verification, *self._sessions]
-            for task in tasks:
+            for task in self._tasks:
                 task.cancel()
-            await asyncio.wait(tasks)
+            await asyncio.wait(self._tasks)
+
+    def _attach(self) -> None:
+        """Extend the node's current server, which a repair replaces."""
+        self._lock_queue.attach()
+        self.node.program.may_grow = self.reserve.may_grow
+        self.server_status().embedder = DatabaseStatus(self._lock_queue)
 
     def _start_session(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.create_task(_Session(self).serve(reader, writer))
-        self._sessions.add(task)
-        task.add_done_callback(self._sessions.discard)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: writer.close())
 
-    def check_page(self, number: int) -> None:
-        """Read a page that a connection has found damaged, and start a repair if it still is."""
-        with closing(Snapshot()) as snapshot:
-            try:
-                snapshot.begin(self.machine.visible.file)
-                snapshot.read(number)
-            except PageDamaged as error:
-                self._on_damage(str(error))
-
-    async def _verify_daily(self) -> NoReturn:
-        """Read all pages once a day, to find damage before a second node has some too."""
-        while True:
-            await asyncio.sleep(VERIFY_INTERVAL_S)
-            await self._verify()
-
-    async def _verify(self) -> None:
-        thread, is_over = BackgroundThread("leto-verify"), False
-        try:
-            await asyncio.wrap_future(
-                thread.submit(verify_store, self.machine.visible.file, lambda: is_over)
-            )
-        except PageDamaged as error:
-            self._on_damage(str(error))
-        finally:
-            is_over = True
-            thread.shutdown()
+    def _report_damage(self, reason: str) -> None:
+        self._loop.call_soon_threadsafe(self._on_damage, reason)
 
     def _on_damage(self, reason: str) -> None:
         """Start a repair. A node without peers keeps serving its other pages."""
@@ -111,45 +101,50 @@ class Service:
             logs.log(LogLevel.ERROR, "the database is damaged: restore a backup", reason=reason)
 
 
-def _call_in(loop: asyncio.AbstractEventLoop, callback: Callable[[str], None], text: str) -> None:
-    loop.call_soon_threadsafe(callback, text)
-
-
-class _Failure(Exception):
-    """The reply to a request that has not succeeded."""
-
-    def __init__(self, reply_type: ReplyType, reason: object) -> None:
-        self.frame = encode_frame(reply_type, str(reason).encode())
-
-
 class _Session:
     """The requests of one connection, which sends one at a time."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._node = service.node
+        self._client = f"a process of the node {service.node.name}"
         self._lock_request: LockRequest | None = None
+        self._idle_limit_s: float | None = None
+        self._was_idle = False  # the current transaction has lost the lock
+        self._freeing_bytes: int | None = None  # from `FREES`; 0 once it may use the reserve
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer requests until the connection closes, and then release its lock."""
         try:
             with suppress(asyncio.IncompleteReadError, ConnectionError):
                 while True:
-                    size, type_byte = FRAME_HEADER.unpack(
-                        await reader.readexactly(FRAME_HEADER.size)
-                    )
-                    reply = await self._handle(
-                        RequestType(type_byte), await reader.readexactly(size)
-                    )
+                    reply = await self._handle(*await self._read_request(reader))
                     if reply and not writer.is_closing():
                         writer.write(reply)
         finally:
             self._unlock()
 
+    async def _read_request(self, reader: asyncio.StreamReader) -> tuple[RequestType, bytes]:
+        timer = None
+        if self._idle_limit_s is not None and self._lock_request is not None:
+            delay_s = self._idle_limit_s * (1 + 1 / RENEWALS_PER_IDLE_LIMIT)
+            timer = asyncio.get_running_loop().call_later(delay_s, self._on_idle)
+        try:
+            size, type_byte = FRAME_HEADER.unpack(await reader.readexactly(FRAME_HEADER.size))
+            return RequestType(type_byte), await reader.readexactly(size)
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def _on_idle(self) -> None:
+        logs.log(LogLevel.WARNING, "an idle transaction has lost the write lock", of=self._client)
+        self._unlock()
+        self._was_idle = True
+
     async def _handle(self, request_type: RequestType, payload: bytes) -> bytes:
         """Serve a request, and return the frame of its reply; empty if it has none."""
         (timeout_s, lock_timeout_s), body = TIMEOUTS.unpack_from(payload), payload[TIMEOUTS.size :]
-        verdict = _NO_VERDICT
+        verdict = KNOWS_HINTS
         try:
             match request_type:
                 case RequestType.STALE:
@@ -164,11 +159,22 @@ class _Session:
                     self._unlock()
                     return b""
                 case RequestType.DAMAGE:
-                    self._service.check_page(int(body))
+                    maintenance.check_page(self._service.machine, int(body))
                     return b""
-        except _Failure as failure:
+                case RequestType.CLIENT:
+                    self._client = f"{body.decode(errors='replace')} (node {self._node.name})"
+                    if self._lock_request is not None:
+                        self._lock_request.rename(self._client)
+                    return b""
+                case RequestType.ACTIVE:
+                    self._idle_limit_s = float(body)
+                    return b""
+                case RequestType.FREES:
+                    self._freeing_bytes = 0 if self._freeing_bytes == 0 else int(body)
+                    return b""
+        except Failure as failure:
             self._unlock()
-            return failure.frame
+            return encode_frame(failure.reply_type, failure.reason.encode(errors="replace"))
         file, head = self._service.machine.visible
         state = NodeState(self._service.adapter.cluster_id, head.number, verdict, file.name)
         return encode_frame(ReplyType.OK, state.encode())
@@ -177,7 +183,8 @@ class _Session:
         try:
             await self._node.query(lambda _: None, policy=policy, patience_s=timeout_s)
         except NotDone as error:
-            raise _Failure(ReplyType.UNAVAILABLE, error) from None
+            reason = describe_outage(self._service.server_status()) or error
+            raise Failure(ReplyType.UNAVAILABLE, reason) from None
 
     async def _lock(self, owner: bytes, timeout_s: float, lock_timeout_s: float) -> None:
         """Take the write lock, and wait until this host has the version to build on.
@@ -186,31 +193,50 @@ class _Session:
         barrier takes no extra time, since the request is already in the queue.
         """
         self._unlock()
-        self._lock_request = request = LockRequest(self._node, owner)
+        view = self._service.server_status().cluster_view
+        if view is not None and view.identity.other_cluster_id != NO_CLUSTER:
+            raise Failure(ReplyType.REJECTED, view.cluster_mismatch.description)
+        self._lock_request = request = LockRequest(self._node, owner, self._client)
         await self._pass_barrier(timeout_s)
         if not request.granted.done():
             await asyncio.wait([request.granted], timeout=lock_timeout_s)
         if not request.granted.done():
-            raise _Failure(ReplyType.LOCKED, "another transaction holds the write lock")
+            raise Failure(ReplyType.LOCKED, await request.describe_holder())
         if self._service.machine.visible.head.number < request.granted.result():
             # Without being asked, the leader would announce that commit only after a delay.
             await self._pass_barrier(timeout_s)
 
-    async def _commit(self, command: bytes, timeout_s: float) -> bytes:
+    async def _commit(self, part: bytes, timeout_s: float) -> bytes:
+        if self._was_idle:
+            raise Failure(
+                ReplyType.EXPIRED,
+                "the transaction has lost the write lock, because it was idle for longer than"
+                f" idle_timeout={self._idle_limit_s:g}",
+            )
         try:
-            async with asyncio.timeout(timeout_s):
-                verdict = (await self._node.propose(command))[:1]
-        except NotLeader as error:
-            raise _Failure(ReplyType.UNAVAILABLE, error) from None
-        except Refused as error:
-            raise _Failure(ReplyType.REJECTED, error) from None
-        except (NotDone, TimeoutError) as error:
-            raise _Failure(ReplyType.UNKNOWN, str(error) or "no majority has responded") from None
+            verdict = await propose(self._node, part, timeout_s)
+        except DiskFull as failure:
+            verdict = await self._commit_in_reserve(part, timeout_s, failure)
         if verdict != Verdict.STAGED.value:
             self._unlock()
         return verdict
 
+    async def _commit_in_reserve(self, part: bytes, timeout_s: float, refusal: DiskFull) -> bytes:
+        if self._freeing_bytes is None or self._lock_request is None:
+            raise refusal
+        owner = self._lock_request.owner
+        verdict = await self._service.reserve.commit(owner, part, self._freeing_bytes)
+        if verdict is None:
+            raise refusal
+        self._freeing_bytes = 0
+        try:
+            await self._pass_barrier(timeout_s)  # only the leader has applied it
+        except Failure as failure:
+            raise Failure(ReplyType.UNKNOWN, failure.reason) from None
+        return verdict
+
     def _unlock(self) -> None:
+        self._was_idle, self._freeing_bytes = False, None
         if self._lock_request is not None:
             self._lock_request.release(self._service.machine.visible.head.number)
             self._lock_request = None

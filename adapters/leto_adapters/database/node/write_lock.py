@@ -4,29 +4,31 @@ It is a fair queue in the leader's memory, and costs no log entry. It only avoid
 safety does not depend on it: if two transactions hold it, as they may after a failover, one of them
 fails to commit.
 
-    WRITELOCK wait owner     queues the owner, or keeps its place; the reply comes once it is first,
-                             and is the number of the database's current version
-    WRITELOCK drop owner n   removes the owner from the queue; its node has applied version n
+    WRITELOCK wait owner client   queues the owner, or keeps its place; the reply comes once it is
+                                  first, and is the number of the database's current version
+    WRITELOCK drop owner n        removes the owner from the queue; its node has applied version n
+    WRITELOCK holder owner        the reply says which client holds the lock, and for how long
+
+Release 0.4 names no client, and takes any other action for `wait`.
 
 An owner is the id of the version that its transaction will create, so the leader frees the lock as
 soon as it applies the commit. It also drops an owner whose node has become silent.
 """
 
 import asyncio
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeAlias
 
 import attrs
 
 from leto.resp import Reply, Request
 from leto_adapters.replicated.node import ReplicatedNode
 
-if TYPE_CHECKING:
-    from leto.server.program import Program
-
 _COMMAND: Final = b"WRITELOCK"
 _WAIT: Final = b"wait"
 _DROP: Final = b"drop"
+_HOLDER: Final = b"holder"
+_HOLDER_TIMEOUT_S: Final = 0.5
 _SILENCE_S: Final = 2.0
 _REPEAT_S: Final = 0.5
 _POLL_S: Final = 0.05  # how soon a request follows a new leader
@@ -38,36 +40,60 @@ ReplyCallback: TypeAlias = Callable[[Reply], None]
 class _Place:
     expiry: asyncio.TimerHandle
     on_granted: ReplyCallback | None
+    client: bytes
+    granted_at: float | None
 
 
 class LockQueue:
-    """The leader's side of the lock. `version_number` returns the node's last visible version."""
+    """The leader's side of the lock.
 
-    def __init__(self, node: ReplicatedNode[Any], version_number: Callable[[], int]) -> None:
+    Args:
+        node: This node.
+        version_number: Returns its last visible version.
+        other_actions: The handlers of further actions, which get the arguments after the owner.
+    """
+
+    def __init__(
+        self,
+        node: ReplicatedNode[Any],
+        version_number: Callable[[], int],
+        other_actions: Mapping[bytes, Callable[[Request, ReplyCallback], None]],
+    ) -> None:
         self._node = node
         self._version_number = version_number
+        self._other_actions = other_actions
+        self._loop = asyncio.get_running_loop()
         self._places: dict[bytes, _Place] = {}  # the first owner holds the lock
-        self._program: Program | None = None
         self._reported_number = 0  # a follower may apply a commit before the leader does
 
     def attach(self) -> None:
-        """Serve the requests that reach the node's current server, which a repair replaces."""
-        if self._program is not self._node.program:
-            self._program = self._node.program
-            self._program.serve_at_leader(_COMMAND, self._on_request)
+        """Serve the requests that reach the node's current server."""
+        self._node.program.serve_at_leader(_COMMAND, self._on_request)
 
     def _on_request(self, request: Request, on_reply: ReplyCallback) -> None:
-        _, action, owner, *numbers = request
-        if action == _DROP:
+        action, owner, arguments = request[1], request[2], request[3:]
+        if action == _WAIT:
+            self._enqueue(owner, arguments[0] if arguments else b"a process of Leto 0.4", on_reply)
+        elif action == _DROP:
             if owner in self._places:
-                self._reported_number = max(self._reported_number, int(numbers[0]))
+                self._reported_number = max(self._reported_number, int(arguments[0]))
             self.drop(owner)
             on_reply(None)
-            return
+        elif action == _HOLDER:
+            self.drop(owner)  # it has given up, and must not be named itself
+            on_reply(self.describe_holder()[0].encode())
+        elif action in self._other_actions:
+            self._other_actions[action](arguments, on_reply)
+        else:
+            on_reply(None)
+
+    def _enqueue(self, owner: bytes, client: bytes, on_granted: ReplyCallback) -> None:
+        granted_at = None
         if (place := self._places.get(owner)) is not None:
             place.expiry.cancel()
-        expiry = asyncio.get_running_loop().call_later(_SILENCE_S, self.drop, owner)
-        self._places[owner] = _Place(expiry, on_reply)
+            granted_at = place.granted_at
+        expiry = self._loop.call_later(_SILENCE_S, self.drop, owner)
+        self._places[owner] = _Place(expiry, on_granted, client, granted_at)
         self._grant()
 
     def drop(self, owner: bytes) -> None:
@@ -82,6 +108,27 @@ class LockQueue:
             first.on_granted, number = None, max(self._version_number(), self._reported_number)
             self._node.program.schedule(lambda: on_granted(number))
             self._node.next_turn()
+            if first.granted_at is None:
+                first.granted_at = self._loop.time()
+
+    def describe_holder(self) -> tuple[str, float]:
+        """Return a sentence about the holder, which is empty if there is none, and its age."""
+        first = next(iter(self._places.values()), None)
+        if first is None or first.granted_at is None or not self._node.is_leader:
+            return "", 0
+        age_s = self._loop.time() - first.granted_at
+        client = " ".join(first.client.decode(errors="replace").split())
+        return f"{client} has held the write lock for {age_s:.1f} s", age_s
+
+
+def ask_leader(node: ReplicatedNode[Any], *request: bytes) -> asyncio.Future[Reply]:
+    """Send an action with its owner and arguments to the leader; return a future for the reply."""
+    reply: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+    node.program.send_to_leader(
+        (_COMMAND, *request), lambda value: None if reply.done() else reply.set_result(value)
+    )
+    node.next_turn()
+    return reply
 
 
 class LockRequest:
@@ -91,9 +138,10 @@ class LockRequest:
         granted: Gets the number of the version that the transaction must read.
     """
 
-    def __init__(self, node: ReplicatedNode[Any], owner: bytes) -> None:
+    def __init__(self, node: ReplicatedNode[Any], owner: bytes, client: str) -> None:
         self._node = node
-        self._owner = owner
+        self.owner = owner
+        self._client = client
         self._loop = asyncio.get_running_loop()
         self.granted: asyncio.Future[int] = self._loop.create_future()
         self._leader: str | None = None
@@ -104,19 +152,32 @@ class LockRequest:
         leader, now = self._node.leader_address, self._loop.time()
         if leader != self._leader or now >= self._repeat_at:
             self._leader, self._repeat_at = leader, now + _REPEAT_S
-            self._send(_WAIT)
+            self._send(_WAIT, self._client.encode())
         self._timer = self._loop.call_later(_POLL_S, self._poll)
 
     def _send(self, action: bytes, *arguments: bytes) -> None:
         if self._node.is_running:
             self._node.program.send_to_leader(
-                (_COMMAND, action, self._owner, *arguments), self._on_reply
+                (_COMMAND, action, self.owner, *arguments), self._on_reply
             )
             self._node.next_turn()
 
     def _on_reply(self, reply: Reply) -> None:
         if isinstance(reply, int) and not self.granted.done():
             self.granted.set_result(reply)
+
+    def rename(self, client: str) -> None:
+        """Describe the client differently, from the next poll on."""
+        self._client, self._repeat_at = client, 0.0
+
+    async def describe_holder(self) -> str:
+        """Stop waiting, and return who holds the lock, as far as the leader tells."""
+        self._timer.cancel()
+        reply = ask_leader(self._node, _HOLDER, self.owner)
+        await asyncio.wait([reply], timeout=_HOLDER_TIMEOUT_S)
+        if reply.done() and isinstance(holder := reply.result(), bytes) and holder:
+            return holder.decode()
+        return "another transaction holds the write lock"
 
     def release(self, version_number: int) -> None:
         """Give up the lock, or the place in its queue, on a node that has this version."""

@@ -1,0 +1,47 @@
+"""The proposal of a part of a commit, and the replies for the ways in which it can fail."""
+
+import asyncio
+
+from leto.resp import ErrorReply
+from leto.server.log import errors
+from leto.server.program import NotDone, NotLeader, Refused
+from leto_adapters.database.node.messages import reword
+from leto_adapters.database.node.protocol import ReplyType
+from leto_adapters.database.storage.machine import PageMachine
+from leto_adapters.replicated.disk_node import DiskNode
+
+
+class Failure(Exception):
+    """The reply to a request that has not succeeded."""
+
+    def __init__(self, reply_type: ReplyType, reason: object) -> None:
+        self.reply_type = reply_type
+        self.reason = reword(str(reason))
+
+
+class DiskFull(Failure):
+    """The reply to a commit for which the disks have no space."""
+
+
+async def propose(node: DiskNode[PageMachine], part: bytes, timeout_s: float) -> bytes:
+    """Replicate a part, and return the value of its `Verdict`, or raise `Failure`."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            return (await node.propose(part))[:1]
+    except NotDone as error:
+        raise failure_for(error) from None
+    except TimeoutError:
+        raise Failure(ReplyType.UNKNOWN, "no majority has responded") from None
+
+
+def failure_for(error: NotDone) -> Failure:
+    """Return the reply for an error of the node."""
+    if not isinstance(error, Refused | NotLeader):
+        return Failure(ReplyType.UNKNOWN, error)
+    reply = ErrorReply(str(error))
+    if errors.is_out_of_space(reply):
+        return DiskFull(ReplyType.REJECTED, error)
+    may_pass = errors.is_retriable(reply) or reply in (errors.STOPPING, errors.LOADING)
+    if may_pass or isinstance(error, NotLeader):
+        return Failure(ReplyType.UNAVAILABLE, error)
+    return Failure(ReplyType.REJECTED, error)

@@ -1,0 +1,49 @@
+"""Guesses about a statement, from the start of its text. A wrong guess only costs time.
+
+A statement that will write takes the cluster's write lock before its snapshot, which saves a second
+attempt. But it then keeps that lock while it runs, even if it writes only a temporary table.
+"""
+
+import re
+from enum import Enum, auto
+from functools import lru_cache
+from typing import Final
+
+START_LENGTH: Final = 200
+"""How much of a statement `classify` needs."""
+
+_SPACE: Final = r"(?:\s|--[^\n]*\n|/\*(?>.*?\*/))*+"
+_FLAGS: Final = re.IGNORECASE | re.DOTALL
+_OTHER_DATABASE: Final = re.compile(
+    rf"(?:^|;){_SPACE}(?:attach|create\b[^;(]{{0,40}}\btemp(?:orary)?)\b", _FLAGS
+)
+_LOCK: Final = re.compile(rf"{_SPACE}begin\s+(?:immediate|exclusive)\b", _FLAGS)
+_WRITE: Final = re.compile(
+    rf"{_SPACE}(?:insert|update|delete|replace|create|drop|alter|reindex|analyze"
+    r"|vacuum(?!.*\binto\b))\b",
+    _FLAGS,
+)
+
+
+class StatementKind(Enum):
+    """What a statement seems to do."""
+
+    READS = auto()
+    WRITES = auto()  # any of the connection's databases
+    LOCKS = auto()  # all of them
+    ADDS_DATABASE = auto()  # a temporary or an attached one
+
+
+@lru_cache(maxsize=256)
+def classify(start_of_sql: str) -> StatementKind:
+    """Guess what a statement does."""
+    if may_add_database(start_of_sql):
+        return StatementKind.ADDS_DATABASE
+    if _LOCK.match(start_of_sql):
+        return StatementKind.LOCKS
+    return StatementKind.WRITES if _WRITE.match(start_of_sql) else StatementKind.READS
+
+
+def may_add_database(sql: str) -> bool:
+    """Guess whether a statement or a script attaches a database, or creates a temporary table."""
+    return _OTHER_DATABASE.search(sql) is not None

@@ -1,0 +1,86 @@
+"""Deleted data leaves the disks, even when they are full."""
+
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from leto_adapters.database import NotCommitted
+from leto_adapters.database.storage import store
+from leto_adapters.database.storage.machine import PageMachine
+from tests.leto_adapters.database.conftest import values, wait_for
+from tests.support.database_processes import info_of
+
+FILL = """
+    pragma secure_delete = on;
+    create table t as with recursive n (v) as (select 1 union all select v + 1 from n limit 600)
+    select v, 'PRIVATE' || hex(zeroblob(1950)) text from n
+"""
+
+
+def stored_bytes(directory):
+    return b"".join(file.read_bytes() for file in (directory / "machine").glob("*[bl]"))
+
+
+def size_of(directory):
+    return sum(file.stat().st_size for file in (directory / "machine").iterdir())
+
+
+def test_vacuum_shrinks_the_store_of_each_host_and_spares_an_open_cursor(new_cluster):
+    cluster = new_cluster(2).start()
+    db = cluster.connect(0)
+    db.executescript(FILL)
+    rows = cluster.connect(1).execute("select text from t")
+
+    db.executescript("delete from t; vacuum")
+
+    wait_for(lambda: size_of(cluster.directories[0]) < 300_000)
+    assert 600 == len(rows.fetchall())
+    wait_for(lambda: size_of(cluster.directories[1]) < 300_000)
+    cluster.close()
+    assert not any(b"PRIVATE" in stored_bytes(directory) for directory in cluster.directories)
+
+
+@pytest.mark.usefixtures("in_threads")
+@pytest.mark.parametrize("is_emptied_before_upgrade", [False, True])
+def test_a_store_of_release_0_4_shrinks_too(new_cluster, monkeypatch, is_emptied_before_upgrade):
+    cluster = new_cluster(1)
+    with monkeypatch.context() as patches:
+        patches.setattr(store, "_SCHEMA", store._SCHEMA.replace("incremental", "none"))
+        patches.setattr(PageMachine, "reclaim", lambda _machine: False)
+        db = cluster.start().connect()
+        db.executescript(FILL + "; delete from t where v > 1; vacuum" * is_emptied_before_upgrade)
+        cluster.stop()
+
+    db.executescript("delete from t where v > 1; vacuum")
+
+    wait_for(lambda: size_of(cluster.directories[0]) < 300_000)
+    assert [1] == values(db)
+
+
+@pytest.mark.usefixtures("in_threads")
+@pytest.mark.parametrize("role", [pytest.param("leader", marks=pytest.mark.thorough), "follower"])
+def test_only_a_commit_that_frees_pages_and_fits_uses_the_reserve(new_cluster, monkeypatch, role):
+    cluster, free_bytes = new_cluster(2).start(), 23 << 20  # 7 MiB can be used
+    cluster.connect(0).executescript(FILL)
+    values(cluster.connect(1))
+    usage = SimpleNamespace(f_bavail=free_bytes, f_frsize=1)
+    monkeypatch.setattr(os, "fstatvfs", lambda _descriptor: usage)
+    wait_for(
+        lambda: {info_of(at)["disk_free_bytes"] for at in cluster.addresses} == {f"{free_bytes}"}
+    )
+    host = [info_of(address)["raft_role"] for address in cluster.addresses].index(role)
+    db = cluster.connect(host)
+    db.execute("pragma secure_delete = on")
+
+    for statement in ("insert into t values (0, zeroblob(9000))", "update t set v = 0 where v = 1"):
+        with pytest.raises(NotCommitted, match=r"disk.* is full.*delete rows and run VACUUM"):
+            db.execute(statement)
+    with pytest.raises(NotCommitted, match="needs 9 MiB of the 7 MiB"):
+        db.execute("delete from t")
+    db.execute("delete from t where v > 300")  # it has two parts
+    db.executescript("delete from t where v > 1; vacuum")
+
+    assert [1] == values(db) == values(cluster.connect(1 - host))
+    wait_for(lambda: max(map(size_of, cluster.directories)) < 300_000)
+    assert "delete rows" in info_of(cluster.addresses[host])["problem0"]
