@@ -498,6 +498,8 @@ class Links(LinkOwner):
             if isinstance(stop.value, Hello):
                 self._on_handshake_done(link, stop.value)
             else:
+                if link.expected_node_id is not None and not self.is_up(link.expected_node_id):
+                    self.rejection_reasons[link.expected_node_id] = stop.value
                 self._reject(link, GoodbyeCode.REFUSED, stop.value)
 
     def _on_handshake_done(self, link: Link, peer_hello: Hello) -> None:

@@ -144,7 +144,7 @@ def test_a_node_that_finds_itself_under_another_name_accepts_writes(new_cluster,
     assert "TWO CLUSTERS" not in caplog.text
 
 
-@pytest.mark.parametrize("is_member", [False])
+@pytest.mark.parametrize("is_member", [False, True])
 def test_a_wrong_secret_is_named(new_cluster, is_member):
     cluster = new_cluster(2).start(0)
     if is_member:
