@@ -100,7 +100,12 @@ class DescribedCommandTable(CommandTable):
         """Decode a response, which another version may have stored for an idempotency key."""
         codecs, plain = self._entries[command_name].codecs, decode_response(response)
         if response[:1] != b"@":
-            return codecs[LAST_UNDESCRIBED_LEVEL].result.decode(plain)
+            codec = codecs[LAST_UNDESCRIBED_LEVEL].result
+            is_old = plain is not None and codec.kind is not int  # others never name a schema
+            if is_old and (translator := self.schemas.translator_without_schema()):
+                with suppress(Incompatible, KeyError):
+                    plain = translator.result(command_name, plain)
+            return codec.decode(plain)
         if not response.startswith(self._prefix):
             schema_id, _ = split_schema_id(response)
             if schema_id in self.schemas:
@@ -145,9 +150,11 @@ class DescribedCommandTable(CommandTable):
             return super()._execute(body)
         entry, _, translator = translated
         arguments = entry.signature.take_positional_only(keywords)
+        # An older call is translated only if the log goes on to a level that has schemas.
         result_level = level if is_described else min(level, LAST_UNDESCRIBED_LEVEL)
-        prefix = self._prefix if is_described else b""
-        response = self._run(entry, arguments, keywords, entry.codecs[result_level].result, prefix)
+        response = self._run(
+            entry, arguments, keywords, entry.codecs[result_level].result, self._prefix
+        )
         if not translator.has_same_result(entry.name):
             self._on_other_result_type()
         return response

@@ -209,3 +209,28 @@ def test_the_service_of_the_manual_pushes_changes(options, tmp_path, monkeypatch
             assert {"tea": 1} == websocket.receive_json()
             client.post("/sell/jam")
             assert {"jam": 1} == websocket.receive_json()
+
+
+@pytest.mark.parametrize(
+    "kind, write",
+    [
+        (Shop, lambda shop: shop.sell(1)),
+        (Sqlite, lambda db: db.execute("create table if not exists t(x)")),
+    ],
+)
+def test_a_position_identifies_its_cluster_also_after_a_restart(kind, write, tmp_path):
+    def opened(directory):
+        address = f"127.0.0.1:{free_ports(1)[0]}"
+        return replicate_blocking(kind(), name="a", directory=tmp_path / directory, address=address)
+
+    with opened("first") as machine:
+        asyncio.run(machine.node.snapshot())
+        feed = iter(machine.changes())
+        write(machine)
+        position = next(feed).position
+    with opened("first") as machine:
+        feed = iter(machine.changes())
+        write(machine)
+        assert position[1] == next(feed).position[1]  # the same tag
+    with opened("second") as machine, pytest.raises(ChangesLost, match="another cluster"):
+        next(iter(machine.changes(after=position)))

@@ -14,6 +14,7 @@ from leto.raft import Config, Node
 from leto.raft import actions as act
 from leto.raft import events as ev
 from leto.raft.configuration import AddMember
+from leto.raft.types import EntryId
 from leto.wire import encode
 from leto_adapters.driving import peers
 from leto_adapters.driving.applier import Applier, proposal
@@ -87,3 +88,15 @@ def test_a_driver_imports_no_redis_commands():
     )
 
     assert 0 == subprocess.call([sys.executable, "-c", code])
+
+
+def test_requests_without_a_command_succeed():
+    applier = Applier(Counter())
+    outcomes = [act.Transferred(2), act.SnapshotDone(EntryId(1, 1)), act.Readable(1)]
+    futures = [Future() for _ in outcomes]
+
+    for outcome, future in zip(outcomes, futures, strict=True):
+        event = applier.request(ev.ReadRequested, future, read=lambda: b"a part")
+        applier.settle(act.Answer(event.request_id, outcome))
+
+    assert [b"", b"", b"a part"] == [future.result() for future in futures]

@@ -15,9 +15,10 @@ __all__ = ["earlier"]
 pytestmark = pytest.mark.thorough
 
 FIFTH = "e37cc53efdd9a807a4808649fa57686638c8e785"
+SIXTH = "5d3008b67d71d26ae97288d2d8a1cd9befa8f82a"
 
 HOST = """
-import enum, json, sys
+import enum, heapq, json, sys
 from concurrent.futures import ThreadPoolExecutor
 import leto
 from leto.raft import Config
@@ -42,6 +43,7 @@ class Hall(Machine):
 
     @command
     def reserve(self, seat: int, guest: bytes, state: State) -> int:
+        heapq.heappush(self.visits, 0)  # whether that is rolled back depends on the level too
         if seat in self.seats:
             raise Taken(seat)
         self.seats[seat] = (guest, state)
@@ -63,7 +65,7 @@ with replicate_blocking(Hall(), config=Config(snapshot_after_entries=10), **wher
 """
 
 
-@pytest.mark.parametrize("release", [THIRD, FIFTH])
+@pytest.mark.parametrize("release", [THIRD, FIFTH, SIXTH])
 def test_hosts_of_both_releases_serve_one_object(release, earlier, tmp_path, monkeypatch):
     addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     hosts, seats = {}, []

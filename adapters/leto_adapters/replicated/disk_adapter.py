@@ -101,6 +101,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._notes = Notes()
         self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
         self.command_level, self.stamp_ms, self.epoch = FIRST_LEVEL, 0, 0
+        self.change_log.origin_ms = 0
         self.result_checksum.reset()
         self.result_checksum.mark_complete()  # no command was applied, so no result is missing
 
@@ -183,6 +184,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self.stamp_ms = self._sessions.stamp_ms
         self.command_level = self._notes.header.command_level
         self.epoch = self._notes.header.epoch
+        self.change_log.origin_ms = self._notes.header.origin_ms
         self.change_log.restart_after_entry(self.applied.index, self.epoch)
 
     async def _set_up(self, source: Path | None) -> None:
@@ -301,7 +303,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         if self._after_commit is None:
             self._after_commit = []
         if request[0] == DATABASE and request[2] == LEVEL and int(request[3]) <= self.newest_level:
-            self.command_level = max(self.command_level, int(request[3]))
+            self._raise_level(int(request[3]))
             return b""
         reply = super()._apply(request)
         if request[0] == CALL:
@@ -326,6 +328,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
             cluster_id=cluster_id,
             command_level=self.command_level,
             epoch=self.epoch,
+            origin_ms=self.change_log.origin_ms,
         )
         notes = self._notes.take_changes(header)
         notes.update(checksum_row(header, self.result_checksum.encode()))

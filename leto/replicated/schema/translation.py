@@ -220,6 +220,14 @@ class Translator:
             return wrap_member(
                 self._value(content, member.shape, target.shape), self.reader, new, target
             )
+        is_subclass = self.writer.kind_of(member.shape) in RECORDS and ":" in split_tag(content)[0]
+        if is_subclass:
+            return self._from_any(content, ANY, read)
+        for base in new.members:
+            if self._is_subclass(member.shape, base.shape):
+                return wrap_member(
+                    self._value(content, member.shape, base.shape), self.reader, new, base
+                )
         # The member's own type may have been edited, as from `int | None` to `float | None`.
         is_only_edit = (
             len(match.added) == 1
@@ -297,6 +305,8 @@ class Translator:
     def _record(self, plain: Plain, written: Shape, read: Shape) -> Plain:
         if ":" in split_tag(plain)[0]:
             return self._subclass(plain, written, read)
+        if self._is_subclass(written, read):
+            return self._to_any(plain, written, ANY)  # a subclass has the same tag there
         old, new = self.writer.definitions[written[1]], self.reader.definitions[read[1]]
         if old.kind is Kind.NAMED_TUPLE:
             plain = dict(zip(old.by_name, plain, strict=True))
@@ -320,6 +330,13 @@ class Translator:
             unset += match.added.keys() & fields.keys() - plain.keys()
             return fields | {UNSET: sorted(unset)} if unset else fields
         return _as_named_tuple(fields, new) if new.kind is Kind.NAMED_TUPLE else fields
+
+    def _is_subclass(self, written: Shape, read: Shape) -> bool:
+        """Return whether the reader has the writer's class as a subclass of `read`."""
+        subclasses = self.reader.definitions.get(subclasses_key(read[-1]))
+        return subclasses is not None and any(
+            member.shape == written for member in subclasses.members
+        )
 
     def _subclass(self, plain: Plain, written: Shape, read: Shape) -> Plain:
         shape, content = unwrap_any(plain, self.writer)

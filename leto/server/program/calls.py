@@ -210,10 +210,10 @@ class CallSubmitter:
     def _ensure_readable(self, call: Call, on_result: ResultCallback) -> bool:
         """Return whether all hosts can read the call; if not, pass a rejection to `on_result`."""
         deployment = self._machine.deployment
-        objection = None if deployment is None else deployment.find_objection(call)
-        if objection is not None:
-            on_result(TypesDiffer(objection))
-        return objection is None
+        rejection = None if deployment is None else deployment.find_rejection(call)
+        if rejection is not None:
+            on_result(TypesDiffer(rejection))
+        return rejection is None
 
     # --- program versions ----------------------------------------------------------------
 

@@ -106,7 +106,7 @@ class Deployment:
             self._previewed_id = ""
             self._schemas.set_newest(schema_id)
 
-    def find_objection(self, call: Call) -> str | None:
+    def find_rejection(self, call: Call) -> str | None:
         """Return why some host could not execute a call, or None if all can."""
         for schema_id in dict.fromkeys(self.hosts.values()):
             # `since` was checked before, so a host that seems too old has just been restarted.

@@ -8,6 +8,7 @@ these again without executing the calls twice. The notes are rows of a key and a
     key:<key>         ordinal, time, whether the call was executed, its result
     checksum          an applied index, and the state of the comparison of results at that index
     epoch             the epoch of the last recovery, if there was one
+    origin            the time from which the change feed's positions have their tag, if they do
 
 The format implies the command level, so a release cannot open notes whose level it lacks.
 
@@ -38,6 +39,7 @@ _FORMAT_BY_LEVEL: Final = {FIRST_LEVEL: 1, DISK_MACHINE_LEVEL: 2, LINEAGE_LEVEL:
 _LEVEL_BY_FORMAT: Final = {number: level for level, number in _FORMAT_BY_LEVEL.items()}
 _CHECKSUM_KEY: Final = b"checksum"
 _EPOCH_KEY: Final = b"epoch"
+_ORIGIN_KEY: Final = b"origin"
 _HEADER_KEY: Final = b"header"
 _SESSION_PREFIX: Final = b"session:"
 _KEY_PREFIX: Final = b"key:"
@@ -58,6 +60,7 @@ class NotesHeader:
         is_imported: Whether the data began as a copy of an existing file.
         command_level: The command level of the log at that entry.
         epoch: The epoch of the last recovery, or 0; see `leto.sessions.epochs`.
+        origin_ms: See `ChangeLog.origin_ms`.
     """
 
     cluster_id: ClusterId = NO_CLUSTER
@@ -65,6 +68,7 @@ class NotesHeader:
     is_imported: bool = False
     command_level: int = FIRST_LEVEL
     epoch: int = 0
+    origin_ms: int = 0
 
 
 class Notes:
@@ -99,6 +103,8 @@ class Notes:
         rows: dict[bytes, bytes | None] = {}
         if header.epoch != self.header.epoch:
             rows[_EPOCH_KEY] = b"%d" % header.epoch
+        if header.origin_ms != self.header.origin_ms:
+            rows[_ORIGIN_KEY] = b"%d" % header.origin_ms
         self.header = header
         session_table = self.sessions.freeze()
         live_sessions = {session.session_id: session for session in session_table.sessions}
@@ -148,6 +154,7 @@ class Notes:
             is_imported=is_imported,
             command_level=_LEVEL_BY_FORMAT[header_row[0]],
             epoch=int(rows.get(_EPOCH_KEY, 0)),
+            origin_ms=int(rows.get(_ORIGIN_KEY, 0)),
         )
         self.sessions.restore(stamp_ms, session_count)
         self.idempotency_keys.clear()

@@ -181,9 +181,7 @@ class ReplicatedMachine(SessionMachine):
         return b""
 
     def _raise_level(self, level: int) -> None:
-        if self.command_level < DESCRIBED_TYPES_LEVEL <= level and not self._context.version:
-            self.change_log.begin_cluster(self.stamp_ms, self.epoch)
-        self.command_level = max(self.command_level, level)
+        super()._raise_level(level)
         self.commands.is_log_described = self.command_level >= DESCRIBED_TYPES_LEVEL
         convert_to_level(self.machine, self.command_level)
 

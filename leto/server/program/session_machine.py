@@ -27,6 +27,7 @@ from struct import Struct, pack, unpack_from
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from leto.control_commands import EPOCH
+from leto.levels import DESCRIBED_TYPES_LEVEL
 from leto.raft.errors import LetoError
 from leto.raft.types import Index
 from leto.replicated import Call
@@ -220,6 +221,17 @@ class SessionMachine(ProgramMachine, ABC):
                     f"the log has the unknown command {command_name[:100]!r}: it was written by a"
                     " different kind of state machine, or by a newer version of Leto"
                 )
+
+    def _raise_level(self, level: int) -> None:
+        """Raise the command level. A log that starts at a recent one tags its positions."""
+        if (
+            self.command_level == self._initial_command_level
+            and level >= DESCRIBED_TYPES_LEVEL
+            and not self._sessions.freeze().registered
+            and not any(self._idempotency_keys.freeze())
+        ):
+            self.change_log.begin_cluster(self.stamp_ms, self.epoch)
+        self.command_level = max(self.command_level, level)
 
     def _describe_checked_calls(self) -> str:
         """Name the calls whose results the current check compares, for an error message."""

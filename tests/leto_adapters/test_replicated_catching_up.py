@@ -1,0 +1,28 @@
+"""A program that restarts without a majority can tell that its data is old."""
+
+import asyncio
+
+from leto_adapters.replicated import Counter, lifecycle, replicate
+from tests.support.real_nodes import free_ports
+
+
+def test_a_host_without_a_majority_has_not_caught_up(tmp_path, monkeypatch, caplog):
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    a = {"name": "a", "directory": tmp_path / "a", "address": first}
+    b = {"name": "b", "directory": tmp_path / "b", "address": second, "join": first}
+
+    async def run():
+        async with replicate(Counter(), **a) as counter, replicate(Counter(), **b):
+            await counter.add()
+            await counter.node.snapshot()
+            await counter.add()
+        monkeypatch.setattr(lifecycle, "_CATCH_UP_TIMEOUT_S", 0.1)
+        async with replicate(Counter(), **a) as counter:
+            assert (1, False) == (counter.value, counter.node.has_caught_up)
+            async with replicate(Counter(), **b):
+                await counter.until(lambda counter: counter.node.has_caught_up)
+                assert 2 == counter.value
+
+    asyncio.run(asyncio.wait_for(run(), 60))
+
+    assert "the program starts with old data" in caplog.text
