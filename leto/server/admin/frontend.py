@@ -65,6 +65,8 @@ class AdminFrontend:
         """Create the node's status view and admin handlers, and register those with `clients`."""
         self.clients = clients
         self.access_control = access_control
+        # Serves RAFT COMPARE once a node with a replicated class has booted.
+        self.compare_fields: Callable[[Callable[[Reply], None]], None] | None = None
         # A part of `WritePolicy`. A method would cost each forwarded batch two more calls.
         self.users_fingerprint = access_control.users_fingerprint
         self.status = status = ServerStatus(
@@ -196,6 +198,9 @@ class AdminFrontend:
     # --- `StoreCommands` ---
 
     def start_consistency_check(self, on_reply: Callable[[Reply], None]) -> None:
+        if self.compare_fields is not None:
+            self.compare_fields(on_reply)
+            return
         on_reply(
             ErrorReply(
                 "ERR the nodes of a replicated Python object compare their command results automatically"

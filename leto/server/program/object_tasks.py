@@ -12,7 +12,7 @@ from leto.raft.actions import Outcome, Readable
 from leto.raft.entries import Command, Entry
 from leto.raft.events import ReadPolicy
 from leto.resp import Reply, Request
-from leto.server.admin.status import ServerStatus
+from leto.server.admin.frontend import AdminFrontend
 from leto.server.host.host import Host
 from leto.server.log.entries import find_requests
 from leto.server.log.member import LocalMember
@@ -30,7 +30,7 @@ class ObjectTasks:
     def __init__(
         self,
         host: Host,
-        status: ServerStatus,
+        frontend: AdminFrontend,
         member: LocalMember,
         log_access: LogAccess,
         machine: ReplicatedMachine,
@@ -39,7 +39,10 @@ class ObjectTasks:
         self._member = member
         self._log_access = log_access
         self._machine = machine
-        self._comparison = DataComparison(host, status, member.cluster_view, log_access, machine)
+        self._comparison = DataComparison(
+            host, frontend.status, member.cluster_view, log_access, machine
+        )
+        frontend.compare_fields = self._comparison.start
         self._is_announcing = False
         self._logged_notices: set[str] = set()
 
@@ -52,7 +55,6 @@ class ObjectTasks:
             _requests_in(entries, DESCRIBE), self._member.cluster_view.boot_last_index
         )
         self._comparison.preview(_requests_in(reversed(entries), DIGESTS))
-        self._member.start_consistency_check = self._comparison.start
         self._host.timers.call_in(_POLL_INTERVAL_US, self._poll)
 
     def _member_names(self) -> list[str]:

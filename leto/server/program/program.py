@@ -55,6 +55,7 @@ class Program:
         """Connect to the node's log; compare results between nodes if given `checksum`."""
         self._machine = log.machine
         self._host = host
+        self._frontend = frontend
         self._timers = host.timers
         self._batches = log.batches
         self._admission = log.admission
@@ -254,7 +255,7 @@ class Program:
             from leto.server.program.object_tasks import ObjectTasks  # noqa: PLC0415
 
             machine = cast("ReplicatedMachine", self._machine)
-            ObjectTasks(self._host, self._status, member, self, machine).start(entries)
+            ObjectTasks(self._host, self._frontend, member, self, machine).start(entries)
 
     def on_restored(self) -> None:
         """Handle a restore of the state machine from a snapshot, and wake the watchers."""
