@@ -83,8 +83,8 @@ class FieldAlias:
 
     def _has_changed(self, running: "WorkingCopies") -> bool:
         return (
-            vars(self._machine)[self._name] is self._stored
-            and content_of(self._source) != self._content
+            content_of(self._source) != self._content
+            and vars(self._machine)[self._name] is self._stored
             and id(self._source) not in _stored_part_ids(running)
         )
 
@@ -100,6 +100,8 @@ def changed_after_storing(source: object) -> ReadOnly:
 
 def content_of(source: Any) -> object:
     """Return a shallow copy of a collection, which does not depend on the order of a set."""
+    if type(source) is list:
+        return source.copy()
     if hasattr(source, "stored_copy"):
         return source.stored_copy()
     if isinstance(source, set | frozenset):

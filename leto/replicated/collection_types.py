@@ -88,6 +88,8 @@ class CollectionType(ABC):
 
         A collection that the running command has removed from the machine is not even copied.
         """
+        if not hasattr(value, "stored_type"):
+            return self.to_stored(value, undo_log)
         source_type, running = stored_type_of(value), RUNNING_COMMAND.get()
         has_same_type = source_type is not None and source_type.signature == self.signature
         if has_same_type and running is not None and running.level >= EXACT_EFFECTS_LEVEL:

@@ -55,7 +55,7 @@ class SharedDict(dict[K, V]):
 
     def __new__(cls, *arguments: Any) -> Any:  # noqa: ANN401 - see below
         """Return an ordinary dict for `type(field)(content)`, which `dataclasses.asdict` calls."""
-        return super().__new__(cls) if len(arguments) > 1 else dict(*arguments)
+        return dict.__new__(cls) if len(arguments) > 1 else dict(*arguments)
 
     def __init__(self, stored_type: "DictType", undo_log: UndoLog) -> None:
         self.stored_type = stored_type
@@ -209,7 +209,7 @@ class SharedList(list[T]):
 
     def __new__(cls, *arguments: Any) -> Any:  # noqa: ANN401 - see below
         """Return an ordinary list for `type(field)(content)`, which `dataclasses.asdict` calls."""
-        return super().__new__(cls) if len(arguments) > 1 else list(*arguments)
+        return list.__new__(cls) if len(arguments) > 1 else list(*arguments)
 
     def __init__(self, stored_type: "ListType", undo_log: UndoLog) -> None:
         self.stored_type = stored_type

@@ -98,7 +98,10 @@ class DescribedCommandTable(CommandTable):
 
     def decode_result(self, command_name: str, response: bytes) -> Any:  # noqa: ANN401 - any result
         """Decode a response, which another version may have stored for an idempotency key."""
-        codecs, plain = self._entries[command_name].codecs, decode_response(response)
+        codecs = self._entries[command_name].codecs
+        if response[1:-1].isdigit() and codecs[DESCRIBED_TYPES_LEVEL].result.kind is int:
+            return int(response[1:-1])  # common enough to do without the JSON parser
+        plain = decode_response(response)
         if response[:1] != b"@":
             codec = codecs[LAST_UNDESCRIBED_LEVEL].result
             is_old = plain is not None and codec.kind is not int  # others never name a schema

@@ -13,6 +13,7 @@ import heapq
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import repeat
 from operator import gt, lt
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
@@ -72,11 +73,10 @@ class _HeapFunction:
     def _prepare_removal(self, heap: SharedList[Any], new_length: int) -> None:
         """Record the last element, and the path on which `heapq` moves elements to the root."""
         heap[0]  # puts the working copy in place, so that the original is not returned
-        get, path, child = list.__getitem__, [len(heap) - 1, 0], 1
+        get, precedes = list.__getitem__, self._precedes
+        path, child = [len(heap) - 1, 0], 1
         while child < new_length:
-            if child + 1 < new_length and not self._precedes(
-                get(heap, child), get(heap, child + 1)
-            ):
+            if child + 1 < new_length and not precedes(get(heap, child), get(heap, child + 1)):
                 child += 1
             path.append(child)
             child = 2 * child + 1
@@ -84,7 +84,7 @@ class _HeapFunction:
 
 
 def _record(heap: SharedList[Any], positions: list[int]) -> None:
-    elements = [list.__getitem__(heap, position) for position in positions]
+    elements = list(map(list.__getitem__, repeat(heap), positions))
     heap.undo_log.record(heap, _restore, heap, len(heap), positions, elements)
 
 

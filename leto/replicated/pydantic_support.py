@@ -35,7 +35,7 @@ def write_model(level: int, model: Any) -> object:  # noqa: ANN401 - any model
         for inner_model, fields in _models_in(model, plain):
             explicit = inner_model.__pydantic_fields_set__
             if not explicit.issuperset(vars(inner_model)):
-                declared = type(inner_model).model_fields
+                declared = _field_names(inner_model.__class__)
                 fields[UNSET] = [name for name in declared if name not in explicit]
     return plain
 
@@ -86,6 +86,11 @@ def _without_unset(plain: Any) -> Any:  # noqa: ANN401 - plain data
                 if key == UNSET:
                     del result[key]
     return result
+
+
+@cache
+def _field_names(model_class: Type) -> list[str]:
+    return list(model_class.model_fields)
 
 
 @cache
