@@ -88,8 +88,8 @@ def describe_backup(description: Description) -> str:
     """Summarize one shard's backup: key count, hash slots, log index and source node."""
     slots = description.get("slots", ALL_SLOTS)
     slots_text = "" if slots == ALL_SLOTS else f" of the slots {slots}"
-    is_file = description.get("storage") == "file"
-    content = "a program's data" if is_file else f"{description['keys']} keys{slots_text}"
+    is_program = "storage" in description
+    content = "a program's data" if is_program else f"{description['keys']} keys{slots_text}"
     return f"{content} as of entry {description['index']}, from {description['node']}"
 
 

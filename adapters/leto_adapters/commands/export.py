@@ -2,6 +2,7 @@
 
 The data is fetched like a backup (see `leto_adapters.commands.backup`), but the nodes encode it
 with `leto.kv.rdb`. Use it to migrate back to Redis or Valkey, or with tools that analyze RDB files.
+With `--from`, `leto_adapters.commands.databases` writes a SQLite file instead.
 """
 
 import sys
@@ -12,6 +13,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from leto.archive.replay import Cutoff
 from leto.kv.rdb import ChunkedCollection, Key, RdbDialect, RdbInput, read_dump
 from leto.kv.rdb.packed import AMBIGUOUS_STRING_SIZES
 from leto.kv.rdb.values import EXPIRING_HASH, STREAM, STREAM_WITH_PRODUCERS, STREAM_WITH_RELEASED
@@ -20,6 +22,8 @@ from leto.resp.quoting import quote_arg
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.backup import describe_backup, fetch_backup
 from leto_adapters.commands.databases import export_sqlite
+from leto_adapters.commands.restore_flags import add_cutoff_flags, add_history_flag
+from leto_adapters.restoring.selection import Selection
 from leto_adapters.stored_files.backup_file import Description, atomic_write
 
 LISTED_KEYS_MAX: Final = 20
@@ -76,16 +80,29 @@ def main(arguments: Sequence[str]) -> int:
     )
     parser.add_argument(
         "--from",
-        dest="directory",
+        dest="sources",
         type=Path,
-        metavar="DIR",
-        help="write the replicated SQLite database in this data directory to an ordinary SQLite"
-        " file instead; its node may be running",
+        action="append",
+        metavar="PATH",
+        help="write the replicated SQLite database to an ordinary SQLite file instead. PATH is an"
+        " archive, a backup, or a data directory, whose node may be running. Repeat the flag to"
+        " replay a log from a backup",
     )
+    add_cutoff_flags(parser)
+    add_history_flag(parser)
+    parser.add_switch("--accept-loss", "if the log does not reach the moment, use an earlier state")
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
-    if options.directory is not None:
-        return subcommand.run("export", lambda: export_sqlite(options.directory, options.file))
+    selection = Selection(
+        paths=options.sources or (),
+        cutoff=Cutoff(index=options.before_index, unix_ms=options.before),
+        history_names=options.history,
+        is_loss_accepted=options.accept_loss,
+    )
+    if selection.paths:
+        return subcommand.run("export", lambda: export_sqlite(selection, options.file))
+    if selection.cutoff.is_set or selection.history_names or selection.is_loss_accepted:
+        parser.error("a past moment needs --from, with an archive")
     rdb_format = RdbDialect(options.format)
 
     def write_files(

@@ -6,9 +6,11 @@ that `leto restore --before` compares with; see `leto.archive.replay`.
 
 import json
 import os
+import struct
 import sys
+import zlib
 from argparse import Namespace
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeAlias
 
 from leto.archive.replay import correction_after
@@ -19,9 +21,11 @@ from leto.raft.types import Index
 from leto.resp import Request
 from leto.resp.quoting import quote_arg
 from leto.server.log.entries import decode_entry_requests, decode_stamp
+from leto.server.program.session_machine import CALL
 from leto.wal import Corrupt, Recovered
 from leto_adapters.archive.folders import Damage, Folder, OnDamage, find_folders, format_time
 from leto_adapters.commands import subcommand
+from leto_adapters.database.storage.commits import PAGES_PER_PART, CommitPart
 from leto_adapters.errors import Failed
 from leto_adapters.stored_files.stored_node import (
     describe_damage,
@@ -48,8 +52,8 @@ def main(arguments: Sequence[str]) -> int:
         default=b"",
         metavar="TEXT",
         help=(
-            "print only requests that contain this text, ignoring case; transactions and the"
-            " writes of scripts are searched too"
+            "print only requests that contain this text, ignoring case; transactions, the"
+            " writes of scripts and the pages of a database are searched too"
         ),
     )
     parser.add_switch("--json", "print a line of JSON for each entry")
@@ -82,7 +86,11 @@ def _read_archived_entries(
     last_index, correction_ms = 0, 0
     for batch in folder.read_batches(first_index - 1, on_damage):
         batch_index = batch.entries[0].id.index
-        if batch_index > last_index + 1:
+        # An embedded node measures the offset, and has no entries that set it.
+        is_constant = all(
+            correction_after(entry, correction_ms) == correction_ms for entry in batch.entries
+        )
+        if is_constant or batch_index > last_index + 1:
             correction_ms = batch.correction_ms
         if 0 < last_index < batch_index - 1:
             gap_text = f"the entries {last_index + 1} to {batch_index - 1} are missing"
@@ -164,7 +172,7 @@ def format_entry(entry: Entry, correction_ms: int = 0, search_text: bytes = b"")
         case Command(data=data):
             time = format_time(decode_stamp(data) + correction_ms)
             for request in _matching_requests(entry, search_text) or [(b"time", b"passes")]:
-                yield f"{prefix} {time} {' '.join(map(quote_arg, request))}"
+                yield f"{prefix} {time} {_format_request(request)}"
         case Configuration() as configuration:
             members = [
                 f"{member.name}={member.role.value}@{member.address}"
@@ -177,13 +185,39 @@ def format_entry(entry: Entry, correction_ms: int = 0, search_text: bytes = b"")
 
 def _matching_requests(entry: Entry, search_text: bytes) -> list[Request]:
     """Return the entry's requests that have the lower-case `search_text` in an argument."""
-    if not isinstance(entry.payload, Command) or search_text not in entry.payload.data.lower():
+    if not isinstance(entry.payload, Command):
+        return []
+    if CALL not in entry.payload.data and search_text not in entry.payload.data.lower():
         return []
     return [
         request
         for request in decode_entry_requests(entry.payload.data)
-        if any(search_text in arg.lower() for arg in request)
+        if any(search_text in text.lower() for text in _searchable_texts(request))
     ]
+
+
+def _searchable_texts(request: Request) -> Iterable[bytes]:
+    part = _decode_commit(request)
+    return request if part is None or not part.pages else part.pages.values()
+
+
+def _format_request(request: Request) -> str:
+    """Return a request's arguments, or a summary if they are the pages of a database."""
+    part = _decode_commit(request)
+    if part is None:
+        return " ".join(map(quote_arg, request))
+    if not part.is_last:
+        return f"part {part.part_number + 1} of version {part.base_number + 1}"
+    page_count = part.part_number * PAGES_PER_PART + len(part.pages)
+    return f"commit of version {part.base_number + 1}: {page_count} pages"
+
+
+def _decode_commit(request: Request) -> CommitPart | None:
+    """Return the pages in a request of the replicated database, or None for any other request."""
+    try:
+        return CommitPart.decode(request[-1]) if request[0] == CALL else None
+    except (ValueError, zlib.error, struct.error):
+        return None
 
 
 def _decode_arg(arg: bytes) -> str:

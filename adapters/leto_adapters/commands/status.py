@@ -516,6 +516,7 @@ def _shard_to_json(report: Report) -> Mapping[str, object]:
                 "memory_bytes": _int_field(member, "used_memory_rss"),
                 "memory_max_bytes": _int_field(member, "total_system_memory"),
                 "version": member.info.get("leto_version"),
+                "program_version": _int_field(member, "program_version"),
                 "compiled": {"1": True, "0": False}.get(member.info.get("leto_compiled", "")),
             }
             for member in report.members
@@ -571,8 +572,14 @@ def _member_row(member: Member, shard: Report) -> Sequence[object]:
         _int_field(member, "term"),
         None if free_bytes is None or free_bytes < 0 else format_size(free_bytes),
         _format_memory_use(member),
-        member.info.get("leto_version"),
+        _format_versions(member),
     )
+
+
+def _format_versions(member: Member) -> str | None:
+    """Return a member's release of Leto, and the version of its program if it has one."""
+    release, program = member.info.get("leto_version"), _int_field(member, "program_version")
+    return f"{release} (program {program})" if program else release
 
 
 def _describe_absence(member: Member) -> str | None:

@@ -177,6 +177,7 @@ def _parse_node(address: str, info: InfoFields) -> RunningNode:
         node_id=int(info.get(f"{id_prefix}node_id", "0"), 16),
         cluster_id=int(info.get(f"{id_prefix}cluster_id", "0"), 16),
         directory=info.get("data_directory", ""),
+        is_embedded="program_version" in info,
         leader=info.get("leader", ""),
         term=int(info.get("term", 0)),
         last_id=EntryId(int(info["last_log_term"]), int(info["last_log_index"]))

@@ -72,6 +72,7 @@ class Node:
         has_log: Whether it had a log of this shard when it last answered.
         last_id: The last intact entry of that log, or None if that is unknown.
         report: What it said about that log, if it was intact.
+        is_embedded: Whether it is known to run inside a program.
     """
 
     name: str
@@ -82,6 +83,7 @@ class Node:
     has_log: bool = False
     last_id: EntryId | None = None
     report: LogReport | None = None
+    is_embedded: bool = False
 
 
 @attrs.frozen(kw_only=True)
@@ -166,6 +168,7 @@ class RunningNode:
         node_id: Its id; that of a damaged node is the one in its log.
         cluster_id: Its shard's id, or 0.
         directory: Its `-raftdir`, or empty if its release does not report that.
+        is_embedded: Whether it reports that it runs inside a program.
         leader: The name of its leader, or empty.
         term: Its Raft term.
         last_id: The last intact entry of its log, or None if that is unknown.
@@ -187,6 +190,7 @@ class RunningNode:
     node_id: int = 0
     cluster_id: int = 0
     directory: str = ""
+    is_embedded: bool = False
     leader: str = ""
     term: int = 0
     last_id: EntryId | None = None
@@ -292,6 +296,15 @@ class Observations:
     interrupted_directories: tuple[str, ...] = ()
     existing_copies: frozenset[str] = frozenset()
     remembered: tuple[Shard, ...] = ()
+
+    @property
+    def is_embedded(self) -> bool:
+        """True if the nodes are known to run inside a program, and not as the `leto` service."""
+        if self.running:
+            return any(node.is_embedded for node in self.running)
+        return any(node.is_embedded for shard in self.remembered for node in shard.nodes) or any(
+            "storage" in base.description for source in self.sources for base in source.bases
+        )
 
     @property
     def present_logs(self) -> list[LogCopy]:

@@ -43,12 +43,14 @@ class Place:
         address: The node's client address, or empty if that is unknown.
         directory: The path on the node's host.
         is_local: Whether that is this host, so that `leto recover` can change the directory.
+        is_embedded: Whether the node runs inside a program, which only the operator can name.
     """
 
     name: str
     address: str
     directory: str
     is_local: bool
+    is_embedded: bool = False
 
 
 @attrs.frozen

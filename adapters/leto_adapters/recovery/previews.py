@@ -129,5 +129,6 @@ def _check_room(state: State, directory: Path) -> None:
     needed_bytes = _MEMORY_PER_STORED_BYTE * size_bytes + _MEMORY_PER_KEY_BYTES * key_count
     if base.is_store() and needed_bytes > available_memory_bytes():
         raise MemoryError
-    if shutil.disk_usage(directory).free < size_bytes + _DISK_RESERVE_BYTES:
+    copy_count = 2 if base.is_disk_machine else 1  # a database is replayed on disk
+    if shutil.disk_usage(directory).free < copy_count * size_bytes + _DISK_RESERVE_BYTES:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(directory))

@@ -63,6 +63,7 @@ from leto_adapters.restoring.selection import (
 
 DEFAULT_DIRECTORY: Final = "/var/lib/leto"
 
+_UNKNOWN_DIRECTORY: Final = "/path/to/its/directory"
 _NO_ENTRY: Final = EntryId(0, 0)
 _ANY_ENTRY: Final = EntryId(1 << 63, 1 << 63)
 _REJOIN: Final = Wait("the other nodes have joined again; the steps for that follow later")
@@ -71,11 +72,13 @@ _REJOIN: Final = Wait("the other nodes have joined again; the steps for that fol
 def place_of(node: Node, observations: Observations) -> Place:
     """Return where a node's data directory is."""
     local_directory = observations.local_directories.get(node.name)
+    default_directory = _UNKNOWN_DIRECTORY if observations.is_embedded else DEFAULT_DIRECTORY
     return Place(
         name=node.name,
         address=node.address,
-        directory=local_directory or node.directory or DEFAULT_DIRECTORY,
+        directory=local_directory or node.directory or default_directory,
         is_local=local_directory is not None,
+        is_embedded=observations.is_embedded,
     )
 
 

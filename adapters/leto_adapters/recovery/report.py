@@ -71,6 +71,8 @@ def describe_step(step: Step) -> str:
 def shell_commands(step: Step) -> list[list[str]]:
     """Return the commands with which the operator performs a manual step."""
     match step:
+        case Stop() | Start() if step.place.is_embedded:
+            return []
         case Stop():
             return [["systemctl", "stop", "leto"]]
         case Start():
@@ -152,6 +154,10 @@ def format_instructions(steps: Sequence[Step]) -> list[str]:
         lines.append(f"  {describe_step(step)}. On {host or 'this host'}:")
         if host is not None and isinstance(step, Rebuild):
             lines.append("    # first copy the files that the command reads, unless they are there")
+        if isinstance(step, Stop) and step.place.is_embedded:
+            lines.append("    # stop all processes of your program")
+        if isinstance(step, Start) and step.place.is_embedded:
+            lines.append("    # start your program")
         lines += [f"    {shlex.join(command)}" for command in shell_commands(step)]
     return lines
 

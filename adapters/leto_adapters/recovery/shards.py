@@ -223,6 +223,7 @@ def _with_report(node: Node, shard: Shard, observations: Observations) -> Node:
         node,
         address=running.address,
         directory=running.directory or node.directory,
+        is_embedded=running.is_embedded,
         has_log=has_log,
         last_id=running.last_id if has_log else None,
         report=running.report if has_log else None,

@@ -51,6 +51,13 @@ class State:
         ]
         return samples[-1] if samples else self.base.sample
 
+    @property
+    def correction_ms(self) -> int:
+        """The offset from timestamps to Unix time at that position, or 0 if it is unknown."""
+        known = self.last_command
+        is_entry = known.stamp_ms and known != self.base.sample  # a backup is taken at a later time
+        return known.unix_ms - known.stamp_ms if is_entry else 0
+
     def read_entries(self) -> Iterator[Entry]:
         """Yield the entries that lead from the base to the state, or raise `Failed`."""
         index = self.base.index

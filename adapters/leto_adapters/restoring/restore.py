@@ -29,9 +29,11 @@ from leto.server.log.machine_files import MACHINE_DIRECTORY
 from leto.server.settings import Settings
 from leto.server.sharding.restored_log import RestoredLog
 from leto_adapters.archive.origin import write_restored_from
+from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.errors import Failed
 from leto_adapters.replicated.machine_directory import RESTORED_FILE
 from leto_adapters.restoring.bases import Base, parse_id, slots_in
+from leto_adapters.restoring.database import is_database
 from leto_adapters.restoring.new_log import NewLog, extend_lineage
 from leto_adapters.restoring.point_in_time import State
 from leto_adapters.restoring.selection import find_shard
@@ -103,7 +105,10 @@ def restore(
     if is_plain_file or needs_import(state):
         return _leave_for_import(staged, path)
     if not base.is_store():
-        return _restore_program(staged, path, settings, lineage)
+        restored = _restore_program(staged, path, settings, lineage)
+        if is_database(base) and not replaced:  # a recovery keeps the node's name and its record
+            NodeSettings(directory=path, name=settings.name).record()
+        return restored
     held_slots, warnings = None if slots is None else HeldSlots(slots), list[str]()
     if slot is not None and "slots" not in base.description:  # from before the first split
         held_slots = HeldSlots(own_slots, slot)
@@ -154,6 +159,7 @@ def _leave_for_import(staged: Staged, path: Path) -> Restored:
         raise Failed(f"{base.path} is from a release before 0.5, so it can only be restored alone")
     with create_empty_directory(path), atomic_write(path / RESTORED_FILE) as (file, _):
         file.writelines(base.read_chunks())
+        write_restored_from(path, staged.state.source.cluster_id)
     return Restored()
 
 

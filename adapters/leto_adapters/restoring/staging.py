@@ -1,8 +1,8 @@
 """The slow part of a restore, which can be done while the old cluster still serves.
 
 A staged state is only a preview: it has no cluster id and no epoch, so no node can start from it.
-The log of a key-value store is replayed into a backup. That of a program is only verified, because
-the new node replays it.
+The log of a key-value store or of the database is replayed into a backup. That of another program
+is only verified, because the new node replays it.
 """
 
 import time
@@ -22,6 +22,7 @@ from leto.steps import run_to_end
 from leto_adapters.archive.folders import build_backup_description
 from leto_adapters.errors import Failed
 from leto_adapters.restoring.bases import Base, backup_base
+from leto_adapters.restoring.database import is_database, write_database_backup
 from leto_adapters.restoring.new_log import level_after
 from leto_adapters.restoring.point_in_time import State
 from leto_adapters.restoring.reports import describe_entry
@@ -64,17 +65,18 @@ def stage(state: State, directory: Path) -> Staged:
     base = state.base
     _check_level(base, int(base.description["command_level"]))
     if not base.is_store():
-        return _stage_program(state)
+        staged = _stage_program(state)
+        if state.source.medium is Medium.BACKUP or not is_database(base):
+            return staged
+        path = _staged_path(state, directory)
+        base = _reuse_or_clear(path) or write_database_backup(state, staged.unix_ms, path)
+        level, contents = int(base.description["command_level"]), str(base.description["contents"])
+        return attrs.evolve(staged, base=base, command_level=level, contents=contents)
     notes: tuple[str, ...] = ()
     if state.source.medium is not Medium.BACKUP:
-        origin = crc32(ascii((state.source.location, state.last_command)).encode())
-        path = directory / f"{state.source.history_id:016x}-{state.index}-{origin:08x}.backup"
-        try:
-            base = backup_base(read_backup(path)[0])
-        except (FileNotFoundError, Failed):
-            for outdated in directory.glob("*.backup*"):
-                outdated.unlink()
-            base, notes = _replay_store(state, path)
+        path = _staged_path(state, directory)
+        staged_base = _reuse_or_clear(path)
+        base, notes = (staged_base, ()) if staged_base else _replay_store(state, path)
     return Staged(
         state=state,
         base=base,
@@ -83,6 +85,21 @@ def stage(state: State, directory: Path) -> Staged:
         contents=f"{base.description['keys']} keys",
         notes=notes,
     )
+
+
+def _staged_path(state: State, directory: Path) -> Path:
+    origin = crc32(ascii((state.source.location, state.last_command)).encode())
+    return directory / f"{state.source.history_id:016x}-{state.index}-{origin:08x}.backup"
+
+
+def _reuse_or_clear(path: Path) -> Base | None:
+    """Return the backup at `path` if it is intact, and otherwise delete all backups beside it."""
+    try:
+        return backup_base(read_backup(path)[0])
+    except (FileNotFoundError, Failed):
+        for outdated in path.parent.glob("*.backup*"):
+            outdated.unlink()
+        return None
 
 
 def _check_level(base: Base, command_level: int) -> None:
@@ -124,7 +141,7 @@ def _stage_program(state: State) -> Staged:
     for entry in state.read_entries():
         level = level_after(entry, level)
         if isinstance(entry.payload, Command) and (stamp_ms := decode_stamp(entry.payload.data)):
-            unix_ms = stamp_ms + (known.stamp_ms and known.unix_ms - known.stamp_ms)
+            unix_ms = stamp_ms + state.correction_ms
     _check_level(base, level)
     contents = f"{base.size_bytes} bytes of a program's data"
     if state.index > base.index:

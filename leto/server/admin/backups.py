@@ -56,6 +56,9 @@ _NO_LEADER: Final = ErrorReply(
 _NO_BACKUP_STARTED: Final = ErrorReply(
     "ERR no backup is in progress on this connection: send RAFT BACKUP BEGIN first"
 )
+_NO_KEYS_TO_EXPORT: Final = ErrorReply(
+    f"{errors.NO_KEYSPACE.message}: use leto backup, or for the database leto export --from DIR"
+)
 _CHUNK_PENDING: Final = ErrorReply("ERR the last part of the backup has not been sent yet")
 
 
@@ -70,6 +73,8 @@ def describe_backup(
             fields["store_id"] = f"{store_id:016x}"
     if as_machine_files(status.machine) is not None:
         fields["storage"] = "file"
+    elif status.store is None:
+        fields["storage"] = "object"
     raft, index = member.raft_driver.status, member.raft_driver.applied_index
     if raft.configuration.lineage:
         fields["lineage"] = raft.configuration.lineage
@@ -147,7 +152,7 @@ class BackupCommands:
             return
         chunks = self._freeze_into_chunks(_RDB_VARIANT_BY_LAST_ARG.get(args[-1]))
         if chunks is None:
-            pending.reply(errors.NO_KEYSPACE)
+            pending.reply(_NO_KEYS_TO_EXPORT)
             return
         connection.backup = BackupStream(chunks, self._status.turn.now)
         self._schedule_idle_check(connection)

@@ -232,6 +232,8 @@ def _server_fields(server: ServerStatus) -> InfoFields:
     uptime_s = server.uptime_us // 1_000_000
     yield "redis_version", REDIS_VERSION
     yield "leto_version", settings.version
+    if server.store is None:
+        yield "program_version", settings.program_version
     yield "redis_git_sha1", "00000000"  # some tools print this field
     yield "redis_mode", "standalone"
     yield "arch_bits", 64

@@ -198,7 +198,7 @@ def _optional_path(name: str, value: object) -> Path | None:
         return None
     if not isinstance(value, str | os.PathLike):
         raise InvalidSettings(f"{name}={value!r:.200}: it must be a path")
-    return Path(value).resolve()
+    return Path(value).absolute()  # `resolve` would wait for an archive's file system that hangs
 
 
 def _digest(text: str) -> str:

@@ -107,6 +107,11 @@ def can_shrink(store: sqlite3.Connection) -> bool:
     return store.execute("pragma auto_vacuum").fetchall() != [(0,)]
 
 
+def is_store_header(content: bytes) -> bool:
+    """Return whether a file that begins with these bytes is a store."""
+    return content.startswith(b"SQLite format 3") and content[68:72] == APPLICATION_ID.to_bytes(4)
+
+
 def find_store(machine_directory: Path) -> Path | None:
     """Return the current store among the files of a state machine, or None if there is none."""
     files = [file for file in machine_directory.iterdir() if STORE_NAME.fullmatch(file.name)]
