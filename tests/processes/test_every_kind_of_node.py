@@ -198,5 +198,6 @@ def test_the_database_is_exported_from_any_source_while_it_runs(nodes, leto):
     assert ["first"] == export("archive", "--before-index", found.split()[0])
     assert ["first", "second"] == export("archive", "--before", moment) == export("from-archive")
     assert [] == export("archive") == export("a")
+    assert "warning" not in leto("repair", "from-archive", "-id=x", "-raftdir=repaired")
     assert "also the source" in leto("export", "saved.backup", "--from=saved.backup", exit_code=1)
     assert "--from DIR" in leto("export", "out.db", "-a", nodes[0].address, exit_code=1)

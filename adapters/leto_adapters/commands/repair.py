@@ -56,7 +56,7 @@ def _repair_and_report(options: Namespace) -> int:
     print(
         f"{options.raftdir}: created a new single-node cluster with the log up to entry"
         f" {repaired.last_index}. Start it with: leto -id {options.id.name} -raftdir"
-        f" {options.raftdir}"
+        f" {options.raftdir}\nIf the node is embedded, start your program with that name and directory"
     )
     for warning in repaired.warnings:
         print(warning)

@@ -54,6 +54,8 @@ def describe_step(step: Step) -> str:
             return f"Set the files of {step.place.name} aside, and create new ones (leto {step.order.command})"
         case Start(join_address=""):
             return f"Start {step.place.name}"
+        case Start() if step.place.is_embedded:
+            return f"Start {step.place.name}, with {step.join_address} in join= or peers="
         case Start():
             return f"Start {step.place.name}, with {step.join_address} or another node of its shard first in -join"
         case Connect(other_address=""):

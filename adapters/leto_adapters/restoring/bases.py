@@ -12,6 +12,7 @@ from leto.archive.outline import Sample
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.slots import SLOT_COUNT, parse_slots
 from leto.kv.storage.snapshot import MAGIC_PREFIX
+from leto.levels import LINEAGE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.raft.entries import SnapshotMark
 from leto.raft.types import Index
@@ -154,6 +155,8 @@ def snapshot_base(directory: Path, snapshot: SnapshotMark) -> Base:
         return base
     if not base.is_store():
         level, _ = SNAPSHOT_FORMATS.get(next(read_chunks(), b"")[:1], (1, 1))
+        if snapshot.configuration.lineage:  # the copy of a machine on disk does not show its level
+            level = max(level, LINEAGE_LEVEL)
         return attrs.evolve(base, description={"term": entry_id.term, "command_level": level})
     machine = base.load_store()
     description = build_backup_description(machine, 0, "", base.index, machine.unix_ms)

@@ -7,6 +7,7 @@ result when it starts, so this works for any state machine that the log and a sn
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Final
 
 import attrs
 
@@ -21,6 +22,7 @@ from leto.raft.types import Index
 from leto.salvage.merge import MergedLog, find_missing_voters, merge_logs
 from leto.salvage.scan import CannotSalvage, LogScan
 from leto.server.log.entries import find_requests
+from leto.server.log.machine_files import MACHINE_DIRECTORY
 from leto.server.settings import Settings
 from leto_adapters.errors import Failed
 from leto_adapters.restoring.bases import snapshot_base
@@ -30,6 +32,12 @@ from leto_adapters.restoring.sources import describe_scan
 from leto_adapters.stored_files.damaged_logs import locate_intact_snapshots, scan_log
 from leto_adapters.stored_files.new_node import NO_EPOCH_WARNING
 from leto_adapters.stored_files.stored_node import open_stopped_directory
+
+_DISK_MACHINE_REMEDY: Final = (
+    ". A state machine on disk keeps no snapshot, so its own files may be newer than any backup:"
+    " start a new cluster with them as initial=. For the replicated database, leto export FILE"
+    " --from DIR writes that file"
+)
 
 
 @attrs.frozen(kw_only=True)
@@ -86,7 +94,8 @@ def repair(
             snapshots = locate_intact_snapshots(paths, chosen_scans)
             merged = merge_logs(chosen_scans, list(snapshots))
         except CannotSalvage as error:
-            raise Failed(str(error)) from error
+            is_on_disk = any((each / MACHINE_DIRECTORY).is_dir() for each in directories)
+            raise Failed(f"{error}{_DISK_MACHINE_REMEDY if is_on_disk else ''}") from error
         losses += _find_losses(merged, chosen_scans, is_loss_accepted=is_loss_accepted)
         base = snapshot_base(snapshots.get(merged.snapshot, paths[0]), merged.snapshot)
         level, is_shard = int(base.description["command_level"]), "slots" in base.description
