@@ -107,3 +107,18 @@ def test_a_kill_spares_the_machine_and_a_power_cut_does_not():
 
     texts = [line.text for line in cluster.result.last_events]
     assert {"* id1 is killed", "* id2 loses power"} <= set(texts)
+
+
+@pytest.mark.parametrize("fault", [f.Kill, f.CutPower, f.StopServer, f.FailDisk])
+def test_a_server_stays_down_for_as_long_as_the_fault_says(fault):
+    cluster = SimulatedCluster(level="server", nodes=3)
+    leader = cluster.wait_for_leader()
+    victim = next(n for n, node in enumerate(cluster.nodes) if node.name != leader.name)
+
+    cluster.inject(fault(victim, 4 * SECOND))
+    cluster.command("SET", "a", 1, to=leader.name)
+    cluster.run_for(3 * SECOND)
+    was_running = cluster.nodes[victim].is_running
+    cluster.run_for(3 * SECOND)
+
+    assert (False, True) == (was_running, cluster.nodes[victim].is_running)

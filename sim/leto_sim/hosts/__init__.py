@@ -4,25 +4,36 @@ The system calls are simulated, not the event loop. Programs keep asyncio's own 
 and real files.
 
 The modules, from the top down. Each imports only those that follow it.
-    - For tests: `world`, with `report` and `page`; `storm`, `injection` and `host`.
+    - For tests: `world`, with `history`, `report` and `page`; `storm`, `injection`, `links`,
+      `host` and `supervisor`.
     - Running a test: `execution` and `teardown`; `raft` checks Raft nodes, and `journal` records.
     - What programs call: `fakes`.
     - A process: `process`, with `signals`, `network`, `storage` and `isolation`.
-    - Interrupting a thread: `selection`, `stalls`, `crash_points`, `locks` and `hangs`.
-    - Scheduling: `threads` and `dispatcher`.
+    - Interrupting a thread: `selection`, `stalls`, `points`, `tracing`, `locks` and `hangs`.
+    - Scheduling: `threads`, `unwinding` and `dispatcher`.
     - Basics: `clock`, `current`, `errors`, `failures` and `frames`.
 """
 
-from leto_sim.hosts.errors import Deadlock, OutsideTheWorld, SimulationWarning, Stuck, TookTooLong
+from leto_sim.hosts.errors import (
+    Deadlock,
+    NotLinearizable,
+    OutsideTheWorld,
+    SimulationWarning,
+    Stuck,
+    TookTooLong,
+)
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.storm import FAULTS
+from leto_sim.hosts.supervisor import HostProcess
 from leto_sim.hosts.world import HostWorld
 
 __all__ = [
     "FAULTS",
     "Deadlock",
     "Host",
+    "HostProcess",
     "HostWorld",
+    "NotLinearizable",
     "OutsideTheWorld",
     "SimulationWarning",
     "Stuck",

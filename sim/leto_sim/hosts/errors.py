@@ -1,6 +1,9 @@
 """The errors with which a simulated world ends a run."""
 
 import os
+from typing import TypeAlias
+
+ErrorTypes: TypeAlias = type[BaseException] | tuple[type[BaseException], ...]
 
 
 class OutsideTheWorld(Exception):
@@ -13,6 +16,10 @@ class TookTooLong(AssertionError):
 
 class Deadlock(TookTooLong):
     """Threads wait for each other in a cycle, so none of them can ever continue."""
+
+
+class NotLinearizable(AssertionError):
+    """No sequential order of the recorded operations explains their results."""
 
 
 class Stuck(AssertionError):

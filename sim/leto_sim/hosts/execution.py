@@ -5,6 +5,7 @@ import gc
 import inspect
 import warnings
 from collections.abc import Callable
+from contextlib import closing
 from typing import Final
 
 from leto_sim.hosts.fakes import install_fakes, seeded_random
@@ -25,10 +26,16 @@ class Execution:
         self._kernel, self._dispatcher = kernel, kernel.dispatcher
         self._result: object = None
 
-    def run(self, test: Callable[[], object], on_failure: Callable[[Exception], None]) -> object:
+    def run(
+        self,
+        test: Callable[[], object],
+        on_failure: Callable[[Exception], None],
+        on_stopped: Callable[[], None],
+    ) -> object:
         """Run an ordinary or async function as the test, end all processes, and return its result.
 
-        `on_failure` sees the error of a failed run while the processes still exist.
+        `on_failure` sees the error of a failed run while the processes still exist. `on_stopped`
+        is called after any run, before the clean-up.
         """
         gc_was_enabled = gc.isenabled()
         gc.disable()  # collections would run finalizers at nondeterministic times
@@ -38,7 +45,7 @@ class Execution:
                 install_fakes(),
                 seeded_random(self._kernel.seed),
                 report_unraisable_errors(),
-                self._kernel.stalls.enabled(),
+                closing(self._kernel.stalls.tracer),
             ):
                 # A program that ends relies on the operating system to close its connections.
                 warnings.simplefilter("ignore", ResourceWarning)
@@ -49,7 +56,10 @@ class Execution:
                     raise
                 finally:
                     self._kernel.packages.finish()
-                    tear_down(self._kernel)
+                    try:
+                        on_stopped()
+                    finally:
+                        tear_down(self._kernel)
         finally:
             if gc_was_enabled:
                 gc.enable()

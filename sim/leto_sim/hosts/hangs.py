@@ -1,12 +1,13 @@
 """The detection of deadlocks, and the explanation of a hang: where each thread and task waits."""
 
 import asyncio
+import gc
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from traceback import walk_stack
-from types import FrameType
-from typing import Final
+from types import AsyncGeneratorType, FrameType
+from typing import Any, Final
 
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.errors import Deadlock
@@ -50,12 +51,21 @@ def describe_threads(threads: Iterable[SimulatedThread]) -> Iterator[str]:
 def describe_tasks(host: str, loop: asyncio.AbstractEventLoop) -> Iterator[str]:
     """Yield, for each pending task of an event loop, the lines at which it waits."""
     for task in sorted(asyncio.all_tasks(loop), key=hash):
-        stack: list[FrameType] = []
-        awaited: object = task.get_coro()
-        while (frame := getattr(awaited, "cr_frame", None)) is not None:
+        yield from _describe_stack(f"{host}, task {task.get_name()}", stack_of_task(task))
+
+
+def stack_of_task(task: asyncio.Task[Any]) -> list[FrameType]:
+    """Return the frames in which a task waits, the innermost first."""
+    stack: list[FrameType] = []
+    awaited: object = task.get_coro()
+    while awaited is not None:
+        if type(awaited).__name__ in {"async_generator_asend", "async_generator_athrow"}:
+            awaited = gc.get_referents(awaited)[0]  # the generator, which it has no attribute for
+        prefix = "ag" if isinstance(awaited, AsyncGeneratorType) else "cr"
+        if frame := getattr(awaited, f"{prefix}_frame", None):
             stack.insert(0, frame)
-            awaited = getattr(awaited, "cr_await", None)
-        yield from _describe_stack(f"{host}, task {task.get_name()}", stack)
+        awaited = getattr(awaited, f"{prefix}_await", None)
+    return stack
 
 
 def _describe_stack(title: str, stack: Sequence[FrameType]) -> Iterator[str]:

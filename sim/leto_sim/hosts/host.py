@@ -1,8 +1,6 @@
-"""A simulated machine (host) that runs one program, and the faults that a test can inject."""
+"""A simulated machine (host) that runs programs, and the faults that a test can inject."""
 
-import signal
-from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -10,24 +8,25 @@ from typing import Final, Protocol
 
 from leto.raft.types import Micros
 from leto_sim.hosts.clock import HostClock
-from leto_sim.hosts.crash_points import CrashPoints, PendingCrash
 from leto_sim.hosts.current import outside
-from leto_sim.hosts.failures import is_assertion, is_caused_by_disk_error
-from leto_sim.hosts.isolation.marshalling import Packed, pack_each
-from leto_sim.hosts.isolation.modules import IsolatedModules
+from leto_sim.hosts.isolation.marshalling import pack_each
 from leto_sim.hosts.journal import HostJournal
+from leto_sim.hosts.points import Interruption, Point, Points
 from leto_sim.hosts.process import Kernel, Process, current_process
 from leto_sim.hosts.raft import RaftChecks
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.storage.disk import Disk, DiskState
-from leto_sim.hosts.threads import TURN_US, WaitQueue, current_thread, wake_all
+from leto_sim.hosts.supervisor import HostProcess
+from leto_sim.hosts.threads import (
+    TURN_US,
+    PointKind,
+    injecting_fault,
+)
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND, Clock
 
-RESTART_US: Final = SECOND
-"""How long a supervisor takes to restart a program."""
-
 _CLOCK_DRIFT: Final = 0.001
+_SHUTDOWN_US: Final = 60 * SECOND  # how long `each_crash_point` lets a program run after a signal
 
 
 class Surroundings(Protocol):
@@ -42,14 +41,17 @@ class Surroundings(Protocol):
 class Host:
     """A machine with a name, an address, a directory and a clock. Get one from `HostWorld.hosts`.
 
+    It has one main program, and those that `spawn` adds. Its faults hit them all.
+
     Attributes:
         name: The name under which the test and other hosts reach it, such as `n1`.
         address: Its IP address.
         directory: The directory on its disk, in which its program starts. What the test changes
             there while the program is not running is durable. It is deleted after the run.
-        result: The value that its main function returned when it last ended.
-        error: The exception with which its program last ended, if any.
+        processes: Its main program, and then those of `spawn`.
     """
+
+    _main_class = HostProcess
 
     def __init__(
         self, world: Surroundings, name: str, address: str, directory: Path | None
@@ -57,63 +59,116 @@ class Host:
         """Create a host without a program. Without a `directory`, it uses the real files."""
         kernel, seed = world.kernel, world.kernel.seed
         self.name, self.address, self.directory = name, address, directory or kernel.test_directory
-        self.result: object = None
-        self.error: BaseException | None = None
-        self.restarts = False
-        self.process: Process | None = None
-        self.crash_points = CrashPoints()
+        self.points = Points()
         drifting = Clock.draw(stream(seed, "clock", name), _CLOCK_DRIFT)
-        self._clock = HostClock(kernel.scheduler, Clock(0) if directory is None else drifting)
-        self.disk = Disk(directory, kernel.scheduler, self._clock, seed) if directory else None
+        self.clock = HostClock(kernel.scheduler, Clock(0) if directory is None else drifting)
+        self.disk = Disk(directory, kernel.scheduler, self.clock, seed) if directory else None
         self._world = world
         self._power_rng = stream(seed, "power", name)
-        self._program: Packed | None = None
-        self.should_run = False  # the program has neither been stopped nor finished its work
-        self._waiters: WaitQueue = []  # for the end of the process
+        self._main = self._main_class(self, kernel, world.journal, 0)
+        self.processes: list[HostProcess] = [self._main]
+        self._pending_crash: Interruption | None = None
 
     def __repr__(self) -> str:
         return f"<host {self.name}>"
 
     @property
     def is_running(self) -> bool:
-        """True if the host's process exists, even if it is paused."""
-        return self.process is not None
+        """True if the host has a process, even a paused one."""
+        return any(process.is_running for process in self.processes)
 
     @property
     def is_paused(self) -> bool:
         """True between `pause` and `resume`."""
-        return self.process is not None and self.process.is_paused
+        return any(process.is_paused for process in self.processes)
 
-    # --- The process ---
+    @property
+    def should_run(self) -> bool:
+        """True if a program has neither been stopped nor finished its work."""
+        return any(process.should_run for process in self.processes)
+
+    @property
+    def process(self) -> Process | None:
+        """The running incarnation of the main program."""
+        return self._main.incarnation
+
+    @property
+    def result(self) -> object:
+        """The value that the main program returned when it last ended."""
+        return self._main.result
+
+    @result.setter
+    def result(self, result: object) -> None:
+        self._main.result = result
+
+    @property
+    def error(self) -> BaseException | None:
+        """The exception with which the main program last ended, if any."""
+        return self._main.error
+
+    @error.setter
+    def error(self, error: BaseException | None) -> None:
+        self._main.error = error
+
+    @property
+    def restarts(self) -> bool:
+        """Whether an uncaught exception restarts the main program."""
+        return self._main.restarts
+
+    @restarts.setter
+    def restarts(self, restarts: bool) -> None:
+        self._main.restarts = restarts
+
+    # --- The processes ---
 
     def start(
         self, main: Callable[..., object] | None = None, *arguments: object, restarts: bool = False
     ) -> None:
-        """Start `main(*arguments)` as the host's process, and return at once.
+        """Start `main(*arguments)` as the host's main program, and return at once.
 
         Args:
             main: An ordinary or an async function. Without it, the previous program starts again,
-                unless it is still running.
+                unless it is still running, and so do the programs of `spawn` that were killed.
             *arguments: The arguments for `main`. Each incarnation gets a copy.
             restarts: Whether an uncaught exception or a non-zero exit restarts the program after a
                 second. Otherwise it fails the test, unless a disk error has caused it. A failed
                 assertion fails the test in any case.
 
         Raises:
-            OutsideTheWorld: `main` is given, and the host already has a process.
+            OutsideTheWorld: `main` is given, and the main program is running.
             ValueError: `main` is not given, and the host has never had a program.
         """
         if main is not None and self.process is not None:
             caller = current_process() or self.process
             caller.reject(
-                f"cannot start a second process on {self.name}; use a thread, or another host"
+                f"cannot start a second process on {self.name}; use spawn, or another host"
             )
-        if main is None and self._program is None:
+        if main is None and not any(process.program for process in self.processes):
             raise ValueError(f"{self.name} has no program yet; pass a function to start()")
         if main is not None:
-            self._program, self.restarts = pack_each([main, *arguments]), restarts
-        self.should_run = True
-        self.restart()
+            self._main.program, self.restarts = pack_each([main, *arguments]), restarts
+        self._main.start()
+        if main is None:
+            self.restart()
+
+    def spawn(
+        self, main: Callable[..., object], *arguments: object, restarts: bool = False
+    ) -> HostProcess:
+        """Start a further process, which shares the host's files, file locks, ports and clock.
+
+        Args:
+            main: An ordinary or an async function.
+            *arguments: The arguments for `main`. Each incarnation gets a copy.
+            restarts: As for `start`.
+
+        Returns:
+            The process, with methods that wait for it, or kill or pause it alone.
+        """
+        process = HostProcess(self, self._world.kernel, self._world.journal, len(self.processes))
+        process.program, process.restarts = pack_each([main, *arguments]), restarts
+        self.processes.append(process)
+        process.start()
+        return process
 
     def run(self, main: Callable[..., object], *arguments: object) -> object:
         """Start a program like `start`, block until it has finished, and return its result.
@@ -121,11 +176,14 @@ class Host:
         If a storm kills the program, this waits for an incarnation that finishes.
         """
         self.start(main, *arguments)
-        self._wait(lambda: not self.should_run and not self.is_running)
-        return self.result
+        return self._main.wait()
 
     def each_crash_point(
-        self, main: Callable[..., object], *arguments: object, cut_power: bool = False
+        self,
+        main: Callable[..., object],
+        *arguments: object,
+        cut_power: bool = False,
+        signal: int | None = None,
     ) -> Iterator[str | None]:
         """Run a short program once for each of its crash points, always from the same files.
 
@@ -136,6 +194,8 @@ class Host:
             main: The program, such as a function that saves a file.
             *arguments: The arguments for `main`.
             cut_power: Whether the host loses power. Otherwise only the process is killed.
+            signal: A signal to send at the point instead, such as `signal.SIGTERM`. The crash then
+                follows when the program has exited, or after a minute.
 
         Yields:
             The call that the program was about to make, such as `write at store.py:12`, or None in
@@ -144,7 +204,7 @@ class Host:
         Raises:
             ValueError: The host is running a program, or has no simulated disk.
         """
-        disk, points = self._require_disk(), self.crash_points
+        disk, program = self._require_disk(), self._main
         if self.is_running:
             raise ValueError(f"{self.name} is still running a program")
         with outside():
@@ -158,33 +218,25 @@ class Host:
             with outside():
                 disk.restore(files)
             self._record(f"has its original files, for crash point {number + 1}")
-            self.crash_at_call(partial(_is_nth_call, count(), number), crash)
+            reached: list[str] = []
+            action = crash if signal is None else partial(self._shut_down, signal)
+            interruption = self._interrupt_at(partial(_is_nth, count(), number, reached), action)
             self.start(main, *arguments)
-            self._wait(lambda: not self.is_running)
-            self.should_run = False
-            if points.pending is not None:
-                points.pending = None
+            program.wait_until(lambda: not program.is_running)
+            program.should_run = interruption.is_pending = False
+            if not reached or signal is not None:
                 crash()
-                yield None
+            yield reached[0] if reached else None
+            if not reached:
                 return
-            yield points.crashed_at[-1]
 
     def stop(self) -> None:
         """Send SIGTERM, and return at once. A program without a handler for it is killed."""
-        self.should_run = False
-        wake_all(self._waiters)
-        if self.process is not None:
-            self._record("gets SIGTERM")
-            if not self.process.signals.send(signal.SIGTERM):
-                self.kill()
+        self._for_each_process(HostProcess.stop)
 
     def kill(self) -> None:
-        """Kill the process. It loses its memory, but everything that it wrote to files stays."""
-        with self._injecting_fault():
-            if self._end_process(loses_power=False):
-                if self.disk is not None:
-                    self.disk.copy_to_new_inodes()
-                self._record("is killed")
+        """Kill each process. It loses its memory, but everything that it wrote to files stays."""
+        self._for_each_process(HostProcess.kill)
 
     def cut_power(self, *, seed: int | None = None) -> None:
         """Switch the host off. What was not synced may be lost or torn, and no peer is notified.
@@ -192,8 +244,10 @@ class Host:
         Args:
             seed: Decides what is lost. By default, that follows from the seed of the run.
         """
-        with self._injecting_fault():
-            was_running, losses = self._end_process(loses_power=True), None
+        with injecting_fault():
+            was_running, losses = self.is_running, None
+            for process in self.processes:
+                process.end(loses_power=True)
             if not was_running:
                 self._world.kernel.network.streams.cut_power(None, self.address)
             if self.disk is not None:
@@ -205,17 +259,12 @@ class Host:
             self._world.journal.record(self.name, "loses power", losses or ())
 
     def pause(self) -> None:
-        """Suspend the process, as SIGSTOP or a long garbage collection would."""
-        with self._injecting_fault():
-            if self.process is not None and not self.process.is_paused:
-                self.process.is_paused = True
-                self._record("is paused")
+        """Suspend each process, as SIGSTOP or a long garbage collection would."""
+        self._for_each_process(HostProcess.pause)
 
     def resume(self) -> None:
-        """Continue a paused process."""
-        if self.process is not None and self.process.is_paused:
-            self.process.resume()
-            self._record("resumes")
+        """Continue the paused processes."""
+        self._for_each_process(HostProcess.resume)
 
     def slow_down(self, turn_us: Micros = TURN_US) -> None:
         """Make each iteration of the program's event loop, and each wait of a thread, take longer.
@@ -223,12 +272,13 @@ class Host:
         Args:
             turn_us: The least duration in microseconds. The default is normal speed.
         """
-        if self.process is not None:
-            self.process.run_interval_min_us = turn_us
+        for process in self.processes:
+            if process.incarnation is not None:
+                process.incarnation.run_interval_min_us = turn_us
 
     def jump_clock(self, by_s: float) -> None:
         """Set the wall clock forwards, or backwards if `by_s` is negative. No timer is affected."""
-        self._clock.jump_us += round(by_s * SECOND)
+        self.clock.jump_us += round(by_s * SECOND)
         self._record(f"has its wall clock changed by {by_s:+g} s")
 
     # --- The disk ---
@@ -274,8 +324,8 @@ class Host:
             self._set_disk_state(DiskState.HEALTHY)
 
     def erase_disk(self) -> None:
-        """Kill the process and delete all files, as if the disk had been replaced."""
-        with self._injecting_fault():
+        """Kill the processes and delete all files, as if the disk had been replaced."""
+        with injecting_fault():
             disk = self._require_disk()
             self.kill()
             disk.erase()
@@ -285,98 +335,51 @@ class Host:
     # --- For random fault injection and `HostWorld` ---
 
     def restart(self) -> None:
-        """Start a process for the program, unless it is running, was stopped, or has finished.
+        """Start a process for each program, unless it is running, was stopped, or has finished.
 
         Changes that the test has made to the files become durable first.
         """
-        kernel = self._world.kernel
-        is_startable = self.should_run and self.process is None
-        if self._program is None or not is_startable or kernel.dispatcher.is_stopped:
-            return
-        with outside():
-            modules = IsolatedModules()
-            if self.disk is not None:
-                self.disk.sync_test_changes()
-            kernel.network.streams.restore_power(self.address)
-            self.process = Process(
-                kernel,
-                self.name,
-                self.address,
-                self._on_exit,
-                modules=modules,
-                disk=self.disk,
-                clock=self._clock,
-                crash_points=self.crash_points if self.disk else None,
-            )
-            self.process.start(partial(self._call_program, modules, self._program))
-            self._record("starts")
+        self._for_each_process(HostProcess.restart)
 
     def crash_at_call(
         self, is_due: Callable[[str, float], bool], crash: Callable[[], None]
     ) -> None:
-        """Call `crash` at the first crash point for which `is_due`; see `PendingCrash`."""
+        """Call `crash` at the first crash point for which `is_due`, instead of an earlier request.
 
-        def record_and_crash(call: str) -> None:
-            self._record(f"is about to call {call}")
-            crash()
-
-        self.crash_points.pending = PendingCrash(is_due, record_and_crash)
+        Args:
+            is_due: Gets the name of a call, and the rarity of its call site: 1 if that is reached
+                as often as the average one, and higher if it is reached less often.
+            crash: The fault, such as `host.kill`.
+        """
+        self._interrupt_at(lambda point: is_due(point.name, point.rarity), crash)
 
     # --- Helpers ---
 
-    def _call_program(self, modules: IsolatedModules, program: Packed) -> object:
-        return modules.call(program)
+    def _interrupt_at(
+        self, is_due: Callable[[Point], bool], action: Callable[[], None]
+    ) -> Interruption:
+        def record_and_act(point: Point) -> None:
+            self._record(f"is about to call {point}")
+            action()
 
-    def _end_process(self, *, loses_power: bool) -> bool:
-        """Kill the process, and return whether there was one."""
-        process, self.process = self.process, None
-        if process is not None:
-            process.kill(loses_power=loses_power)
-            wake_all(self._waiters)
-        return process is not None
+        if self._pending_crash is not None:
+            self._pending_crash.is_pending = False
+        self._pending_crash = Interruption(PointKind.EFFECT, is_due, record_and_act)
+        self.points.pending.append(self._pending_crash)
+        return self._pending_crash
 
-    def _on_exit(self, result: object, error: BaseException | None) -> None:
-        """Store the outcome of a program that has ended by itself."""
-        process, self.process = self.process, None
-        assert process is not None, "only a running process exits"
-        self.result, self.error = result, error
-        if self.disk is not None:
-            self.disk.copy_to_new_inodes()
-        self._record("exits" if error is None else f"exits with {type(error).__name__}: {error}")
-        wake_all(self._waiters)
-        if error is not None and is_assertion(error):
-            process.dispatcher.fail(error)
-        else:
-            self._supervise(process, error)
+    def _shut_down(self, signal: int) -> None:
+        """Send a signal to the main program, and kill it if it does not exit in time."""
+        process, self._main.should_run = self.process, False
+        self._world.kernel.scheduler.after(
+            _SHUTDOWN_US, lambda: self._main.kill() if self.process is process else None
+        )
+        self._main.send_signal(signal)
 
-    def _supervise(self, process: Process, error: BaseException | None) -> None:
-        """Decide what follows the exit of a process.
-
-        The program restarts after a delay if an injected disk error has caused the exit, or if it
-        has crashed with `restarts` set. It stays down after a clean exit or a requested stop. Any
-        other exit fails the run.
-        """
-        scheduler, disk_error_us = process.scheduler, process.last_disk_error_us
-        if (error is not None and self.restarts) or (
-            disk_error_us is not None
-            and is_caused_by_disk_error(error, scheduler.now - disk_error_us)
-        ):
-            reason = "a disk error" if error is None else type(error).__name__
-            self._world.journal.restarts[reason] += 1
-            scheduler.after(RESTART_US, self.restart)
-        elif error is None or (isinstance(error, SystemExit) and not self.should_run):
-            self.should_run = False
-        elif isinstance(error, SystemExit):  # raising a `SystemExit` would end pytest itself
-            failure = AssertionError(f"{self.name} exited with status {error.code}")
-            failure.__cause__ = error
-            process.dispatcher.fail(failure)
-        else:
-            process.dispatcher.fail(error)
-
-    def _wait(self, is_over: Callable[[], bool]) -> None:
-        thread = current_thread()
-        assert thread is not None, "hosts exist only during a run"
-        thread.wait(is_over, [self._waiters])
+    def _for_each_process(self, action: Callable[[HostProcess], None]) -> None:
+        with injecting_fault():
+            for process in self.processes:
+                action(process)
 
     def _require_disk(self) -> Disk:
         if self.disk is None:
@@ -391,18 +394,8 @@ class Host:
     def _record(self, text: str) -> None:
         self._world.journal.record(self.name, text)
 
-    @contextmanager
-    def _injecting_fault(self) -> Generator[None]:
-        """Wrap the injection of a fault, which may pause or kill the calling program itself.
 
-        The block runs with the real system calls. Afterwards, the calling thread is suspended if
-        its own process was hit.
-        """
-        with outside():
-            yield
-        if thread := current_thread():
-            thread.stop_if_interrupted()
-
-
-def _is_nth_call(call_numbers: Iterator[int], wanted: int, _call: str, _rarity: float) -> bool:
-    return next(call_numbers) == wanted
+def _is_nth(numbers: Iterator[int], wanted: int, reached: list[str], point: Point) -> bool:
+    if next(numbers) == wanted:
+        reached.append(str(point))
+    return bool(reached)

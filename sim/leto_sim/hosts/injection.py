@@ -1,47 +1,32 @@
-"""The injection of the values of `leto_sim.faults` into hosts, and the faults of their network.
+"""The injection of the values of `leto_sim.faults` into hosts, now or at a random point.
 
 Each injected fault ends by itself after its duration. `heal` ends them all at once.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from random import Random
-from typing import Final, NamedTuple, Protocol
+from typing import Final
 
 import attrs
 
 from leto.raft.types import Micros
 from leto_sim import faults
-from leto_sim.hosts.crash_points import at_random_call
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.journal import HostJournal
-from leto_sim.hosts.network.base import Network
+from leto_sim.hosts.links import HostLinks
+from leto_sim.hosts.points import Point, at_random_call
+from leto_sim.hosts.process import Kernel
+from leto_sim.hosts.supervisor import POINT_TIMEOUT_US, HostProcess, wait_for_effect
+from leto_sim.hosts.threads import TURN_US, injecting_fault
+from leto_sim.nemesis.interpreter import Arguments, FaultInterpreter, Link, Undo, select_by_mask
+from leto_sim.world.randomness import Draws
 from leto_sim.world.time import MS, SECOND
 
-NETWORK: Final = "network"
-"""The source of the journal's entries about links."""
-
-_CRASH_POINT_PROBABILITY: Final = 2 / 3
-_CRASH_POINT_TIMEOUT_US: Final = SECOND
+_POINT_PROBABILITY: Final = 2 / 3
+_SEND_PROBABILITY: Final = 1 / 3  # that a waiting partition begins at a send which it affects
 _SHORT_WRITE_PROBABILITY: Final = 0.5
 _SYSTEM: Final = "simulated hosts"
-
-
-class Machine(Protocol):
-    """One end of a link: a host, or a simulated server."""
-
-    @property
-    def name(self) -> str: ...
-
-    @property
-    def address(self) -> str: ...
-
-
-class Server(NamedTuple):
-    """A machine that is not a host."""
-
-    name: str
-    address: str
 
 
 @attrs.define(eq=False)
@@ -50,204 +35,232 @@ class Injector:
 
     Attributes:
         hosts: The world's hosts, which a fault's `victim`, `left` and `right` refer to by position.
-        servers: The other machines, from which a partition cuts the `left` hosts off too.
-        uses_crash_points: Whether random crashes may wait for a crash point.
+        uses_points: Whether random faults may wait for a point.
+        slowed: The hosts that a fault has slowed down.
     """
 
     hosts: Sequence[Host]
-    _network: Network
-    _journal: HostJournal
-    uses_crash_points: bool
-    servers: Sequence[Server] = ()
+    kernel: Kernel
+    links: HostLinks
+    journal: HostJournal
+    uses_points: bool
+    slowed: list[Host] = attrs.Factory(list)
     _epoch: int = 0  # `heal` increments it, which cancels all that is scheduled
 
     def schedule(self, delay_us: Micros, action: Callable[[], None]) -> None:
         """Schedule `action` after a delay. It is skipped if `heal` is called in the meantime."""
-        self._network.scheduler.after(delay_us, self._unless_healed, self._epoch, action)
+        self.kernel.scheduler.after(delay_us, self.unless_healed(action))
 
-    def _unless_healed(self, epoch: int, action: Callable[[], None]) -> None:
-        if epoch == self._epoch:
-            action()
+    def unless_healed(self, action: Callable[..., None]) -> Callable[..., None]:
+        """Return a function that calls `action`, but does nothing after the next `heal`."""
+        epoch = self._epoch
+        return lambda *arguments: action(*arguments) if epoch == self._epoch else None
 
     def heal(self) -> None:
         """Cancel the faults that are waiting, undo those in effect, and restart killed programs."""
         self._epoch += 1
-        if self._network.streams.cut_links:
-            self._network.streams.heal()
-            self._journal.record(NETWORK, "restores all links")
-        self._stop_losing_packets()
+        self.links.heal()
+        while self.slowed:
+            self.slowed.pop().slow_down()
         for host in self.hosts:
-            host.crash_points.pending = None
+            host.points.pending.clear()
             host.repair_disk()
             host.resume()
             host.restart()
 
-    # --- Faults as values ---
-
     def inject(
-        self, fault: object, rng: Random | None = None, on_hit: Callable[[], None] = lambda: None
+        self,
+        fault: object,
+        rng: Random | None = None,
+        on_begun: Callable[[bool], None] = lambda _has_effect: None,
+        wait_max_us: Micros = 0,
     ) -> None:
         """Inject a fault, and schedule the recovery from it.
 
         Args:
             fault: A value of `leto_sim.faults`.
-            rng: For a random fault, the source of its details, such as its crash point.
-            on_hit: Called if and when the fault has an effect.
+            rng: For a random fault, the source of its details, such as its point.
+            on_begun: Called when the fault begins, with whether it has had an effect.
+            wait_max_us: How long a random pause or partition may wait for a point.
 
         Raises:
             UnsupportedFault: Hosts cannot have this fault.
         """
-        match fault:
-            case faults.Kill() | faults.CutPower() | faults.CutPowerWhileSaving():
-                self._inject_crash(fault, self._victim_of(fault), rng, on_hit)
-                return
-            case faults.Pause():
-                host = self._victim_of(fault)
-                if not host.is_running:
-                    return
-                self.schedule(fault.for_us, host.resume)
-                host.pause()
-            case faults.CutAllPower():
-                for victim in range(len(self.hosts)):
-                    self.inject(faults.CutPower(victim, fault.down_us))
-            case faults.JumpClock():
-                self._victim_of(fault).jump_clock(fault.by_ms * MS / SECOND)
-            case faults.FillDisk() | faults.FailDisk() | faults.StallDisk() | faults.SlowDisk():
-                self._inject_disk_fault(fault, self._victim_of(fault), rng)
-            case _:
-                if not self._inject_network_fault(fault):
-                    return
-        on_hit()
+        if not isinstance(fault, faults.HostFault):
+            raise faults.UnsupportedFault(fault, _SYSTEM)
+        victims = [fault.victim] if isinstance(fault, faults.OnNode) else []
+        victims += fault.victims if isinstance(fault, faults.Swizzle) else ()
+        if victims and (min(victims) < 0 or not self.hosts):  # a role, such as the leader
+            raise faults.UnsupportedFault(fault, f"{_SYSTEM}, unless the victim is a host's number")
+        with injecting_fault():
+            _Injection(self, fault, rng, on_begun).start(wait_max_us)
+
+
+class _Injection(FaultInterpreter):
+    """One fault, from its wait for a point to its end."""
+
+    def __init__(
+        self,
+        injector: Injector,
+        fault: faults.HostFault,
+        rng: Random | None,
+        on_begun: Callable[[bool], None],
+    ) -> None:
+        self._injector, self._fault, self._rng, self._on_begun = injector, fault, rng, on_begun
+        self._links, self._hosts = injector.links, {host.name: host for host in injector.hosts}
+        is_crash = isinstance(fault, faults.EndsProcess)
+        self._loss_seed = rng.getrandbits(64) if rng is not None and is_crash else None
+        self._process: HostProcess | None = None  # the only one that a kill or pause hits
+
+    def start(self, wait_max_us: Micros) -> None:
+        """Begin the fault now, or let it wait for a point."""
+        fault, rng, injector = self._fault, self._rng, self._injector
+        if rng is None:
+            self._begin(None)
+            return
+        is_crash = isinstance(fault, faults.Kill | faults.CutPower)
+        timeout_us = POINT_TIMEOUT_US if is_crash else min(wait_max_us, POINT_TIMEOUT_US)
+        can_wait = injector.uses_points and timeout_us and all(h.disk for h in injector.hosts)
+        waits = can_wait and rng.random() < _POINT_PROBABILITY
+        begin = injector.unless_healed(self._begin)
+        if waits and isinstance(fault, faults.Kill | faults.CutPower | faults.Pause):
+            hosts, is_due = [self._victim_of(fault)], partial(_follows_rule, at_random_call(rng))
+        elif waits and isinstance(fault, faults.OnLinks):
+            hosts, is_due = [*injector.hosts], partial(self._is_due_at_send, fault, rng)
+        else:
+            self._begin(None)
+            return
+        wait_for_effect(injector.kernel, hosts, is_due, begin, timeout_us)
+
+    def _is_due_at_send(self, fault: faults.OnLinks, rng: Random, point: Point) -> bool:
+        addresses = self._links.addresses
+        ends = {addresses[point.thread.process.name], point.peer}
+        links = self._links_between(fault.left, fault.right)
+        is_affected = any(ends == {addresses[one], addresses[other]} for one, other in links)
+        return is_affected and rng.random() < _SEND_PROBABILITY
+
+    def _begin(self, point: Point | None) -> None:
+        fault, journal = self._fault, self._injector.journal
+        if point is not None:
+            journal.record(point.thread.process.name, f"is about to call {point}")
+        if self._rng is not None and isinstance(fault, faults.Kill | faults.Pause):
+            candidates = [
+                process
+                for process in self._victim_of(fault).processes
+                if process.is_running and (not point or process.incarnation is point.thread.process)
+            ]
+            self._process = self._rng.choice(candidates) if candidates else None
+        entry_count = len(journal.entries)
+        if isinstance(fault, faults.DegradeNetwork):
+            self._links.degrade(fault.loss, fault.duplication, fault.delay_tail_us)
+            self.after(fault.for_us, self._links.end_degradation)
+        else:
+            self.interpret(fault)
+        if not isinstance(fault, faults.CutPowerWhileSaving):  # see `_when_saving`
+            self._on_begun(len(journal.entries) > entry_count)
 
     def _victim_of(self, fault: faults.OnNode) -> Host:
-        if fault.victim < 0 or not self.hosts:  # a role, such as the leader
-            raise faults.UnsupportedFault(fault, f"{_SYSTEM}, unless the victim is a host's number")
-        return self.hosts[fault.victim % len(self.hosts)]
+        return self._injector.hosts[fault.victim % len(self._injector.hosts)]
 
-    def _inject_crash(
-        self, fault: faults.EndsProcess, host: Host, rng: Random | None, on_hit: Callable[[], None]
+    @property
+    def _node_names(self) -> Sequence[str]:
+        return list(self._hosts)
+
+    def after(
+        self, after_us: Micros, callback: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
-        """Kill a process or cut the power: now, during the next sync, or at a crash point."""
+        self._injector.schedule(after_us, lambda: callback(*arguments))
 
-        def crash() -> None:
-            if host.is_running or not isinstance(fault, faults.Kill):
-                on_hit()
-            self.schedule(fault.down_us, host.restart)
-            if isinstance(fault, faults.Kill):
-                host.kill()
-            else:
-                host.cut_power(seed=loss_seed)
+    def _draws_for(self, purpose: str) -> Draws:
+        return Draws(self._injector.kernel.seed, purpose, self._injector.kernel.scheduler.now)
 
-        loss_seed, points = None if rng is None else rng.getrandbits(64), host.crash_points
-        can_wait = self.uses_crash_points and host.disk is not None and points.pending is None
-        if isinstance(fault, faults.CutPowerWhileSaving):
-            if host.disk is None:
-                raise faults.UnsupportedFault(fault, "programs without a simulated disk")
-            host.disk.on_next_sync = partial(self._unless_healed, self._epoch, crash)
-        elif rng is not None and can_wait and rng.random() < _CRASH_POINT_PROBABILITY:
-            host.crash_at_call(at_random_call(rng), crash)
-            self.schedule(
-                _CRASH_POINT_TIMEOUT_US, partial(_stop_waiting, host, points.pending, crash)
-            )
+    # --- Links. The simulated servers count as part of `right`. ---
+
+    def _peers_of(self, name: str) -> Sequence[str]:
+        return self._links.peers_of(name)
+
+    def _links_between(self, source_mask: int, target_mask: int) -> Sequence[Link]:
+        sources = select_by_mask(self._hosts, source_mask)
+        to_servers = [(source, server) for source in sources for server in self._links.servers]
+        return [*super()._links_between(source_mask, target_mask), *to_servers]
+
+    def sever(self, links: Iterable[Link]) -> Undo:
+        return self._links.cut(list(links))
+
+    def clog(self, source: str, target: str, for_us: Micros) -> None:
+        self._links.clog((source, target), for_us)
+
+    def slow_links(self, links: Iterable[Link], factor: int) -> Undo:
+        return self._links.slow_down(list(links), factor)
+
+    def _throttle_links(self, links: Sequence[Link], bytes_per_second: int) -> Undo:
+        return self._links.throttle(links, bytes_per_second)
+
+    def _reset_connections(self, name: str) -> None:
+        self._links.reset_connections(name)
+
+    # --- Processes and clocks ---
+
+    def _crash_and_restart(self, name: str, down_us: Micros, *, with_power: bool = False) -> None:
+        victim = self._process or self._hosts[name]
+        self.after(down_us, victim.restart)
+        if with_power:
+            self._hosts[name].cut_power(seed=self._loss_seed)
         else:
-            crash()
+            victim.kill()
 
-    def _inject_disk_fault(self, fault: faults.OnNode, host: Host, rng: Random | None) -> None:
-        match fault:
-            case faults.FillDisk():
-                is_short = rng is not None and rng.random() < _SHORT_WRITE_PROBABILITY
-                host.fill_disk(short_write=is_short)
-                self.schedule(fault.for_us, host.repair_disk)
-            case faults.FailDisk():
-                host.fail_disk()
-                self.schedule(fault.down_us, host.repair_disk)
-            case faults.StallDisk():
-                host.stall_disk()
-                self.schedule(fault.for_us, host.repair_disk)
-            case faults.SlowDisk():
-                host.slow_disk(fault.delay_us / SECOND)
-                self.schedule(fault.for_us, partial(host.slow_disk, 0))
+    def _pause_for(self, name: str, for_us: Micros) -> None:
+        if self._hosts[name].is_running:  # or its end would cut a later pause short
+            super()._pause_for(name, for_us)
 
-    def _inject_network_fault(self, fault: object) -> bool:
-        """Inject a fault of the links, and return False if it affects none."""
-        match fault:
-            case faults.CutLinks():
-                left, right = self._hosts_in(fault.left), self._hosts_in(fault.right)
-                return self._cut(left, [*right, *self.servers], fault.one_way, fault.for_us)
-            case faults.Isolate():
-                host = self._victim_of(fault)
-                one_way = fault.direction is not faults.Direction.BOTH
-                if fault.direction is faults.Direction.TO_IT:
-                    return self._cut(self.peers_of(host), [host], one_way, fault.for_us)
-                return self._cut([host], self.peers_of(host), one_way, fault.for_us)
-            case faults.DegradeNetwork():
-                self.lose_packets(fault.loss, fault.duplication)
-                self.schedule(fault.for_us, self._stop_losing_packets)
-                return True
-            case faults.ResetConnections():
-                host = self._victim_of(fault)
-                for peer in self.peers_of(host):
-                    self._network.streams.reset(host.address, peer.address)
-                if self.peers_of(host):
-                    self._journal.record(host.name, "loses its connections to other hosts")
-                return bool(self.peers_of(host))
-            case _:
-                raise faults.UnsupportedFault(fault, _SYSTEM)
+    def pause(self, name: str) -> None:
+        (self._process or self._hosts[name]).pause()
 
-    def _cut(
-        self,
-        sources: Sequence[Machine],
-        targets: Sequence[Machine],
-        one_way: bool,  # noqa: FBT001
-        for_us: Micros,
-    ) -> bool:
-        self.schedule(for_us, self.partition(sources, targets, one_way=one_way))
-        return bool(sources and targets)
+    def resume(self, name: str) -> None:
+        (self._process or self._hosts[name]).resume()
 
-    def _hosts_in(self, mask: int) -> list[Host]:
-        return [host for position, host in enumerate(self.hosts) if mask >> position & 1]
+    def slow_down(self, name: str, event_us: Micros) -> None:
+        self._hosts[name].slow_down(max(event_us, TURN_US))
+        self._injector.slowed.append(self._hosts[name])
+        text = f"takes {event_us / MS:g} ms for each step" if event_us else "runs at normal speed"
+        self._injector.journal.record(name, text)
 
-    # --- The network ---
+    def _jump_wall_clock(self, name: str, by_ms: int) -> None:
+        self._hosts[name].jump_clock(by_ms * MS / SECOND)
 
-    def peers_of(self, host: Host) -> list[Machine]:
-        return [*(peer for peer in self.hosts if peer is not host), *self.servers]
+    # --- Disks ---
 
-    def partition(
-        self, side: Sequence[Machine], other_side: Sequence[Machine], *, one_way: bool = False
-    ) -> Callable[[], None]:
-        """Cut the links between two groups, and return a function that restores them."""
-        links = [(source.address, target.address) for source in side for target in other_side]
-        links += [] if one_way else [(target, source) for source, target in links]
-        names = (" ".join(sorted(host.name for host in group)) for group in (side, other_side))
-        sides = (" to " if one_way else " and ").join(names)
-        text = f"the links from {sides}" if one_way else f"the links between {sides}"
-        streams = self._network.streams
+    def stall_disk(self, name: str, for_us: Micros) -> None:
+        self._hosts[name].stall_disk()
+        self.after(for_us, self._hosts[name].repair_disk)
 
-        def change(apply: Callable[[Sequence[tuple[str, str]]], None], verb: str) -> None:
-            if links:
-                apply(links)
-                self._journal.record(NETWORK, f"{verb} {text}")
+    def _slow_disk_for(self, name: str, delay_us: Micros, for_us: Micros) -> None:
+        self._hosts[name].slow_disk(delay_us / SECOND)
+        self.after(for_us, self._hosts[name].slow_disk, 0)
 
-        change(streams.cut, "cuts")
-        return lambda: change(streams.restore, "restores")
+    def _fail_disk_for(self, name: str, down_us: Micros) -> None:
+        self._hosts[name].fail_disk()
+        self.after(down_us, self._hosts[name].repair_disk)
 
-    def lose_packets(self, probability: float, duplication: float = 0.0) -> None:
-        """Lose and duplicate datagrams, and delay TCP by retransmissions."""
-        network = self._network
-        network.loss, network.duplication = probability, duplication
-        network.streams.conditions = attrs.evolve(
-            network.streams.conditions, slow_chance=probability
-        )
-        text = f"loses {probability:.0%} of packets" if probability else "stops losing packets"
-        self._journal.record(NETWORK, text)
+    def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
+        del including_reserve  # a program keeps its reserve in files of its own
+        if is_full:
+            is_short = self._rng is not None and self._rng.random() < _SHORT_WRITE_PROBABILITY
+            self._hosts[name].fill_disk(short_write=is_short)
+        else:
+            self._hosts[name].repair_disk()
 
-    def _stop_losing_packets(self) -> None:
-        if self._network.loss or self._network.duplication:
-            self.lose_packets(0)
+    def _when_saving(self, name: str, action: Callable[[], None]) -> None:
+        disk = self._hosts[name].disk
+        if disk is None:
+            raise faults.UnsupportedFault(self._fault, "programs without a simulated disk")
+
+        def begin() -> None:
+            action()
+            self._on_begun(True)  # noqa: FBT003
+
+        disk.on_next_sync = self._injector.unless_healed(begin)
 
 
-def _stop_waiting(host: Host, pending: object, crash: Callable[[], None]) -> None:
-    """Crash now, if the crash `pending` has not found its crash point in time."""
-    if host.crash_points.pending is pending:
-        host.crash_points.pending = None
-        crash()
+def _follows_rule(rule: Callable[[str, float], bool], point: Point) -> bool:
+    return rule(point.name, point.rarity)

@@ -43,12 +43,14 @@ class HostJournal(TrafficObserver):
         listeners: Functions that are called with each new entry.
         errors: The number of exceptions that programs have survived, by type.
         restarts: The number of exits that were excused, by reason.
+        checked_operations: The numbers of answered and unanswered ones in `checked_histories`.
     """
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.entries: list[Entry] = []
         self.listeners: list[Callable[[Entry], None]] = []
         self.errors, self.restarts = Counter[str](), Counter[str]()
+        self.checked_histories, self.checked_operations = 0, Counter[str]()
         self.logged_assertions: list[str] = []
         self._scheduler = scheduler
         self._hash = blake2b(digest_size=8)
@@ -91,19 +93,19 @@ class HostJournal(TrafficObserver):
         return True
 
     def on_datagram_arrived(self, number: int, table: SocketTable, data: bytes) -> None:  # noqa: ARG002
-        self._add_to_digest(table.process.name, _mask_root(data))
+        self._add_to_digest(table.process.name, mask_root(data))
 
     def _mask_stream(self, connection_key: tuple[int, int], data: bytes) -> bytes:
-        """Apply `_mask_root` to a part of a stream, which may begin in the middle of a path."""
+        """Apply `mask_root` to a part of a stream, which may begin in the middle of a path."""
         before = self._last_bytes.get(connection_key, b"")
         joined = before + data
         self._last_bytes[connection_key] = joined[-len(ROOT_PREFIX) - _SUFFIX_BYTES :]
-        return _mask_root(joined)[len(before) :]
+        return mask_root(joined)[len(before) :]
 
     def _add_to_digest(self, source: str, data: bytes) -> None:
         self._hash.update(b"%d %s %s" % (self._scheduler.now, source.encode(), data))
 
 
-def _mask_root(data: bytes) -> bytes:
+def mask_root(data: bytes) -> bytes:
     """Overwrite the random part of the hosts' paths, which programs may send to each other."""
     return _ROOT_SUFFIX.sub(lambda match: match[1] + bytes(len(match[2])), data)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.dispatcher import acquire_real_lock
 from leto_sim.hosts.hangs import waiting_for
-from leto_sim.hosts.threads import SimulatedThread, WaitQueue, current_thread, wake_all
+from leto_sim.hosts.threads import PointKind, SimulatedThread, WaitQueue, current_thread, wake_all
 
 _OUTSIDE_HOLDER_WAIT_S: Final = 0.05
 _REAL_RLOCK: Final = _thread.RLock
@@ -47,6 +47,8 @@ class Lock:
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:  # noqa: FBT001, FBT002
         """Acquire the lock like `threading.Lock`. A simulated thread waits in simulated time."""
         thread = current_thread()
+        if thread is not None:
+            thread.process.reach(PointKind.LOCK, "acquire")
         if self._try_acquire(thread):
             return True
         if thread is None or not blocking:
@@ -125,6 +127,7 @@ class RealLocks:
         """Acquire `lock` for the calling thread."""
         thread, real_acquire = current_thread(), _REAL_ACQUIRE[isinstance(lock, _REAL_RLOCK)]
         assert thread is not None, "only simulated threads wait in simulated time"
+        thread.process.reach(PointKind.LOCK, "acquire")
 
         def is_abandoned() -> bool:
             holder = self._holders.get(lock)

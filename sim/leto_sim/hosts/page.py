@@ -131,7 +131,7 @@ class RecordingJournal(HostJournal):
             return NodeSummary(host.name)
         summary = NodeSummary(host.name, is_up=True, is_paused=host.is_paused, role=_RUNNING)
         for node in self.raft.nodes:
-            if node.process is host.process:
+            if node.name == host.name and not node.process.has_ended:
                 status = node.status
                 summary = summary._replace(
                     role=status.role.value,

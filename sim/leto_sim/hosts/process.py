@@ -4,13 +4,16 @@ import asyncio
 import concurrent.futures.thread
 import inspect
 import os
+import sys
 import threading
 from _thread import get_ident
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import Context, copy_context
 from pathlib import Path
 from traceback import clear_frames
+from types import FrameType
 from typing import TYPE_CHECKING, Final, TypeAlias
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -18,7 +21,6 @@ import attrs
 
 from leto.raft.types import Micros
 from leto_sim.hosts.clock import HostClock
-from leto_sim.hosts.crash_points import CrashPoints
 from leto_sim.hosts.current import CURRENT, outside
 from leto_sim.hosts.dispatcher import Dispatcher
 from leto_sim.hosts.failures import causes_of
@@ -28,18 +30,19 @@ from leto_sim.hosts.isolation.packages import PackageWatch
 from leto_sim.hosts.locks import RealLocks
 from leto_sim.hosts.network.base import Network, SocketTable
 from leto_sim.hosts.network.polling import Descriptors
+from leto_sim.hosts.points import Point, Points
 from leto_sim.hosts.signals import Signals
 from leto_sim.hosts.stalls import Stalls
 from leto_sim.hosts.storage.disk import Disk
-from leto_sim.hosts.threads import BaseProcess, SimulatedThread, current_thread
+from leto_sim.hosts.threads import BaseProcess, PointKind, SimulatedThread, current_thread
 from leto_sim.world.randomness import stream
-from leto_sim.world.time import Scheduler
+from leto_sim.world.time import SECOND, Scheduler
 
 if TYPE_CHECKING:
     from functools import partial
 
 _EXIT_INTERRUPTED: Final = 130  # the shell's exit code for SIGINT
-_FIRST_PID: Final = 5_000_000  # above all real ones, in case C code gets it
+FIRST_PID: Final = 5_000_000  # above all real ones, in case C code gets it
 
 ExitListener: TypeAlias = Callable[[object, BaseException | None], None]
 """A callback for the result of a main function, or the error with which it ended."""
@@ -59,6 +62,7 @@ class Kernel:
         pipes: The inode numbers of the real pipes that processes have created.
         context: The context variables with which each process starts: those from before the run.
         unsimulated: The libraries with I/O in C that programs have used.
+        test_paths: The paths that the test itself has opened or changed.
         notices: Reasons why the run may have missed a bug, by their topic.
     """
 
@@ -77,6 +81,7 @@ class Kernel:
     real_locks: RealLocks = attrs.Factory(RealLocks)
     context: Context = attrs.Factory(copy_context)
     unsimulated: set[str] = attrs.Factory(set)
+    test_paths: set[str] = attrs.Factory(set)
     notices: dict[str, str] = attrs.Factory(dict)
 
 
@@ -91,13 +96,16 @@ class Process(BaseProcess):
         modules: Its own copy of the user's modules. The test has none.
         disk: Its host's disk. Without one, it uses real files and is not restricted in that.
         clock: Its host's clock. The default shows the time of the world.
-        crash_points: Its host's crash points, if it can crash at them.
+        points: Its host's points, if faults can wait for them.
 
     Attributes:
         tasks: Its asyncio tasks, by their IDs.
         unread_errors: The exception of each executor job whose outcome it has not asked for.
         executors: The pool that does its jobs for each `ThreadPoolExecutor`; None for its own.
         open_files: The inode number of each real descriptor to close after the run.
+        jobs: The futures of its executors' jobs, by their IDs.
+        file_locks: The function that releases each file lock which it may hold.
+        receive_signal: Delivers a signal from another process of its host.
     """
 
     def __init__(
@@ -110,13 +118,13 @@ class Process(BaseProcess):
         modules: IsolatedModules | None = None,
         disk: Disk | None = None,
         clock: HostClock | None = None,
-        crash_points: CrashPoints | None = None,
+        points: Points | None = None,
     ) -> None:
         incarnation = 1 + sum(earlier.name == name for earlier in kernel.processes)
         draw, jitter_us = stream(kernel.seed, name, incarnation, "threads").random, kernel.jitter_us
         super().__init__(
             name,
-            _FIRST_PID + len(kernel.processes),
+            FIRST_PID + len(kernel.processes),
             scheduler=kernel.scheduler,
             dispatcher=kernel.dispatcher,
             clock=clock or HostClock(kernel.scheduler),
@@ -124,7 +132,7 @@ class Process(BaseProcess):
             draw_jitter_us=lambda: int(draw() * jitter_us),
         )
         self.kernel, self.modules, self.disk = kernel, modules, disk
-        self.crash_points = crash_points
+        self._points, self._stalls = points, kernel.stalls
         self.slice_delays_us = kernel.stalls.delays_of(self.pid)
         self.sockets = SocketTable(self, kernel.network, address)
         self.descriptors = Descriptors(self.sockets, kernel.pipes)
@@ -135,11 +143,16 @@ class Process(BaseProcess):
         self.executors = WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor | None]()
         self.exit_handlers: list[partial[object]] = []  # from `atexit.register`
         self.open_files: dict[int, int] = {}
+        self.jobs = WeakValueDictionary[int, Future[object]]()
+        self.file_locks: dict[tuple[str, int], Callable[[], None]] = {}
+        self.receive_signal: Callable[[int], object] = self.signals.send
         self.is_killed = False
         self._reported_error: BaseException | None = None
         self._directory = None if disk is None else disk.path
         self._on_exit = on_exit
         kernel.processes.append(self)
+        if modules is not None:
+            kernel.stalls.on_program_started(self)
 
     # --- Lifecycle ---
 
@@ -169,6 +182,8 @@ class Process(BaseProcess):
         except BaseException as raised:  # noqa: BLE001 - reported to `on_exit`
             is_success = isinstance(raised, SystemExit) and not raised.code and self.modules
             result, error = None, None if is_success else raised
+        if error is None and self.modules is not None and not self.has_ended:
+            self._finish_jobs()
         while self.exit_handlers and not self.has_ended:
             try:
                 self.exit_handlers.pop()()
@@ -186,6 +201,16 @@ class Process(BaseProcess):
             real_thread = thread.real_thread
             if thread.number and not real_thread.daemon and real_thread not in workers:
                 real_thread.join()
+
+    def _finish_jobs(self) -> None:
+        """Wait for the jobs of all executors, as Python does before it exits."""
+
+        def are_done() -> bool:  # `Future.done` takes a lock, which a stalled thread may hold
+            states = (vars(job)["_state"] for job in self.jobs.values())
+            return {"PENDING", "RUNNING"}.isdisjoint(states)
+
+        with suppress(KeyboardInterrupt, SystemExit):  # a signal's handler ends the wait
+            self.threads[0].wait(are_done, probe=are_done)
 
     def exit(self, result: object, error: BaseException | None) -> None:
         """End the process normally: close its sockets, and pass the outcome to `on_exit`.
@@ -221,6 +246,12 @@ class Process(BaseProcess):
         self.has_ended = self.is_killed = True
         self.sockets.break_all(loses_power=loses_power)
         self.dispatcher.run_probes()  # another process may wait for a lock of a shared package
+
+    def release_file_locks(self) -> None:
+        """Release the file locks of a process that has ended, for the others on its host."""
+        for release in self.file_locks.values():
+            release()
+        self.dispatcher.run_probes()
 
     def resume(self) -> None:
         """End a pause."""
@@ -263,9 +294,30 @@ class Process(BaseProcess):
         """End the process. Python would only print the error, and the test would fail obscurely."""
         self.exit(None, error)
 
-    def before_effect(self, call: str) -> None:
-        if self.crash_points is not None:
-            self.crash_points.before_call(call)
+    def reach(
+        self, kind: PointKind, name: str, frame: FrameType | None = None, peer: str = ""
+    ) -> None:
+        points, may_stall = self._points, self._stalls.is_watching(self, kind)
+        has_faults = points is not None and (kind is PointKind.EFFECT or points.pending)
+        if not (has_faults or may_stall or self.signals.pending):
+            return
+        thread = current_thread()
+        if thread is None or thread.process.has_ended:
+            return
+        point = Point(kind, name, thread, frame or sys._getframe(1), peer)  # noqa: SLF001
+        if points is not None:
+            points.on_point(point)
+        if thread.process is self and not thread.is_done:  # a socket may be another process's
+            if may_stall:
+                self._stalls.on_point(point)
+            self.signals.on_point(point)
+
+    def pending_timers_us(self) -> Iterator[Micros]:
+        yield from super().pending_timers_us()
+        for loop in self.loops:
+            for timer in vars(loop)["_scheduled"]:
+                if not timer.cancelled() and timer.when() < threading.TIMEOUT_MAX:
+                    yield int(timer.when() * SECOND) - self.clock.now_us
 
     def handle_signals(self, thread: SimulatedThread) -> None:
         if self.signals.pending and not thread.number:

@@ -14,6 +14,9 @@ from leto_sim.hosts.raft import RaftChecks
 from leto_sim.hosts.storm import Storms
 from leto_sim.reports.text import pluralize
 
+UNSIMULATED_FILES: Final = "files"
+"""The topic of the notice that may also explain a failure."""
+
 _ENTRIES_MAX: Final = 20
 _MINOR_ENTRIES_MAX: Final = 6
 _CAUSES_MAX: Final = 8
@@ -44,6 +47,7 @@ def describe_cautions(kernel: Kernel) -> Iterator[str]:
     for text in (
         *_shared_packages(kernel).values(),
         *map(_describe_c_io, sorted(kernel.unsimulated)),
+        *filter(None, [kernel.notices.get(UNSIMULATED_FILES)]),
     ):
         yield f"caution     {text}"
 
@@ -54,7 +58,7 @@ def describe_causes(entries: Sequence[Entry], kernel: Kernel) -> Iterator[str]:
     lines = list(kernel.stalls.source_lines.values())
     if len(lines) > _CAUSES_MAX:
         yield f"stalled     ({len(lines) - _CAUSES_MAX} other lines)"
-    yield from (f"stalled     before {line}" for line in lines[-_CAUSES_MAX:])
+    yield from (f"stalled     {line}" for line in lines[-_CAUSES_MAX:])
     losses = [(entry, loss) for entry in entries for loss in entry.losses]
     if len(losses) > _CAUSES_MAX:
         yield f"lost        ({len(losses) - _CAUSES_MAX} earlier losses)"
@@ -91,6 +95,8 @@ class Totals:
     shared_packages: dict[str, str] = attrs.Factory(dict)
     unsimulated: frozenset[str] = frozenset()
     notices_by_topic: dict[str, str] = attrs.Factory(dict)
+    histories: int = 0
+    operations: Counter[str] = attrs.Factory(Counter)
     raft_nodes: int = 0
     raft_starts: int = 0
     raft_events: int = 0
@@ -110,15 +116,17 @@ class Totals:
             simulated_us=kernel.scheduler.now,
             storms=storms.storm_count,
             faults=storms.counts,
-            crash_points=Counter(call for host in hosts for call in host.crash_points.crashed_at),
+            crash_points=Counter(call for host in hosts for call in host.points.crashed_at),
             stalls=Counter(stall.site for stall in kernel.stalls.history),
-            runs_with_tracer=kernel.stalls.is_blocked_by_tracer,
+            runs_with_tracer=kernel.stalls.tracer.is_blocked,
             errors=journal.errors,
             restarts=journal.restarts,
             logged_assertions=journal.logged_assertions,
             shared_packages=_shared_packages(kernel),
             unsimulated=frozenset(kernel.unsimulated),
             notices_by_topic=kernel.notices,
+            histories=journal.checked_histories,
+            operations=journal.checked_operations,
             raft_nodes=len(raft.nodes),
             raft_starts=raft.start_count,
             raft_events=raft.event_count,
@@ -156,6 +164,8 @@ class Totals:
     def notices(self) -> Iterator[str]:
         """Yield further such reasons, which must not fail a suite that runs with `-W error`."""
         yield from self.notices_by_topic.values()
+        if self.histories and not self.operations["answered"]:
+            yield "check_history had nothing to check, because no recorded operation has returned"
         if self.runs_with_tracer:
             yield "no thread could stall, because other tools use all IDs of sys.monitoring"
 
@@ -176,6 +186,7 @@ class Totals:
             "errors": self.errors and f"{_list_counts(self.errors)}, logged or left unhandled",
             "restarts": self.restarts and _list_counts(self.restarts, "after "),
             "private": ", ".join(sorted(self.private_packages)),
+            "operations": _list_counts(self.operations),
             "checked": self.describe_raft(),
         }
         seconds = f"{self.simulated_us / 1e6:,.0f} simulated s"

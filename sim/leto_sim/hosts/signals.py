@@ -2,22 +2,28 @@
 
 import os
 import signal
+import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeAlias
+from types import FrameType
+from typing import Final, TypeAlias
 
 from leto.raft.types import Micros
 from leto_sim.hosts.current import outside
+from leto_sim.hosts.frames import is_internal
 from leto_sim.hosts.network.base import SocketTable
-from leto_sim.hosts.threads import current_thread
+from leto_sim.hosts.points import Point
+from leto_sim.hosts.threads import PointKind, current_thread
 from leto_sim.world.time import SECOND
 
 Handler: TypeAlias = Callable[[int, None], object] | int | None  # as for `signal.signal`
+_SYSTEM_CALLS: Final = (PointKind.EFFECT, PointKind.CALL)
+_CLEAN_UPS: Final = ("__exit__", "close", "release")
 
 
 class Signals:
-    """The signals of one process. Its main thread runs their handlers whenever it wakes up.
+    """The signals of one process. Its main thread runs their handlers at waits and at points.
 
     Args:
         table: The process's descriptors.
@@ -55,6 +61,23 @@ class Signals:
             self._exit_process(SystemExit(-number))
         elif thread := current_thread():
             self._process.handle_signals(thread)
+
+    def on_point(self, point: Point) -> None:
+        """Run the pending handlers at a system call of the main thread; for an effect, after it."""
+        if not self.pending or point.thread.number or point.kind not in _SYSTEM_CALLS:
+            return
+        if point.kind is PointKind.CALL and not point.is_inside_c:
+            self.run_handlers()
+        elif sys.getprofile() is None:
+            sys.setprofile(self._run_handlers_in_program)
+
+    def _run_handlers_in_program(self, frame: FrameType, event: str, function: object) -> None:
+        """Run the handlers at the program's next call or return. This is for `sys.setprofile`."""
+        # Python runs no handler between the end of a block and its clean-up in C.
+        is_clean_up = event == "c_call" and getattr(function, "__name__", "") in _CLEAN_UPS
+        if not is_internal(frame) and not is_clean_up and current_thread() is not None:
+            sys.setprofile(None)
+            self.run_handlers()
 
     def run_handlers(self) -> None:
         while self.pending:

@@ -1,38 +1,79 @@
-"""Preemption of threads: a thread *stalls* before a source line, and the others run meanwhile.
+"""Delays of threads: a thread *stalls* at a point, and the others run meanwhile.
 
 The seed selects source lines by a hash of their names, not by counting steps. A warm cache or a
 lazy import therefore does not move the other stalls, and shrinking can drop one line at a time.
 Priorities among the ready threads, as in PCT, would find less: computing takes no simulated time,
 so the other thread is usually still asleep when a race becomes possible.
 
-1. Only processes that start a thread stall. Lines of the standard library never do.
+A point *within* a line, such as a system call or a function of the standard library, belongs to the
+line of the program that has led to it.
+
+1. Without long delays, only processes stall that start a thread, or share their host.
 2. No thread stalls during an import, which happens only once in each real Python process.
+3. A long stall lasts until just after a timer that is pending, so it fits any program's timeouts.
 """
 
+import dis
 import sys
 from collections import Counter
-from collections.abc import Callable, Generator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable
+from functools import cache
 from hashlib import blake2b
-from traceback import walk_stack
-from types import CodeType, FrameType
-from typing import Any, Final
+from types import FrameType
+from typing import Final
 
 import attrs
 
 from leto.raft.types import Micros
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.frames import describe_line, package_of
-from leto_sim.hosts.threads import BaseProcess, SimulatedThread, current_thread
+from leto_sim.hosts.points import Point
+from leto_sim.hosts.threads import (
+    BaseProcess,
+    PointKind,
+    WaitQueue,
+    current_thread,
+    wake_all,
+)
+from leto_sim.hosts.tracing import LineTracer
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
 _LINE_SHARES: Final = (0, 0, 1 / 16, 1 / 4, 1 / 2, 1)
 _SHORTEST_US: Final = 50
-_NEVER_STALLING: Final = sys.stdlib_module_names | {"", "_pytest", "attr", "leto", "leto_sim"}
+_SHARES_WITHIN_LINES: Final = (0, 1 / 2, 1)
+_LONG_STALL_SHARES: Final = (0, 1 / 8, 1 / 2)
+_LONG_STALLS_MAX: Final = 3  # of a process
+_LATENESS_MAX_US: Final = 20 * MS  # a loop is often this late, without using up its long stalls
+_LATENESS_PROBABILITY: Final = 0.25
+_PAST_TIMER_US: Final = 500  # enough for the timer's thread to run
+_EVENT_LOOP: Final = "event-loop"  # the site of its steps
+_NEVER_STALLING: Final = frozenset(
+    {"", "_pytest", "attr", "hypothesis", "leto", "leto_sim", "pluggy"}
+)
 _ADAPTERS: Final = "leto_adapters"
-_MONITORING: Final[Any] = getattr(sys, "monitoring", None)  # new in Python 3.12
-_TOOL_IDS: Final = (4, 3)  # those that Python has not assigned to a kind of tool
+# The modules of the standard library that work on their caller's data.
+_DATA_MODULES: Final = frozenset(
+    {
+        *(
+            "_collections_abc",
+            "_weakrefset",
+            "collections",
+            "collections.abc",
+            "configparser",
+            "copy",
+        ),
+        *("csv", "dataclasses", "dbm.dumb", "heapq", "http.cookiejar", "json.encoder", "pprint"),
+        *("queue", "random", "sched", "shelve", "statistics", "weakref"),
+    }
+)
+# Those whose calls depend on what an earlier run has cached, or that keep state in C meanwhile.
+_UNREPEATABLE_PACKAGES: Final = frozenset(
+    {
+        *("_strptime", "encodings", "functools", "gettext", "importlib", "inspect", "linecache"),
+        *("logging", "mimetypes", "platform", "re", "ssl", "sysconfig", "typing", "zoneinfo"),
+    }
+)
 
 
 @attrs.frozen
@@ -86,6 +127,21 @@ class StallPlan:
     delays: tuple[Stall, ...] = ()
 
 
+@attrs.define
+class _Budget:
+    """The state of a process that can stall.
+
+    Attributes:
+        recharged_at_us: When it has its full budget of short stalls again.
+    """
+
+    process: BaseProcess
+    has_threads: bool = False
+    shares_host: bool = False
+    recharged_at_us: float = 0
+    long_stalls: int = 0
+
+
 class Stalls:
     """The stalls of one run.
 
@@ -94,34 +150,43 @@ class Stalls:
         plan: The part of the seed's stalls that may happen.
         is_requested: Whether the test has asked for stalls. They are then longer, and also happen
             in the test's own threads and in Leto's adapters.
+        long_delay_max_us: The longest timer that a stall may outlast; 0 without long delays.
         record: Called with a host's name and the description of a stall.
 
     Attributes:
         history: The stalls so far.
         source_lines: The location and text of each site at which a thread has stalled.
-        is_blocked_by_tracer: Whether a debugger or a coverage tool has prevented stalls.
+        is_healed: Whether the test has healed its faults, which also ends the long stalls.
+        has_exempt_threads: Whether the test has started threads, which do not stall.
     """
 
     def __init__(
-        self, seed: int, plan: StallPlan, *, is_requested: bool, record: Callable[[str, str], None]
+        self,
+        seed: int,
+        plan: StallPlan,
+        *,
+        is_requested: bool,
+        long_delay_max_us: Micros,
+        record: Callable[[str, str], None],
     ) -> None:
         self.history: list[Stall] = []
         self.source_lines: dict[str, str] = {}
-        self.is_blocked_by_tracer = False
+        self.is_healed = self.has_exempt_threads = False
+        self.has_long_delays, self._long_delay_max_us = bool(long_delay_max_us), long_delay_max_us
+        self.tracer = LineTracer(self._select_lines, _reach_line)
         self._seed, self._plan, self._record = seed, plan, record
         self._is_requested = is_requested
         self._excluded = _NEVER_STALLING if is_requested else _NEVER_STALLING | {_ADAPTERS}
-        self._excluded_modules: set[str | None] = set()  # those of these packages that have run
         self._lengths = _LONG if is_requested else _SHORT
-        rng = stream(seed, "stalls")
-        self._line_share = rng.choice(_LINE_SHARES) * (plan.sites != frozenset())
+        rng, is_enabled = stream(seed, "stalls"), plan.sites != frozenset()
+        self._line_share = rng.choice(_LINE_SHARES) * is_enabled
         self._longest_us = rng.choice(self._lengths.longest_us)
-        self._sites: dict[int, Mapping[int, str]] = {}  # by the ID of the code, and then by line
-        self._codes: list[CodeType] = []  # keeps these IDs valid
-        self._visits = Counter[tuple[int, str]]()  # by process and site
-        # For each process that stalls, the time at which it has its full budget again.
-        self._recharged_at_us: dict[int, float] = {}
-        self._tool_id: int | None = None
+        self._share_within_lines = rng.choice(_SHARES_WITHIN_LINES) * is_enabled
+        self._long_share = rng.choice(_LONG_STALL_SHARES) * (is_enabled and self.has_long_delays)
+        self._visits = Counter[tuple[int, str]]()  # by process and point
+        self._is_chosen_within = cache(self._choose_within)
+        self._long_stalled: WaitQueue = []
+        self._budgets: dict[int, _Budget] = {}  # by process
 
     def delays_of(self, pid: int) -> dict[tuple[int, int], Micros]:
         """Return the planned delays of a process, by the numbers of thread and time slice."""
@@ -131,132 +196,188 @@ class Stalls:
                 delays_us[stall.time_slice[1:]] += stall.duration_us
         return delays_us
 
+    def heal(self) -> None:
+        """End the long stalls, and begin no more."""
+        self.is_healed = True
+        wake_all(self._long_stalled)
+
+    # --- Which processes and lines are watched ---
+
+    def on_program_started(self, process: BaseProcess) -> None:
+        if self.has_long_delays:
+            self._budgets[process.pid] = _Budget(process, long_stalls=_LONG_STALLS_MAX)
+
+    def on_host_shared(self, process: BaseProcess) -> None:
+        """Let a process stall at its system calls, because another one uses the same files."""
+        self._budgets.setdefault(process.pid, _Budget(process)).shares_host = True
+
     def on_second_thread(self, process: BaseProcess, starter: FrameType, *, is_test: bool) -> None:
         """Let a process stall from now on, because the code in `starter` starts a thread."""
-        is_exempt = is_test or package_of(starter) == _ADAPTERS
-        if self._line_share and (self._is_requested or not is_exempt):
-            self._recharged_at_us.setdefault(process.pid, 0)
+        if self._is_requested or not (is_test or package_of(starter) == _ADAPTERS):
+            self._budgets.setdefault(process.pid, _Budget(process)).has_threads = True
             self.watch_current_thread(process)
+        elif package_of(starter) != _ADAPTERS:
+            self.has_exempt_threads = True
 
     def watch_current_thread(self, process: BaseProcess) -> None:
-        """Observe the lines that the calling thread executes, if its process can stall."""
-        if process.pid not in self._recharged_at_us:
-            return
-        if _MONITORING is not None:
-            self._start_monitoring()
-        elif sys.gettrace() is None:
-            for frame, _ in walk_stack(sys._getframe()):  # noqa: SLF001 - documented
-                frame.f_trace = self._on_call(frame, "call", None)
-            sys.settrace(self._on_call)
-        elif sys.gettrace() != self._on_call:
-            self.is_blocked_by_tracer = True
+        """Observe the lines that the calling thread executes, if its process can stall there."""
+        if self._line_share and self.is_watching(process, PointKind.CODE):
+            self.tracer.watch_current_thread()
 
-    @contextmanager
-    def enabled(self) -> Generator[None]:
-        """Allow stalls within the block, and stop monitoring at its end."""
-        try:
-            yield
-        finally:
-            if self._tool_id is not None:
-                _MONITORING.set_events(self._tool_id, 0)
-                _MONITORING.register_callback(self._tool_id, _MONITORING.events.LINE, None)
-                _MONITORING.free_tool_id(self._tool_id)
-            self._sites.clear()
-            self._codes.clear()
+    def is_watching(self, process: BaseProcess, kind: PointKind) -> bool:
+        """Return whether a process can stall at this kind of point."""
+        budget = self._budgets.get(process.pid)
+        if budget is None:
+            return False
+        if kind is PointKind.CODE:
+            return budget.has_threads
+        return bool(self._long_share if kind is PointKind.STEP else self._share_within_lines)
 
-    # --- Observing lines with `sys.monitoring`, which switches each unselected line off ---
-
-    def _start_monitoring(self) -> None:
-        if self._tool_id is not None:
-            return
-        self._tool_id = next((n for n in _TOOL_IDS if _MONITORING.get_tool(n) is None), None)
-        if self._tool_id is None:
-            self.is_blocked_by_tracer = True
-            return
-        _MONITORING.use_tool_id(self._tool_id, "leto_sim")
-        _MONITORING.register_callback(self._tool_id, _MONITORING.events.LINE, self._on_line_event)
-        _MONITORING.restart_events()  # the previous seed has switched other lines off
-        _MONITORING.set_events(self._tool_id, _MONITORING.events.LINE)
-
-    def _on_line_event(self, code: CodeType, line: int) -> object:
-        frame = sys._getframe(1)  # noqa: SLF001 - documented
-        sites = self._sites.get(id(code))
-        site = (self._select_sites(frame) if sites is None else sites).get(line)
-        if site is None:
-            return _MONITORING.DISABLE
-        self._visit(site, frame)
-        return None
-
-    # --- Observing lines with `sys.settrace`, on Python 3.11 ---
-
-    def _on_call(self, frame: FrameType, _event: str, _argument: object) -> Any:  # noqa: ANN401
-        # `id` and `f_code` are slow, because each raises an audit event.
-        if frame.f_globals.get("__name__") in self._excluded_modules:
+    def _select_lines(self, frame: FrameType) -> Collection[int] | None:
+        """Choose the lines of a frame's code at which threads may stall; see `LineTracer`."""
+        code, module, package = frame.f_code, frame.f_globals.get("__name__"), package_of(frame)
+        if module in _DATA_MODULES and self._share_within_lines:
+            # Only the start of a function: these modules rely on where CPython switches threads.
+            lines = (line for _, line in dis.findlinestarts(code) if line)
+            return [
+                next((line for line in lines if line != code.co_firstlineno), code.co_firstlineno)
+            ]
+        if package in self._excluded or package in sys.stdlib_module_names:
             return None
-        sites = self._sites.get(id(frame.f_code))
-        if not (sites := self._select_sites(frame) if sites is None else sites):
-            return None
+        if code.co_filename.startswith("<"):
+            return ()
+        return {
+            line
+            for line in {line for _, _, line in code.co_lines() if line}
+            if self._is_allowed(site := f"{module}:{line}") and self._draw(site) < self._line_share
+        }
 
-        def on_line(frame: FrameType, event: str, _argument: object) -> None:
-            if event == "line" and (site := sites.get(frame.f_lineno)):
-                self._visit(site, frame)
-
-        return on_line
-
-    # --- Choosing stalls ---
-
-    def _select_sites(self, frame: FrameType) -> Mapping[int, str]:
-        """Choose the lines of a frame's code at which threads may stall, and remember them."""
-        code, allowed, sites = frame.f_code, self._plan.sites, {}
-        module = frame.f_globals.get("__name__")
-        if package_of(frame) in self._excluded:
-            self._excluded_modules.add(module)
-        elif not code.co_filename.startswith("<"):
-            for line in {line for _, _, line in code.co_lines() if line}:
-                site = f"{module}:{line}"
-                if (allowed is None or site in allowed) and self._draw(site) < self._line_share:
-                    sites[line] = site
-        self._sites[id(code)] = sites
-        self._codes.append(code)
-        return sites
+    def _is_allowed(self, site: str) -> bool:
+        return self._plan.sites is None or site in self._plan.sites
 
     def _draw(self, key: str) -> float:
         """Return a number from 0 to 1 that depends only on the seed and `key`."""
         digest = blake2b(f"{self._seed} {key}".encode(), digest_size=4).digest()
         return int.from_bytes(digest) / 2**32
 
-    def _visit(self, site: str, frame: FrameType) -> None:
-        """Stall at the nth visit with a probability of 2/(n+2), so that hot loops cost little."""
-        thread = current_thread()
-        if thread is None or thread.import_depth or thread.is_done or thread.process.has_ended:
-            return
-        pid, now_us = thread.process.pid, thread.process.scheduler.now
-        if pid not in self._recharged_at_us:
-            return
-        visit = self._visits[pid, site] = self._visits[pid, site] + 1
-        draw = self._draw(f"{site} {pid} {visit}") * (visit + 2) / 2
-        if draw >= 1:
-            return
-        duration_us = int(_SHORTEST_US * (self._longest_us / _SHORTEST_US) ** draw)
-        share = self._lengths.time_share
-        recharged_at_us = max(now_us, self._recharged_at_us[pid]) + duration_us / share
-        if (recharged_at_us - now_us) * share <= self._lengths.burst_us:
-            self._recharged_at_us[pid] = recharged_at_us
-            self._stall(
-                thread, Stall(site, (pid, thread.number, thread.slice_count), duration_us), frame
-            )
+    # --- Choosing stalls ---
 
-    def _stall(self, thread: SimulatedThread, stall: Stall, frame: FrameType) -> None:
-        process = thread.process
-        self.history.append(stall)
+    def on_point(self, point: Point) -> None:
+        """Stall at a point of a kind that `is_watching`, if the seed chooses it."""
+        budget = self._budgets[point.thread.process.pid]
+        if point.thread.import_depth:
+            return
+        if point.kind is PointKind.STEP:
+            if self._is_allowed(_EVENT_LOOP):
+                self._visit(budget, point, _EVENT_LOOP, None)
+        elif not point.name:
+            self._visit(budget, point, _site_of(point.frame), point.frame)
+        elif frame := self._program_frame(point):
+            site = _site_of(frame)
+            if self._is_chosen_within(site, point.name):
+                self._visit(budget, point, site, frame)
+
+    def _choose_within(self, site: str, name: str) -> bool:
+        return self._is_allowed(site) and self._draw(f"{site}{name}") < self._share_within_lines
+
+    def _program_frame(self, point: Point) -> FrameType | None:
+        """Return the frame within whose line a point lies, or None if no thread stalls there."""
+        for frame in point.callers():
+            package = package_of(frame)
+            if package in _UNREPEATABLE_PACKAGES or package in self._excluded:
+                return None
+            if package not in sys.stdlib_module_names:
+                return frame
+        return None
+
+    def _visit(self, budget: _Budget, point: Point, site: str, frame: FrameType | None) -> None:
+        """Stall at the nth visit with a probability of 2/(n+2), so that hot loops cost little."""
+        pid, name = budget.process.pid, f"{site}{point.name}"
+        visit = self._visits[pid, name] = self._visits[pid, name] + 1
+        key, duration_us = f"{name} {pid} {visit}", 0
+        draw = self._draw(key) * (visit + 2) / 2
+        if draw < 1 and not point.is_inside_c:
+            duration_us = self._long_stall_us(budget, key)
+            if not duration_us and frame is not None and (budget.has_threads or budget.shares_host):
+                short_us = int(_SHORTEST_US * (self._longest_us / _SHORTEST_US) ** draw)
+                duration_us = self._charge(budget, short_us)
+        if not duration_us and frame is None:
+            duration_us = self._lateness_us(budget, key)
+        if duration_us:
+            self._stall(point, site, frame, duration_us)
+
+    def _long_stall_us(self, budget: _Budget, key: str) -> Micros:
+        """Sometimes return the time until just after a timer of any program, and otherwise 0."""
+        if (
+            not budget.long_stalls
+            or self.is_healed
+            or self._draw(f"long {key}") >= self._long_share
+        ):
+            return 0
+        processes = (other.process for other in self._budgets.values())
+        timers_us = pending_timers_us(processes, self._long_delay_max_us)
+        if not timers_us:
+            return 0
+        budget.long_stalls -= 1
+        timer_us = timers_us[int(self._draw(f"timer {key}") * len(timers_us))]
+        return timer_us + timer_us // 1_000 + _PAST_TIMER_US  # its clock may be slow
+
+    def _lateness_us(self, budget: _Budget, key: str) -> Micros:
+        """Often return the time until a loop's next timer, if that is near, and otherwise 0."""
+        if self.is_healed or self._draw(f"late {key}") >= _LATENESS_PROBABILITY:
+            return 0
+        timers_us = pending_timers_us([budget.process], _LATENESS_MAX_US)
+        return self._charge(budget, timers_us[0] + _SHORTEST_US) if timers_us else 0
+
+    def _charge(self, budget: _Budget, duration_us: Micros) -> Micros:
+        """Take a short stall from a process's budget; return its duration, or 0 if too long."""
+        now_us, share = budget.process.scheduler.now, self._lengths.time_share
+        recharged_at_us = max(now_us, budget.recharged_at_us) + duration_us / share
+        if (recharged_at_us - now_us) * share > self._lengths.burst_us:
+            return 0
+        budget.recharged_at_us = recharged_at_us
+        return duration_us
+
+    def _stall(self, point: Point, site: str, frame: FrameType | None, duration_us: Micros) -> None:
+        thread, process = point.thread, point.thread.process
+        self.history.append(
+            Stall(site, (process.pid, thread.number, thread.slice_count), duration_us)
+        )
         with outside():
-            if stall.site not in self.source_lines:
-                self.source_lines[stall.site] = describe_line(frame)
-            length = f"{stall.duration_us / MS:.2f} ms"
-            self._record(process.name, f"{thread.label} stalls for {length} before {stall.site}")
+            if frame is None:
+                place = self.source_lines[site] = "before a step of its event loop"
+            else:
+                position = f"at {point.name}, within" if point.name else "before"
+                place = f"{position} {site}"
+                if point.name or site not in self.source_lines:
+                    self.source_lines[site] = f"{position} {describe_line(frame)}"
+            self._record(
+                process.name, f"{thread.label} stalls for {duration_us / MS:.2f} ms {place}"
+            )
         if self._plan.pauses_process:
             process.only_thread = thread
-        thread.stall(stall.duration_us)
+        if duration_us > self._lengths.burst_us:
+            self._long_stalled.append(thread)
+            thread.stall(duration_us, is_over=lambda: self.is_healed)
+            self._long_stalled.remove(thread)
+        else:
+            thread.stall(duration_us)
         if self._plan.pauses_process:
             process.only_thread = None
             process.wake_threads()
+
+
+def pending_timers_us(processes: Iterable[BaseProcess], longest_us: Micros) -> list[Micros]:
+    """Return the remaining times of the timers of the live processes, up to a limit, in order."""
+    live = (process for process in processes if not process.has_ended)
+    return sorted({us for one in live for us in one.pending_timers_us() if 0 < us <= longest_us})
+
+
+def _reach_line(frame: FrameType) -> None:
+    if thread := current_thread():
+        is_library = frame.f_globals.get("__name__") in _DATA_MODULES
+        thread.process.reach(PointKind.CODE, frame.f_code.co_qualname if is_library else "", frame)
+
+
+def _site_of(frame: FrameType) -> str:
+    return f"{frame.f_globals.get('__name__')}:{frame.f_lineno}"

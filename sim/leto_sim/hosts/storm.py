@@ -2,6 +2,9 @@
 
 A storm plans all its faults when it begins, and numbers them. Each fault ends by itself and has its
 own random numbers, so shrinking can leave one out without changing the others.
+
+With long delays, faults also last as long as the programs' own timers, and come in bursts, because
+many bugs need a second fault before the programs have noticed the first.
 """
 
 from collections import Counter
@@ -16,17 +19,22 @@ from leto.raft.types import Micros
 from leto_sim import faults
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.injection import Injector
+from leto_sim.hosts.stalls import pending_timers_us
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
 _DOWNTIME_MAX_US: Final = 1_500 * MS
-_DURATION_MAX_US: Final = 3_500 * MS
+DURATION_MAX_US: Final = 3_500 * MS
 _SYNC_DELAY_RANGE_US: Final = (5 * MS, 50 * MS)
 _CLOCK_JUMP_MAX_MS: Final = 3_600_000
 _LOSS_MAX: Final = 0.25
 _DUPLICATION_MAX: Final = 0.1
 _ONE_WAY_PROBABILITY: Final = 0.25
 _RESET_PROBABILITY: Final = 0.5  # that packet loss also resets a host's connections
+_TIMER_MULTIPLE_MAX: Final = 4  # a lease that only a clock measures lasts a few of its renewals
+_TIMER_MAX_US: Final = 300_000 * MS  # a longer sleep only keeps a program alive
+_BURST_PROBABILITY: Final = 0.6  # that another fault follows at once
+_BURST_GAP_MAX_US: Final = 300 * MS
 
 
 @attrs.define
@@ -36,20 +44,26 @@ class _Choices:
     Attributes:
         victims: The positions of the hosts that the storm may hit.
         host_count: The number of hosts in the world.
+        timers_us: With long delays, what remains of the programs' timers.
     """
 
     rng: Random
     victims: Sequence[int]
     host_count: int
+    timers_us: Sequence[Micros]
 
     def victim(self) -> int:
         return self.rng.choice(self.victims)
 
     def downtime_us(self) -> Micros:
-        return self.rng.randrange(_DOWNTIME_MAX_US)
+        if self.timers_us and self.rng.randrange(2):  # before any peer has noticed
+            return self.rng.randrange(min(self.timers_us[0], _DOWNTIME_MAX_US))
+        return self.duration_us(_DOWNTIME_MAX_US)
 
-    def duration_us(self) -> Micros:
-        return self.rng.randrange(_DURATION_MAX_US)
+    def duration_us(self, usual_max_us: Micros = DURATION_MAX_US) -> Micros:
+        if self.timers_us and self.rng.randrange(2):
+            return int(self.rng.choice(self.timers_us) * self.rng.uniform(1, _TIMER_MULTIPLE_MAX))
+        return self.rng.randrange(usual_max_us)
 
     def partition(self) -> faults.CutLinks:
         """Cut up to half of the victims off from all other hosts, sometimes in one direction."""
@@ -60,6 +74,12 @@ class _Choices:
         if one_way and masks[1]:
             self.rng.shuffle(masks)
         return faults.CutLinks(masks[0], masks[1], one_way, self.duration_us())
+
+    def slow_links(self) -> list[faults.AnyFault]:
+        cut = self.partition()
+        return [
+            faults.SlowLinks(cut.left, cut.right, int(10 ** self.rng.uniform(1, 3)), cut.for_us)
+        ]
 
     def packet_loss(self) -> list[faults.AnyFault]:
         loss, duplication = self.rng.uniform(0, _LOSS_MAX), self.rng.uniform(0, _DUPLICATION_MAX)
@@ -122,6 +142,7 @@ _KINDS: Final = (
         ],
         needs_disk=True,
     ),
+    _Kind("slow_links", faults.SlowLinks, _Choices.slow_links, is_default=False),
     _Kind(  # many correct programs rely on clocks that are synchronized
         "jump_clock",
         faults.JumpClock,
@@ -150,12 +171,14 @@ class Storms:
         counts: How often each kind of fault has had an effect.
         storm_count: The number of storms that have begun.
         active_count: The number of storms that have not ended.
+        longest_timer_us: The longest timer of a program that was pending at a fault.
     """
 
     def __init__(self, injector: Injector, seed: int, selected: frozenset[int] | None) -> None:
         self.injected: list[int] = []
         self.counts = Counter[str]()
-        self.storm_count = self.active_count = 0
+        self.storm_count = self.active_count = self.longest_timer_us = 0
+        self._kernel = injector.kernel
         self._injector, self._seed, self._selected = injector, seed, selected
         self._planned_count = 0
 
@@ -177,18 +200,33 @@ class Storms:
         self.storm_count += 1
         self.active_count += 1
         rng = stream(self._seed, self.storm_count)
+        self._kernel.stalls.is_healed = False
+        has_bursts, end_us = (
+            self._kernel.stalls.has_long_delays,
+            self._kernel.scheduler.now + for_us,
+        )
+        if has_bursts:
+            kinds = _emphasize(kinds, rng)
         delay_us = rng.randint(1, every_us)
         while kinds and hosts and delay_us < for_us:
-            self._planned_count += 1
-            inject = partial(self._inject, self._planned_count, rng.choice(kinds), victims)
-            if self._selected is None or self._planned_count in self._selected:
-                self._injector.schedule(delay_us, inject)
+            burst = [rng.choice(kinds)]
+            while has_bursts and rng.random() < _BURST_PROBABILITY:
+                burst.append(rng.choice(kinds))
+            selected = [
+                (number, kind)
+                for number, kind in enumerate(burst, self._planned_count + 1)
+                if self._selected is None or number in self._selected
+            ]
+            self._planned_count += len(burst)
+            if selected:
+                self._injector.schedule(delay_us, partial(self._inject, selected, victims, end_us))
             delay_us += rng.randint(1, 2 * every_us)
         self._injector.schedule(for_us, self._end_storm)
 
     def end_all(self) -> None:
         """End all storms and faults."""
         self.active_count = 0
+        self._kernel.stalls.heal()
         self._injector.heal()
 
     def _end_storm(self) -> None:
@@ -197,13 +235,37 @@ class Storms:
         if not self.active_count:
             self.end_all()
 
-    def _inject(self, number: int, kind: _Kind, victims: Sequence[int]) -> None:
+    def _inject(
+        self, burst: Sequence[tuple[int, _Kind]], victims: Sequence[int], end_us: Micros
+    ) -> None:
+        """Inject the first of some numbered faults, and the next one soon after that has begun."""
+        (number, kind), kernel = burst[0], self._kernel
         self.injected.append(number)
         rng = stream(self._seed, "fault", number)
-        first, *others = kind.draw(_Choices(rng, victims, len(self._injector.hosts)))
-        is_simultaneous = kind.fault is faults.CutAllPower  # so none waits for a crash point
-        self._injector.inject(
-            first, None if is_simultaneous else rng, lambda: self.counts.update([kind.name])
-        )
+        timers_us = pending_timers_us(kernel.processes[1:], _TIMER_MAX_US)
+        self.longest_timer_us = max([self.longest_timer_us, *timers_us])
+        timers_us = timers_us if kernel.stalls.has_long_delays else []
+        first, *others = kind.draw(_Choices(rng, victims, len(self._injector.hosts), timers_us))
+
+        def on_begun(has_effect: bool) -> None:  # noqa: FBT001
+            self.counts.update([kind.name] * has_effect)
+            if burst[1:]:
+                gap_us = int(_BURST_GAP_MAX_US ** stream(self._seed, "gap", number).random())
+                self._injector.schedule(gap_us, partial(self._inject, burst[1:], victims, end_us))
+
+        is_simultaneous = kind.fault is faults.CutAllPower  # so none waits for a point
+        wait_max_us = max(0, end_us - kernel.scheduler.now) // 2
+        self._injector.inject(first, None if is_simultaneous else rng, on_begun, wait_max_us)
         for fault in others:
             self._injector.inject(fault)
+
+
+def _emphasize(kinds: Sequence[_Kind], rng: Random) -> list[_Kind]:
+    """Choose two kinds of faults for the links, and two others, to use in one storm.
+
+    This is swarm testing: with all kinds at once, a service would be down most of the time. Half of
+    the faults hit links, because only those let two running programs disagree.
+    """
+    on_links = [kind for kind in kinds if issubclass(kind.fault, faults.OnLinks)]
+    others = [kind for kind in kinds if kind not in on_links]
+    return [rng.choice(group) for group in (on_links, others) * 2 if group]

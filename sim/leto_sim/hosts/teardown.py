@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from leto_sim.hosts.current import set_current_thread
 from leto_sim.hosts.errors import OutsideTheWorld, Stuck
+from leto_sim.hosts.hangs import describe_threads
 from leto_sim.hosts.process import Kernel, Process
 from leto_sim.hosts.threads import SimulatedThread
 from leto_sim.world.result import PropertyViolated
@@ -56,11 +57,14 @@ def _unwind(process: Process) -> None:
     # Such a process uses the real files, which a killed program must never touch again.
     leaks_tasks = process.is_killed and process.disk is None
     # A thread at a crash point comes first, because it may hold the C lock of a buffered file.
-    _unwind_threads([thread for thread in process.threads if thread.is_at_crash_point])
+    _unwind_threads([thread for thread in process.threads if thread.is_at_point])
     with _run_as(process):
         for loop in process.loops:
             _close_tasks(loop, leak=leaks_tasks)
     _unwind_threads(process.threads)
+    if parked := [thread for thread in process.threads if thread.is_parked]:
+        headline = "a thread catches every exception, so each run leaves it behind, blocked:"
+        process.kernel.notices["parked"] = "\n".join([headline, *describe_threads(parked[:1])])
     with _run_as(process):
         for loop in process.loops:
             if not leaks_tasks:  # a task that was running may have suspended itself again
@@ -72,7 +76,7 @@ def _unwind(process: Process) -> None:
 
 def _unwind_threads(threads: Sequence[SimulatedThread]) -> None:
     for thread in threads:
-        if not thread.is_done:
+        if not thread.is_done and not thread.is_parked:
             with suppress(Stuck):
                 thread.process.dispatcher.run_thread(thread)
 
@@ -119,6 +123,7 @@ def _collect_garbage(kernel: Kernel) -> None:
             process.loops.clear()
             process.executors.clear()
             process.unread_errors.clear()
+            process.jobs.clear()
             process.signals.handlers.clear()
             process.exit_handlers.clear()
             process.threads.clear()

@@ -7,9 +7,12 @@ two waits is a *time slice*, and takes no simulated time.
 
 import threading
 from _thread import allocate_lock, get_ident
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager
+from enum import Enum
 from math import ceil
 from random import Random
+from types import FrameType
 from typing import Final, NoReturn, TypeAlias
 
 from leto.raft.types import Micros
@@ -17,6 +20,7 @@ from leto_sim.hosts.clock import HostClock
 from leto_sim.hosts.current import CURRENT, outside, set_current_thread
 from leto_sim.hosts.dispatcher import Dispatcher, acquire_real_lock
 from leto_sim.hosts.errors import Killed, OutsideTheWorld
+from leto_sim.hosts.unwinding import Unwinding
 from leto_sim.world.time import MS, SECOND, Scheduler
 
 WaitQueue: TypeAlias = list["SimulatedThread"]
@@ -24,12 +28,21 @@ WaitQueue: TypeAlias = list["SimulatedThread"]
 TURN_US: Final = 10
 """The least time between two resumptions of a thread, so that time passes even if it polls."""
 
-_KILL_ATTEMPTS_MAX: Final = 1_000
 _CLOCK_READS_MAX: Final = 1_000  # in one time slice; more than that is a busy loop
 _CLOCK_READS_PER_STEP: Final = 50
 _BUSY_STEP_MAX_US: Final = 10 * MS
 # The original method. A subclass's `start`, or a wrapper such as Sentry's, has already run.
 _START_THREAD: Final = threading.Thread.start
+
+
+class PointKind(Enum):
+    """What a thread is about to do at a point; see `points`."""
+
+    EFFECT = "a call whose effect outlives the process"  # a send, a sync, or a change to files
+    CALL = "another system call"
+    LOCK = "the acquisition of a lock"
+    STEP = "a step of an event loop"
+    CODE = "a line or an instruction of Python"
 
 
 class BaseProcess:
@@ -91,8 +104,16 @@ class BaseProcess:
     def swap_out(self) -> None:
         """Undo `swap_in`, before another process runs."""
 
-    def before_effect(self, call: str) -> None:
-        """Offer a crash point before a system call whose effect would outlive the process."""
+    def reach(
+        self, kind: PointKind, name: str, frame: FrameType | None = None, peer: str = ""
+    ) -> None:
+        """Let the calling thread be interrupted. The arguments are those of `points.Point`."""
+
+    def pending_timers_us(self) -> Iterator[Micros]:
+        """Yield the time that remains of each timeout or sleep."""
+        for thread in self.threads:
+            if thread.timer_us is not None:
+                yield thread.timer_us - self.scheduler.now
 
     def handle_signals(self, thread: "SimulatedThread") -> None:
         """Run the handlers of the pending signals, if `thread` is the main thread."""
@@ -113,6 +134,8 @@ class SimulatedThread:
         resume_lock: The lock on which the real thread blocks until the dispatcher resumes it.
         joiners: The threads that wait for this one to end.
         has_timer: Whether its current wait has a timeout.
+        timer_us: When the timeout or sleep ends that the program has asked for.
+        is_parked: Whether it could not be ended after the run, and so blocks for ever.
         last_ran_at: When it was last resumed.
         slice_count: The number of time slices that it has begun.
         import_depth: The number of nested imports that it is executing.
@@ -123,14 +146,15 @@ class SimulatedThread:
         """Start the real thread suspended, add it to `process`, and schedule its first run."""
         self.process, self.number, self.real_thread = process, len(process.threads), real_thread
         self.joiners: WaitQueue = []
-        self.is_done = self.has_timer = self.is_stalled = self.is_at_crash_point = False
+        self.is_done = self.has_timer = self.is_stalled = self.is_at_point = self.is_parked = False
+        self.timer_us: Micros | None = None
         self._scheduler, self._dispatcher = process.scheduler, process.dispatcher
         self.last_ran_at: Micros = self._scheduler.now
         self.slice_count = self.import_depth = 0
         self.find_blocker: Callable[[], SimulatedThread | None] | None = None
         self._current_wait_id = 0  # lets a wake-up for an earlier wait be ignored
         self._is_wakeup_scheduled = False
-        self._kill_attempts = self._clock_reads = 0
+        self._clock_reads, self._unwinding = 0, Unwinding()
         with outside():
             self.resume_lock = allocate_lock()
             acquire_real_lock(self.resume_lock)
@@ -181,10 +205,12 @@ class SimulatedThread:
                 queue.append(self)
             if probe is not None:
                 self._dispatcher.probes[self] = probe
+            self.timer_us = deadline_us
             try:
                 self._suspend(deadline_us)
                 self._begin_slice()
             finally:
+                self.timer_us = None
                 for queue in queues:
                     queue.remove(self)
                 if probe is not None:
@@ -208,10 +234,12 @@ class SimulatedThread:
         self._suspend_until(time_us)
         self._begin_slice()
 
-    def stall(self, duration_us: Micros) -> None:
-        """Suspend the thread in the middle of its time slice."""
+    def stall(self, duration_us: Micros, is_over: Callable[[], bool] = bool) -> None:
+        """Suspend the thread in the middle of its time slice, or until it wakes and `is_over`."""
         self.is_stalled = True  # it stays set if the thread never continues
-        self._suspend_until(self._scheduler.now + duration_us)
+        end_us = self._scheduler.now + duration_us
+        while self._scheduler.now < end_us and not is_over():
+            self._suspend(end_us)
         self.is_stalled = False
 
     def on_clock_read(self) -> None:
@@ -227,6 +255,15 @@ class SimulatedThread:
         if self.process.is_paused or self.process.has_ended or self._dispatcher.is_stopped:
             self.wake()
             self._suspend(None)
+
+    def stop_at_point(self) -> None:
+        """Do `stop_if_interrupted` at a point, where the thread may hold a lock of C code."""
+        process = self.process
+        if process.is_paused or process.has_ended:
+            self.is_at_point, process.only_thread = True, self  # so it is the first to continue
+            self.stop_if_interrupted()  # an exception would let `finally` blocks flush buffers
+            self.is_at_point, process.only_thread = False, None
+            process.wake_threads()
 
     def _begin_slice(self) -> None:
         self.slice_count += 1
@@ -251,9 +288,8 @@ class SimulatedThread:
                 self._schedule_resume(deadline_us)
             self._dispatcher.switch_from(self)
         if self.process.is_unwinding or self.is_done:
-            self._kill_attempts += 1
-            if self._kill_attempts > _KILL_ATTEMPTS_MAX and not self.is_done:
-                # The program keeps catching `Killed`, so give up, and block this thread forever.
+            if not self.is_done and not self._unwinding.prepare_attempt():
+                self.is_parked = True
                 self._dispatcher.return_control(self)
                 acquire_real_lock(self.resume_lock)
             raise Killed
@@ -312,6 +348,19 @@ def current_thread() -> SimulatedThread | None:
     """Return the simulated thread whose code is calling, if any."""
     thread: SimulatedThread | None = CURRENT.thread if CURRENT.ident == get_ident() else None
     return thread
+
+
+@contextmanager
+def injecting_fault() -> Generator[None]:
+    """Wrap the injection of a fault, which may pause or kill the calling program itself.
+
+    The block runs with the real system calls. Afterwards, the calling thread is suspended if its
+    own process was hit.
+    """
+    with outside():
+        yield
+    if thread := current_thread():
+        thread.stop_if_interrupted()
 
 
 def wake_all(queue: WaitQueue) -> None:

@@ -5,19 +5,19 @@ import shutil
 import sys
 import tempfile
 import warnings
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from importlib import import_module
 from pathlib import Path
 from traceback import format_exception
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 from leto.raft.types import Micros
 from leto_sim.faults import AnyFault
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.dispatcher import Dispatcher
-from leto_sim.hosts.errors import SimulationWarning, TookTooLong
+from leto_sim.hosts.errors import ErrorTypes, SimulationWarning, TookTooLong
 from leto_sim.hosts.execution import TEST, TEST_ADDRESS, Execution
 from leto_sim.hosts.failures import BUG_TYPES, is_assertion
 from leto_sim.hosts.fakes import install_fakes
@@ -25,27 +25,32 @@ from leto_sim.hosts.fakes.sqlite import simulate_sqlite
 from leto_sim.hosts.fakes.unsupported import block_unsupported_packages
 from leto_sim.hosts.hangs import describe_tasks, describe_threads
 from leto_sim.hosts.host import Host
-from leto_sim.hosts.injection import NETWORK, Injector
+from leto_sim.hosts.injection import Injector
 from leto_sim.hosts.isolation.modules import make_private
 from leto_sim.hosts.isolation.packages import PackageWatch
 from leto_sim.hosts.journal import ROOT_PREFIX, HostJournal
+from leto_sim.hosts.links import NETWORK, HostLinks
 from leto_sim.hosts.network.base import Address, Network
 from leto_sim.hosts.page import RecordingJournal
 from leto_sim.hosts.process import Kernel
 from leto_sim.hosts.raft import GroupOf, RaftChecks
-from leto_sim.hosts.report import Totals, describe_causes, describe_events
+from leto_sim.hosts.report import UNSIMULATED_FILES, Totals, describe_causes, describe_events
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.stalls import StallPlan, Stalls
-from leto_sim.hosts.storm import FAULTS, Storms
+from leto_sim.hosts.storm import DURATION_MAX_US, FAULTS, Storms
 from leto_sim.reports.notices import publish_notices
 from leto_sim.systems.servers.network import StreamConditions, StreamNetwork
 from leto_sim.world.time import SECOND, Scheduler
+
+if TYPE_CHECKING:
+    from leto_sim.hosts.history import History
 
 TIME_LIMIT_S: Final = 600.0
 _HOSTS_MAX: Final = 250
 _HOST_NAME: Final = re.compile(r"[a-z][a-z0-9.-]*")
 _JITTER_US: Final = 32
 _FRAMES_MAX: Final = 4
+_LONG_STALL_SHARE: Final = 1 / 20  # of the time limit, so that a few such stalls do not exceed it
 
 
 class HostWorld:
@@ -63,7 +68,10 @@ class HostWorld:
             before, and the node's `Restored`.
         stalls: Whether threads stall at random lines. By default, those of programs do so briefly.
             With True, stalls are longer, and also happen in the test's own threads.
-        crash_points: Whether a storm's kills and power cuts can happen between two system calls.
+        long_delays: Whether faults and stalls can outlast the programs' own timers, event loops can
+            be late, and SIGTERM can wait for a system call. False also silences the notice that
+            suggests this.
+        crash_points: Whether a storm's faults can begin between two system calls.
         private_packages: Installed packages of which each process imports its own copy.
         shared_packages: Installed packages that all processes share, without a warning.
         selection: The part of the faults to inject; used for shrinking.
@@ -85,6 +93,7 @@ class HostWorld:
         check_raft: bool = True,
         raft_group: GroupOf | None = None,
         stalls: bool | None = None,
+        long_delays: bool | None = None,
         crash_points: bool = True,
         private_packages: Collection[str] = (),
         shared_packages: Collection[str] = (),
@@ -115,6 +124,11 @@ class HostWorld:
                 seed,
                 self.selection.stalls if can_stall else StallPlan(frozenset()),
                 is_requested=bool(stalls),
+                long_delay_max_us=round(
+                    min(time_limit_s, TIME_LIMIT_S) * _LONG_STALL_SHARE * SECOND
+                )
+                if long_delays
+                else 0,
                 record=partial(self.journal.record, is_minor=True),
             ),
             packages=PackageWatch(
@@ -123,9 +137,13 @@ class HostWorld:
             jitter_us=_JITTER_US if self._names else 0,
             on_program_error=self._on_program_error,
         )
-        self.injector = Injector(self.hosts, self.kernel.network, self.journal, crash_points)
+        self._suggests_stalls = stalls is None and can_stall
+        self._suggests_long_delays = long_delays is None and bool(self._names)
+        self.links = HostLinks(self.hosts, self.kernel.network, self.journal)
+        self.injector = Injector(self.hosts, self.kernel, self.links, self.journal, crash_points)
         self.storms = Storms(self.injector, seed, self.selection.faults)
         self._execution = Execution(self.kernel)
+        self._recorded: History | None = None
         self._has_run = False
 
     @property
@@ -187,7 +205,7 @@ class HostWorld:
 
     def isolate(self, host: Host) -> Callable[[], None]:
         """Partition a host from all other hosts; return a function that reconnects it."""
-        return self.injector.partition([host], self.injector.peers_of(host))
+        return self.links.partition([host.name], self.links.peers_of(host.name))
 
     def partition(
         self, side: Sequence[Host], other_side: Sequence[Host], *, one_way: bool = False
@@ -202,7 +220,8 @@ class HostWorld:
         Returns:
             A function that restores these links.
         """
-        return self.injector.partition(side, other_side, one_way=one_way)
+        names, other_names = ([host.name for host in hosts] for hosts in (side, other_side))
+        return self.links.partition(names, other_names, one_way=one_way)
 
     def lose_packets(self, probability: float, duplication: float = 0.0) -> None:
         """Lose packets on all links: datagrams vanish, and TCP is delayed by retransmissions.
@@ -211,11 +230,70 @@ class HostWorld:
             probability: The probability that a packet is lost; 0 ends the loss.
             duplication: The probability that a datagram arrives twice.
         """
-        self.injector.lose_packets(probability, duplication)
+        self.links.degrade(probability, duplication)
 
     def heal(self) -> None:
         """Stop injecting faults, undo those in effect, and restart the killed programs."""
         self.storms.end_all()
+
+    # --- Linearizability ---
+
+    def record(
+        self,
+        function: Callable[..., object],
+        *arguments: object,
+        name: str | None = None,
+        key: Hashable = None,
+        unknown: ErrorTypes = (),
+        rejected: ErrorTypes = (),
+    ) -> Any:  # noqa: ANN401 - the function's result, or an awaitable
+        """Call `function(*arguments)` as one operation of a client, for `check_history`.
+
+        If the call raises an exception or never returns, it may take effect at any later time.
+
+        Args:
+            function: An ordinary or an async function. For the latter, await the result.
+            *arguments: Its arguments, which the model gets too.
+            name: The name of the operation in the model. The default is the function's name.
+            key: The object that it acts on. Each key has its own instance of the model.
+            unknown: The exceptions to expect if no answer comes. They are not raised.
+            rejected: The exceptions that mean that it has had no effect. They are not raised.
+
+        Returns:
+            The function's result, or None after one of these exceptions.
+
+        Raises:
+            ValueError: The function has no name, and `name` is not given.
+        """
+        name = name or getattr(getattr(function, "func", function), "__name__", "<lambda>")
+        if name == "<lambda>" or not callable(function):
+            raise ValueError("record needs a function and its arguments, and for a lambda, name=")
+        return self._history.record(
+            function, arguments, name=str(name), key=key, unknown=unknown, rejected=rejected
+        )
+
+    def check_history(self, model: object) -> None:
+        """Check that the operations of `record` are linearizable.
+
+        Args:
+            model: An ordinary class, with a method for each operation that returns the right
+                result; or a `leto_sim.lincheck.Model`, which gets commands with a `name` and
+                `arguments`.
+
+        Raises:
+            NotLinearizable: No sequential order explains the results. The message draws the last
+                operations and the faults between them.
+        """
+        with outside():
+            self._history.check(model)
+
+    @property
+    def _history(self) -> "History":
+        if self._recorded is None:
+            with outside():
+                from leto_sim.hosts.history import History  # noqa: PLC0415 - it loads lincheck
+            self._recorded = History(self.kernel, self.journal)
+        return self._recorded
 
     # --- For the test runner ---
 
@@ -251,7 +329,8 @@ class HostWorld:
             stack.enter_context(make_private(self.private_packages))
             if self._names:
                 self._create_hosts(stack)
-            return self._execution.run(partial(self._call_test, test), self.on_failure)
+            main = partial(self._call_test, test)
+            return self._execution.run(main, self.on_failure, self._add_notices)
 
     def totals(self) -> Totals:
         """Return what has happened in the run."""
@@ -309,6 +388,30 @@ class HostWorld:
         if self._checks_raft:
             stack.enter_context(self.raft.watching())
         self.kernel.scheduler.after(round(self._time_limit_s * SECOND), self._time_out)
+
+    def _add_notices(self) -> None:
+        """Note what the run could not have found."""
+        kernel, notices = self.kernel, self.kernel.notices
+        if self._suggests_stalls and kernel.stalls.has_exempt_threads:
+            notices["threads"] = (
+                "the test's own threads never stall, so a race between them is missed: start them"
+                " in a program, with w.hosts[0].run, or pass stalls=True"
+            )
+        if self._suggests_long_delays and self.storms.longest_timer_us > DURATION_MAX_US:
+            notices["timeouts"] = (
+                "a program has a timeout that outlasts every fault of the storm"
+                f" ({DURATION_MAX_US / SECOND:g} s): pass long_delays=True to test what follows it,"
+                " or long_delays=False to accept that"
+            )
+        for disk in filter(None, (host.disk for host in self.hosts)):
+            disk.find_unsimulated_files()
+            for path in sorted(disk.unsimulated, reverse=True):
+                if not path.startswith(tuple(kernel.test_paths)):
+                    notices[UNSIMULATED_FILES] = (
+                        f"{Path(path).relative_to(disk.path.parent)} was written outside the"
+                        " simulation, probably by C code: its syncs and crash points are not"
+                        " simulated, and what that code keeps in memory survives every fault"
+                    )
 
     def _close_disks(self) -> None:
         for host in self.hosts:

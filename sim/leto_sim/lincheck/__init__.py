@@ -4,7 +4,8 @@ The package is independent of the rest of Leto. Its modules, in reading order:
 
 - `model`: operations, and the interface of a sequential model.
 - `search`: the checker. `known_order` speeds it up if the order of the writes is known.
-- `register`, `strings`, `objects`: the built-in models.
+- `register`, `strings`, `objects`: the built-in models. `plain` makes one of an ordinary class, and
+  `values` compares its results.
 - `witness`: shrinks and displays a violation.
 - `append`: a separate checker for list-append transactions.
 - `history`: the native file format. `events`, `edn` and `csv_history` read other formats, and

@@ -36,6 +36,7 @@ from leto_sim.lincheck.model import (
 )
 
 STEPS_PER_TURN = 2_000
+_NARROW_TURNS_MAX: Final = 20
 INITIAL_STATE_INDEX: Final = -1  # stands for the initial state instead of an operation
 DEFAULT_STEP_BUDGET = 2_000_000  # about a second, and at most 400 MB
 
@@ -144,9 +145,24 @@ class Search(Generic[CommandT, ResultT]):
             if successors is None:
                 verdict = Verdict.ILLEGAL
             else:
-                verdict = yield from self._try_orders(successors)
+                verdict = yield from self._try_likely_orders_first(successors)
         while True:
             yield verdict
+
+    def _try_likely_orders_first(
+        self, successors: Sequence[int]
+    ) -> Generator[Verdict, None, Verdict]:
+        """Try the orders with few unanswered operations in a row, and only then all orders.
+
+        An outage leaves many such operations, of which few take effect, but each doubles the work.
+        """
+        unanswered_count = sum(operation.returned is None for operation in self.operations)
+        for in_a_row_max in (1, 3):
+            if unanswered_count > 2 * in_a_row_max:
+                verdict = yield from self._try_orders(successors, _NARROW_TURNS_MAX, in_a_row_max)
+                if verdict is Verdict.LINEARIZABLE:
+                    return verdict
+        return (yield from self._try_orders(successors))
 
     def _prepare_operations(
         self,
@@ -181,7 +197,7 @@ class Search(Generic[CommandT, ResultT]):
         self.longest_order = [self.operations[operation_at[position]] for position in order]
 
     def _try_orders(  # noqa: PLR0915 - inlined, because function calls dominate the run time
-        self, successors: Sequence[int], turns_max: float = inf
+        self, successors: Sequence[int], turns_max: float = inf, in_a_row_max: int = 0
     ) -> Generator[Verdict, None, Verdict]:
         """Run the backtracking search; return the verdict, and yield after each turn (work slice).
 
@@ -193,6 +209,8 @@ class Search(Generic[CommandT, ResultT]):
             successors: For each operation, a bit mask of those that must observe the state that it
                 produces (see `find_required_successors`).
             turns_max: The number of turns after which to give up and return `UNKNOWN`.
+            in_a_row_max: If not 0, the most unanswered operations to place in a row. The verdict
+                `ILLEGAL` then proves nothing.
         """
         timeline = EventList(self.operations)
         following, is_return = timeline.following, timeline.is_return
@@ -209,7 +227,7 @@ class Search(Generic[CommandT, ResultT]):
         turn_end_step = self.steps + STEPS_PER_TURN
         while True:
             choices: list[tuple[int, Hashable]] = []
-            position = following[0]
+            position = 0 if (placed, state) in tried else following[0]
             while position and not is_return[position]:
                 index = operation_at[position]
                 next_state = step_functions[index](state)
@@ -233,6 +251,8 @@ class Search(Generic[CommandT, ResultT]):
             # Rule 3: keep the state until all operations that must observe it are placed.
             if required := successors[last_writer] & ~placed:
                 choices = [choice for choice in choices if required == 1 << operation_at[choice[0]]]
+            if 0 < in_a_row_max <= len(frames) and frames[-in_a_row_max][3] == unplaced_count:
+                choices = [choice for choice in choices if has_returned[operation_at[choice[0]]]]
             memo_key = (placed, state)
             if memo_key in tried:
                 choices.clear()

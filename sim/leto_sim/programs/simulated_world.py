@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from leto.server.world import BytesReceived, ConnectionClosed, ConnectionId, ServerEvent
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.errors import TookTooLong
-from leto_sim.hosts.host import RESTART_US, Host
-from leto_sim.hosts.injection import Server
+from leto_sim.hosts.host import Host
 from leto_sim.hosts.isolation.marshalling import Packed
 from leto_sim.hosts.isolation.modules import IsolatedModules
 from leto_sim.hosts.journal import TLS_HANDSHAKE, Entry
 from leto_sim.hosts.network.base import Address, SocketTable, TrafficObserver
 from leto_sim.hosts.process import Process
+from leto_sim.hosts.supervisor import RESTART_US, HostProcess
 from leto_sim.hosts.world import HostWorld
 from leto_sim.programs.calls import CallFault, CallPhase, CallTracker, ConnectionState
 from leto_sim.programs.report import format_call_table
@@ -39,6 +39,30 @@ _NETWORK_ERROR_NAMES: Final = {"ConnectionError", "TimeoutError"}
 Main: TypeAlias = Callable[..., Coroutine[Any, Any, object]]
 
 
+class _SupervisedProcess(HostProcess):
+    """An async program that restarts whenever it dies, and whose errors do not fail the test."""
+
+    async def _call_program(self, modules: IsolatedModules, program: Packed) -> object:
+        """Import the program's modules while its event loop runs, and run its main function."""
+        return await modules.call(program)
+
+    def end(self, *, loses_power: bool) -> Process | None:
+        if process := super().end(loses_power=loses_power):
+            self._restart_if_supervised()
+        return process
+
+    def _supervise(self, process: Process, error: BaseException | None) -> None:  # noqa: ARG002
+        if error is None:
+            self.should_run = False
+            return
+        self._journal.restarts[type(error).__name__] += self.restarts
+        self._restart_if_supervised()
+
+    def _restart_if_supervised(self) -> None:
+        self.should_run = self.restarts
+        self._kernel.scheduler.after(RESTART_US, self.restart)
+
+
 class Program(Host):
     """A host with an async program, and with a supervisor that restarts it whenever it dies.
 
@@ -47,6 +71,8 @@ class Program(Host):
     Attributes:
         restarts: Whether it is restarted after it fails or is killed.
     """
+
+    _main_class = _SupervisedProcess
 
     def __init__(self, world: "World", name: str, address: str, directory: "Path | None") -> None:
         super().__init__(world, name, address, directory)
@@ -69,34 +95,13 @@ class Program(Host):
 
     def cut_off(self) -> None:
         """Partition the program from all servers, without notifying either side."""
-        injector = self._server_world.injector
-        self._reconnect.append(injector.partition([self], injector.servers))
+        links = self._server_world.links
+        self._reconnect.append(links.partition([self.name], list(links.servers)))
 
     def reconnect(self) -> None:
         """Heal the partition that `cut_off` made."""
         if self._reconnect:
             self._reconnect.pop()()
-
-    async def _call_program(self, modules: IsolatedModules, program: Packed) -> object:
-        """Import the program's modules while its event loop runs, and run its main function."""
-        return await modules.call(program)
-
-    def _end_process(self, *, loses_power: bool) -> bool:
-        was_running = super()._end_process(loses_power=loses_power)
-        if was_running:
-            self._restart_if_supervised()
-        return was_running
-
-    def _supervise(self, process: Process, error: BaseException | None) -> None:  # noqa: ARG002
-        if error is None:
-            self.should_run = False
-            return
-        self._world.journal.restarts[type(error).__name__] += self.restarts
-        self._restart_if_supervised()
-
-    def _restart_if_supervised(self) -> None:
-        self.should_run = self.restarts
-        self._world.kernel.scheduler.after(RESTART_US, self.restart)
 
 
 def _is_network_error(error: BaseException | None) -> bool:
@@ -210,7 +215,7 @@ class World(HostWorld):
         self.programs: list[Program] = []
         self._clients: dict[str, redis.asyncio.Redis] = {}  # keyed by their options
         self.journal.listeners.append(self._on_journal_entry)
-        self.injector.servers = [Server(self.servers.name_at(ip), ip) for ip in self.servers.hosts]
+        self.links.servers = {self.servers.name_at(ip): ip for ip in self.servers.hosts}
         self.kernel.network.observer = _FaultInjector(self)
         self.kernel.dispatcher.step = self.servers.step
         if not hosts:

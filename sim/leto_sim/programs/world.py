@@ -44,6 +44,7 @@ def test(
     check_raft: bool = True,
     raft_group: GroupOf | None = None,
     stalls: bool | None = None,
+    long_delays: bool | None = None,
     crash_points: bool = True,
     private_packages: Collection[str] = (),
     shared_packages: Collection[str] = (),
@@ -74,7 +75,10 @@ def test(
         stalls: Whether threads stall at random lines. By default they do so briefly with `hosts`,
             and a deadline that only a stall has made the test miss is no failure. True gives longer
             stalls, also in the test's own threads, and makes every failure count.
-        crash_points: Whether a storm's kills and power cuts can happen between two system calls.
+        long_delays: Whether faults and stalls can outlast the programs' own timers, event loops can
+            be late, and SIGTERM can wait for a system call. False also silences the notice that
+            suggests this.
+        crash_points: Whether a storm's faults can begin between two system calls.
         private_packages: Installed packages of which each process imports its own copy. With
             `hosts`, packages whose state changes are added, unless they contain C code.
         shared_packages: Installed packages that all processes share, without a warning.
@@ -92,6 +96,8 @@ def test(
         raise ValueError("time_limit_s, check_raft and raft_group need hosts")
     if server is not None and (hosts is not None or stalls or private_packages):
         raise ValueError("server= cannot be combined with hosts=, stalls= or private_packages=")
+    if hosts is None and long_delays:
+        raise ValueError("long_delays needs hosts")
     victims = _choose_victims(kill, has_hosts=hosts is not None, is_real=server is not None)
     _check_choice(keeps or "everysec", tuple(KEEPS))
     declared_private = package_names(private_packages)
@@ -101,6 +107,7 @@ def test(
         "check_raft": check_raft,
         "raft_group": raft_group,
         "stalls": stalls,
+        "long_delays": long_delays,
         "crash_points": crash_points,
         "shared_packages": package_names(shared_packages),
     }
@@ -136,7 +143,7 @@ def test(
             new_world,
             progress,
             victims=victims,
-            asks_for_stalls=bool(stalls),
+            asks_for_stalls=bool(stalls or long_delays),
             is_repeatable=server is None,
         ).search(seeds, default_count=_SEEDS if hosts is not None and not victims else None)
 

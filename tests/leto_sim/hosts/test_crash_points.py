@@ -1,15 +1,18 @@
 """Crashes between two system calls: at random in a storm, and at each call in turn."""
 
 import os
+import signal
 import socket
+import sys
 import time
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 
 import pytest
 
 from leto_sim.hosts import HostWorld
-from leto_sim.hosts.crash_points import at_random_call
+from leto_sim.hosts.points import at_random_call
 from leto_sim.programs import world
 
 
@@ -121,3 +124,50 @@ def test_an_atomic_replacement_survives_a_power_cut_at_each_crash_point(seed):
     assert ("open", "write", "fsync", "rename", "fsync", None) == calls
     assert ("old", "old", "old", "old", "new") == (*states[:4], states[5])
     assert states[4] in {"old", "new"}
+
+
+def exit_on_sigterm(save, *arguments):
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    save(*arguments)
+
+
+@pytest.mark.parametrize(
+    "save, expected", [(save_in_place, {"", "new"}), (save_atomically, {"old", "new"})]
+)
+def test_a_handler_runs_at_each_crash_point(save, expected):
+    states = states_after_each_crash(
+        lambda text: exit_on_sigterm(save, text), signal=signal.SIGTERM
+    )
+
+    assert expected == {state for _, state in states}
+
+
+def test_with_long_delays_a_stop_can_arrive_during_a_save():
+    def test(w):
+        (state := w.hosts[0].directory / "state").write_text("first")
+        w.hosts[0].start(exit_on_sigterm, keep_saving, save_in_place)
+        time.sleep(0.15)
+        w.hosts[0].stop()
+        time.sleep(2)
+        assert state.read_text(), "the state is empty"
+
+    world.test(hosts=1, seeds=10)(test)()
+    with pytest.raises(AssertionError, match="the state is empty"):
+        world.test(hosts=1, long_delays=True)(test)()
+
+
+@pytest.mark.parametrize("fault, event", [("pause", "is paused"), ("partition", "cuts the links")])
+def test_a_pause_or_a_partition_can_begin_at_a_send(fault, event):
+    def keep_sending():
+        while socket.socket(type=socket.SOCK_DGRAM).sendto(b".", ("n2", 1)):
+            time.sleep(0.1)
+
+    def test(w):
+        w.hosts[0].start(keep_sending)
+        w.storm(40, faults=[fault], hosts=w.hosts[:1])
+        time.sleep(40)
+        return [entry.text for entry in w.journal.entries]
+
+    texts = HostWorld(2).run(test)
+
+    assert any("about to call send" in one and event in other for one, other in pairwise(texts))

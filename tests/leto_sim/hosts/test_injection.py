@@ -1,8 +1,12 @@
 """The values of `leto_sim.faults` on simulated hosts, alone and in storms."""
 
 import os
+import socket
 import time
+from contextlib import suppress
+from typing import get_args
 
+import attrs
 import pytest
 
 from leto_sim import faults
@@ -100,7 +104,7 @@ def faults_of_a_storm(names):
 
 
 def test_a_storm_injects_every_kind_of_fault():
-    names = [*FAULTS, "jump_clock"]
+    names = [*FAULTS, "jump_clock", "slow_links"]
 
     assert set(names) == set(faults_of_a_storm(names).totals().faults)
 
@@ -120,3 +124,71 @@ def test_a_fault_without_an_effect_is_not_counted():
     w.run(lambda w: (w.storm(10, faults=["kill", "pause", "partition"]), time.sleep(11)))
 
     assert ({}, True) == (w.totals().faults, bool(w.storms.injected))
+
+
+def gossip():
+    link = socket.socket(type=socket.SOCK_DGRAM)
+    link.bind(("", 1))
+    while True:
+        for peer in ("n1", "n2", "n3", "n4"):
+            link.sendto(b"%d" % time.time(), (peer, 1))
+        with suppress(OSError):
+            os.fsync(os.open(".", os.O_RDONLY))
+        time.sleep(0.15)
+
+
+def digest_with(*injected):
+    def test(w):
+        for host in w.hosts:
+            host.start(gossip)
+        for fault in injected:
+            w.inject(fault)
+        time.sleep(0.6)
+
+    w = HostWorld(4)
+    w.run(test)
+    return w.digest
+
+
+# Two values for each field. Any other field is a duration.
+FIELDS = {
+    "victim": (0, 1),
+    "left": (1, 2),
+    "right": (4, 8),
+    "one_way": (False, True),
+    "times": (1, 2),
+    "victims": ((0, 1), (0, 2)),
+    "healed": ((0, 1), (1, 0)),
+    "factor": (10, 20),
+    "bytes_per_second": (100, 200),
+    "direction": (faults.Direction.BOTH, faults.Direction.TO_IT),
+    "loss": (0.1, 0.9),
+    "duplication": (0.1, 0.9),
+    "including_reserve": (False,),  # only Leto's servers have one
+}
+
+
+@pytest.mark.parametrize("kind", get_args(faults.HostFault))
+def test_each_field_of_a_fault_changes_the_run(kind):
+    values = {name: FIELDS.get(name, (130_000, 300_000)) for name in attrs.fields_dict(kind)}
+    fault = kind(*(first for first, *_ in values.values()))
+    variants = {attrs.evolve(fault, **{name: both[-1]}) for name, both in values.items()} - {fault}
+
+    digest = digest_with(fault)
+
+    assert [] == [variant for variant in variants if digest_with(variant) == digest]
+
+
+def test_heal_ends_a_slow_link():
+    def latency_s(w):
+        began = time.monotonic()
+        w.hosts[0].run(lambda: socket.socket().connect_ex(("n2", 1)))
+        return time.monotonic() - began
+
+    def test(w):
+        w.inject(faults.SlowLinks(1, 2, 1000, 100 * SECOND))
+        return latency_s(w), w.heal() or latency_s(w)
+
+    slow_s, healed_s = HostWorld(2).run(test)
+
+    assert slow_s > 0.1 > 10 * healed_s

@@ -1,21 +1,19 @@
 """Races, deadlocks and hangs of threads, and deadlines that only a stall makes a program miss."""
 
 import asyncio
+import copy
 import fcntl
 import sqlite3
-import sys
 import threading
 import time
 from pathlib import Path
 
+import coverage
 import pytest
 
 from leto_sim.hosts import Deadlock, HostWorld, TookTooLong
 from leto_sim.programs import world
-
-needs_stalls = pytest.mark.skipif(
-    sys.version_info < (3, 12) and sys.gettrace() is not None, reason="coverage prevents stalls"
-)
+from leto_sim.reports.notices import collectors
 
 
 def together(*functions):
@@ -43,9 +41,8 @@ class Account:
             self.withdraw()
 
     def transfer(self, other):
-        with self.lock:  # noqa: SIM117 - a thread can stall between the lines
-            with other.lock:
-                self.balance, other.balance = other.balance, self.balance
+        with self.lock, other.lock:
+            self.balance, other.balance = other.balance, self.balance
 
 
 def withdraw_twice(method):
@@ -54,7 +51,6 @@ def withdraw_twice(method):
     assert account.balance == 0, "overdrawn"
 
 
-@needs_stalls
 def test_a_race_is_found_and_shrunk_to_its_line():
     with pytest.raises(AssertionError, match="overdrawn") as caught:
         world.test(hosts=1)(on_a_host(withdraw_twice, "withdraw"))()
@@ -73,12 +69,41 @@ def test_nothing_is_found_with_a_lock_or_without_stalls(method, stalls):
     world.test(hosts=1, stalls=stalls)(on_a_host(withdraw_twice, method))()
 
 
-@needs_stalls
 def test_the_threads_of_the_test_stall_on_request():
     world.test(hosts=1, seeds=10)(lambda _: withdraw_twice("withdraw"))()
+    assert "pass stalls=True" in str(collectors[-1].popitem())
 
     with pytest.raises(AssertionError, match="overdrawn"):
         world.test(hosts=1, stalls=True)(lambda _: withdraw_twice("withdraw"))()
+
+
+@pytest.mark.parametrize("timid", [False, True], ids=["in C", "in Python"])
+@pytest.mark.filterwarnings("ignore::coverage.exceptions.CoverageWarning")
+def test_a_race_is_found_and_measured_under_coverage(timid):
+    measurement = coverage.Coverage(None, timid=timid, config_file=False, include=__file__)
+
+    with measurement.collect(), pytest.raises(AssertionError, match="overdrawn"):
+        [HostWorld(1, seed=n).run(on_a_host(withdraw_twice, "withdraw")) for n in range(100)]
+
+    assert Account.withdraw.__code__.co_firstlineno + 2 in measurement.get_data().lines(__file__)
+
+
+def read_during_write_text():
+    (file := Path("number")).write_text("1")
+    together(lambda: file.write_text("2"), lambda: int(file.read_text()))
+
+
+def copy_during_update():
+    state = {n: [n] for n in range(5)}
+    together(lambda: copy.deepcopy(state), lambda: state.update(new=[]))
+
+
+@pytest.mark.parametrize(
+    "main, error", [(read_during_write_text, ValueError), (copy_during_update, RuntimeError)]
+)
+def test_a_thread_stalls_within_a_line(main, error):
+    with pytest.raises(error, match=r"stalled +at .*, within test_stalls.py"):
+        world.test(hosts=1, seeds=100)(on_a_host(main))()
 
 
 def transfer_both_ways():
@@ -86,12 +111,11 @@ def transfer_both_ways():
     together(lambda: one.transfer(other), lambda: other.transfer(one))
 
 
-@needs_stalls
 def test_a_deadlock_is_found_and_names_its_threads():
     with pytest.raises(Deadlock) as caught:
         world.test(hosts=1)(on_a_host(transfer_both_ways))()
 
-    assert 2 == str(caught.value).count("in transfer: with other.lock:")
+    assert 2 == str(caught.value).count("in transfer: with self.lock, other.lock:")
 
 
 def test_joining_a_thread_that_needs_a_held_lock_is_a_deadlock():
@@ -140,7 +164,6 @@ def wait_for_a_worker():
     assert thread.start() or done.wait(0.0102), "too slow"
 
 
-@needs_stalls
 @pytest.mark.parametrize("main", [time_own_work, wait_for_a_worker])
 def test_a_deadline_that_a_stall_exceeds_is_a_failure_only_on_request(main):
     world.test(hosts=1)(on_a_host(main))()

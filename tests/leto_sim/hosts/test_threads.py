@@ -2,6 +2,7 @@
 
 import atexit
 import contextvars
+import ctypes
 import os
 import queue
 import signal
@@ -10,6 +11,9 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import repeat
+from pathlib import Path
 
 import pytest
 
@@ -251,3 +255,36 @@ def test_a_thread_that_blocks_in_c_is_named(monkeypatch):
         HostWorld(1).run(test)
     writer.close()
     reader.close()
+
+
+def test_the_jobs_of_an_executor_finish_before_the_process_exits():
+    def main():
+        ThreadPoolExecutor().submit(lambda: (time.sleep(1), Path("done").touch()))
+
+    assert HostWorld(1).run(lambda w: w.hosts[0].run(main) or any(w.hosts[0].directory.iterdir()))
+
+
+def catch_everything(depth):
+    while True:
+        with suppress(BaseException):
+            catch_everything(depth - 1) if depth else time.sleep(1)
+
+
+@pytest.mark.parametrize("depth", [0, 2])
+def test_a_loop_that_catches_everything_leaves_no_thread(depth):
+    threads = set(sys._current_frames())
+
+    HostWorld(1).run(lambda w: w.hosts[0].start(catch_everything, depth) or time.sleep(2))
+
+    assert set() == set(sys._current_frames()) - threads
+
+
+def test_a_thread_that_cannot_be_ended_is_parked_and_reported():
+    def main():
+        sleep = ctypes.CFUNCTYPE(None, ctypes.c_int)(time.sleep)  # C ignores its exceptions
+        any(map(sleep, repeat(1)))
+
+    w = HostWorld(1)
+    w.simulate(lambda w: w.hosts[0].start(main) or time.sleep(2))
+
+    assert "leaves it behind" in "".join(w.totals().notices())

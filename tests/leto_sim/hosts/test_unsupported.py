@@ -1,6 +1,7 @@
 """Tests that unsupported features and wrong arguments are rejected with a clear error."""
 
 import contextlib
+import ctypes
 import importlib
 import mmap
 import multiprocessing
@@ -33,9 +34,9 @@ def spawn():
 @pytest.mark.parametrize(
     "operation, message",
     [
-        (lambda: subprocess.run(["true"], check=True), "another process; run each"),
+        (lambda: subprocess.run(["true"], check=True), "another process; start each"),
         (lambda: socket.create_connection(("db.invalid", 1)), "a connection to db.invalid:1"),
-        (spawn, "another process; run each"),
+        (spawn, "another process; start each"),
         (lambda: socket.socket(type=socket.SOCK_RAW), "a socket of family 2 and type 3"),
         (
             lambda: select.select([os.open(os.devnull, os.O_RDONLY)], [], []),
@@ -119,3 +120,22 @@ def test_a_dbm_library_in_c_is_named_whether_the_test_passes_or_fails():
 @pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
 def test_a_lock_of_multiprocessing_needs_no_other_process(method):
     assert run(lambda: multiprocessing.get_context(method).Lock().acquire())
+
+
+def test_a_file_that_only_c_code_has_written_causes_a_notice():
+    def main():
+        libc = ctypes.CDLL(None)
+        libc.write(descriptor := libc.creat(b"rows", 0o600), b"row", 3)
+        libc.close(descriptor)
+        time.sleep(2)
+
+    def test(w):
+        w.hosts[0].start(main)
+        time.sleep(1)
+        (w.hosts[0].directory / "by-the-test").write_text("text")
+        w.hosts[0].erase_disk()
+
+    w = HostWorld(1)
+    w.simulate(test)
+
+    assert ["n1/rows"] == [text.split()[0] for text in w.totals().notices()]

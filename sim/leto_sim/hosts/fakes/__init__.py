@@ -1,10 +1,10 @@
 """Deterministic replacements for the system calls of simulated programs.
 
 Each fake first checks whether a simulated program is calling, and calls the real function
-otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files`, `sqlite`,
-`imports` and `system`. `paths` watches changes to directories, `unhandled` reports the exceptions
-that Python would only print, and `unsupported` rejects what cannot be simulated. `fake` has the
-wrappers, and `patching` puts them in place.
+otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files`, `file_locks`,
+`sqlite`, `imports` and `system`. `paths` watches changes to directories, `unhandled` reports the
+exceptions that Python would only print, and `unsupported` rejects what cannot be simulated. `fake`
+has the wrappers, and `patching` puts them in place.
 """
 
 import gc
@@ -20,6 +20,7 @@ from typing import Any
 from leto_sim.hosts.fakes import (
     clock,
     descriptors,
+    file_locks,
     files,
     imports,
     paths,
@@ -37,6 +38,7 @@ from leto_sim.hosts.process import current_process
 _MODULES = (
     clock,
     descriptors,
+    file_locks,
     files,
     imports,
     paths,
@@ -68,6 +70,8 @@ def _audit(event: str, arguments: Sequence[Any]) -> None:
             process.reject(unsupported.REJECTED_EVENTS[event])
         if process.disk is not None:
             paths.on_event(process, process.disk, event, arguments)
+        elif not process.has_ended:
+            paths.on_event_of_test(process, event, arguments)
 
 
 @contextmanager

@@ -1,6 +1,6 @@
 """Fakes for the calls on a descriptor, which may be a simulated socket, a pipe or a file.
 
-Pipes and file locks are real, so that they also work from C. But a call that would block on one
+Pipes are real, so that they also work from C. But a call that would block on one
 waits in simulated time first, until the real call will succeed.
 """
 
@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from leto_sim.hosts.current import CURRENT, outside
-from leto_sim.hosts.fakes import files
+from leto_sim.hosts.fakes import file_locks, files
 from leto_sim.hosts.fakes.fake import Function, fake_method, fakes_of, rejecting, wrappers_of
 from leto_sim.hosts.network.base import FIRST_DESCRIPTOR, READABLE, WRITABLE
 from leto_sim.hosts.network.polling import RealFile, descriptor_of
@@ -209,6 +209,8 @@ def _control_file(
     if command == getattr(fcntl, "F_FULLFSYNC", None) and process.disk is not None:
         process.disk.sync(descriptor_of(file))
         return 0
+    if command in file_locks.POSIX_COMMANDS and process.disk is not None:
+        return file_locks.control_posix_lock(process, file, command, *arguments)
     return real(file, command, *arguments)
 
 
@@ -224,21 +226,6 @@ def _ioctl_socket(socket: SimulatedSocket, request: int, buffer: Any = 0, *_: ob
         return result
     memoryview(buffer).cast("B")[: len(result)] = result
     return 0
-
-
-def _lock_file(_process: Process, real: Function, file: Any, operation: int) -> None:
-    """Implement `fcntl.flock`, by trying again whenever another thread has run."""
-
-    def try_lock() -> bool:
-        try:
-            real(file, operation | fcntl.LOCK_NB)
-        except BlockingIOError:
-            if operation & fcntl.LOCK_NB:
-                raise
-            return False
-        return True
-
-    _wait_for(try_lock)
 
 
 _close_any: Final = _for_sockets(SimulatedSocket.close_if_open, _close)
@@ -275,7 +262,6 @@ FAKES: Final = [
         fcntl,
         {
             "fcntl": _for_sockets(_control_socket, _control_file),
-            "flock": _lock_file,
             "ioctl": _for_sockets(_ioctl_socket),
         },
     ),

@@ -14,6 +14,7 @@ from leto_sim.hosts.fakes.paths import absolute_path
 from leto_sim.hosts.network.polling import descriptor_of
 from leto_sim.hosts.process import Process
 from leto_sim.hosts.storage.disk import Disk, DiskState
+from leto_sim.hosts.threads import PointKind
 
 _SYNC_WRITE_FLAGS: Final = getattr(os, "RWF_DSYNC", 0) | getattr(os, "RWF_SYNC", 0)
 _BLOCK_BYTES: Final = 4_096
@@ -98,11 +99,16 @@ def _open_buffered(
     """Implement `open`. The seed chooses the default size of the buffer for writes."""
     if buffering == -1 and not set(mode).isdisjoint("wax+"):
         buffering = _disk(process).buffer_bytes
-    return real(_real_path(process, file), mode, buffering, *arguments, **options)
+    if "r" in mode:  # creating or emptying a file is an effect
+        process.reach(PointKind.CALL, "open")
+    opened = real(_real_path(process, file), mode, buffering, *arguments, **options)
+    process.reach(PointKind.CALL, "the return from open")  # its reads and writes are inside C
+    return opened
 
 
 def stat(process: Process, real: Function, *arguments: Any, **options: Any) -> os.stat_result:
     """Implement `os.stat` and its variants, with the times of the host's clock."""
+    process.reach(PointKind.CALL, "stat")
     _disk(process).apply_times()
     return _disk(process).hide_real_times(_with_real_path(process, real, *arguments, **options))
 

@@ -54,11 +54,7 @@ def on_event(process: Process, disk: Disk, event: str, arguments: Sequence[Any])
             "SQLite, because this Python build does not expose SQLite's C functions; use a Python"
             " that links to the SQLite library"
         )
-    paths = [
-        absolute_path(arguments[path], None if directory is None else arguments[directory])
-        for path, directory in EVENTS[event]
-        if not isinstance(arguments[path], int)
-    ]
+    paths = _paths_of(event, arguments)
     on_disk = [path for path in paths if _check_path(process, disk, path, event)]
     if process.has_ended:
         return
@@ -70,6 +66,20 @@ def on_event(process: Process, disk: Disk, event: str, arguments: Sequence[Any])
         disk.before_names_change(process, event.removeprefix("os."), on_disk)
         if event in {"os.link", "os.rename"} and paths[-1] in on_disk:
             disk.before_move(absolute_path(arguments[0], arguments[2]), paths[-1])
+
+
+def on_event_of_test(process: Process, event: str, arguments: Sequence[Any]) -> None:
+    """Remember what the test changes, so that this is not mistaken for a program's I/O in C."""
+    if event != "os.mkdir" and (event != "open" or arguments[2] & _WRITING_FLAGS):
+        process.kernel.test_paths.update(_paths_of(event, arguments))
+
+
+def _paths_of(event: str, arguments: Sequence[Any]) -> list[str]:
+    return [
+        absolute_path(arguments[path], None if directory is None else arguments[directory])
+        for path, directory in EVENTS[event]
+        if not isinstance(arguments[path], int)
+    ]
 
 
 def absolute_path(path: Any, directory: int | None = None) -> str:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from ctypes import CFUNCTYPE, POINTER, c_char_p, c_int, c_int64, c_void_p
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from importlib import import_module
 from typing import Any, Final
 
@@ -31,14 +31,22 @@ _OPEN_CREATE: Final = 0x4
 _OPEN_JOURNALS: Final = 0x800 | 0x4000 | 0x80000  # main journal, super-journal and WAL
 _UNIX_EPOCH_JULIAN_MS: Final = 210_866_760_000_000
 _IoMethods: Final = c_void_p * 19  # sqlite3_io_methods, version 3
+_CLOSE_SLOT: Final = 1
 _WRITE_SLOT: Final = 3
 _SYNC_SLOT: Final = 5
+_UNLOCK_SLOT: Final = 8
+_SHM_LOCK_SLOT: Final = 14
+_SHM_LOCK_COUNT: Final = 8
+_SHM_UNLOCK: Final = 0x1 | 0x4  # as for a shared lock, which also releases an exclusive one
 
 _Open: Final = CFUNCTYPE(c_int, c_void_p, c_void_p, c_void_p, c_int, c_void_p)
 _Delete: Final = CFUNCTYPE(c_int, c_void_p, c_char_p, c_int)
 _Randomness: Final = CFUNCTYPE(c_int, c_void_p, c_int, c_void_p)
 _Sleep: Final = CFUNCTYPE(c_int, c_void_p, c_int)
 _CurrentTime: Final = CFUNCTYPE(c_int, c_void_p, POINTER(c_int64))
+_Close: Final = CFUNCTYPE(c_int, c_void_p)
+_Unlock: Final = CFUNCTYPE(c_int, c_void_p, c_int)
+_ShmLock: Final = CFUNCTYPE(c_int, c_void_p, c_int, c_int, c_int)
 _Write: Final = CFUNCTYPE(c_int, c_void_p, c_void_p, c_int, c_int64)
 _Sync: Final = CFUNCTYPE(c_int, c_void_p, c_int)
 
@@ -69,6 +77,8 @@ class _File:
     path: str
     needs_directory_sync: bool  # SQLite syncs the directory along with a new journal
     real_write: Any
+    real_methods: Any
+    file_locks: dict[tuple[str, int], Callable[[], None]]  # of its process
 
 
 def _run_disk_operation(operation: Callable[[Disk], None]) -> int:
@@ -94,8 +104,13 @@ class _SimulatedVfs:
         self._files: dict[int, _File] = {}  # by the address of their `sqlite3_file`
         self._io_methods: dict[int, Any] = {}  # the copy of each real table, by its address
         self._callbacks: dict[int, Any] = {
+            _CLOSE_SLOT: _Close(self._close),
             _WRITE_SLOT: _Write(self._write),
             _SYNC_SLOT: _Sync(self._sync),
+        }
+        self._callback_addresses = {
+            slot: ctypes.cast(callback, c_void_p).value
+            for slot, callback in self._callbacks.items()
         }
         self._vfs = vfs = _Vfs.from_buffer_copy(self._real)
         vfs.zName = b"leto-sim"
@@ -115,6 +130,8 @@ class _SimulatedVfs:
         try:
             yield
         finally:
+            for address, methods in self._io_methods.items():  # for files closed as Python exits
+                methods[_CLOSE_SLOT] = _IoMethods.from_address(address)[_CLOSE_SLOT]
             self._unregister(ctypes.byref(self._vfs))
             self._register(ctypes.byref(self._real), 1)
             self._reseed(0, None)
@@ -136,15 +153,31 @@ class _SimulatedVfs:
                 path,
                 bool(flags & _OPEN_JOURNALS and flags & _OPEN_CREATE),
                 _Write(real_methods[_WRITE_SLOT] or 0),
+                real_methods,
+                process.file_locks,
             )
-            if methods_pointer.value not in self._io_methods:
-                methods = self._io_methods[methods_pointer.value] = _IoMethods.from_buffer_copy(
-                    real_methods
-                )
-                for slot, callback in self._callbacks.items():
-                    methods[slot] = ctypes.cast(callback, c_void_p)
-            methods_pointer.value = ctypes.addressof(self._io_methods[methods_pointer.value])
+            process.file_locks["sqlite", file] = partial(self._unlock, file)
+            methods = self._io_methods.setdefault(
+                methods_pointer.value, _IoMethods.from_buffer_copy(real_methods)
+            )
+            for slot, address in self._callback_addresses.items():
+                methods[slot] = address
+            methods_pointer.value = ctypes.addressof(methods)
         return code
+
+    def _close(self, file_address: int) -> int:
+        file = self._files.pop(file_address)
+        del file.file_locks["sqlite", file_address]
+        return int(_Close(file.real_methods[_CLOSE_SLOT])(file_address))
+
+    def _unlock(self, file_address: int) -> None:
+        """Release the locks of a dead process's file, as the operating system would."""
+        file = self._files[file_address]
+        paths = [self._files[address].path for kind, address in file.file_locks if kind == "sqlite"]
+        if f"{file.path}-wal" in paths and os.path.exists(f"{file.path}-shm"):  # noqa: PTH110
+            for offset in range(_SHM_LOCK_COUNT):
+                _ShmLock(file.real_methods[_SHM_LOCK_SLOT])(file_address, offset, 1, _SHM_UNLOCK)
+        _Unlock(file.real_methods[_UNLOCK_SLOT])(file_address, 0)
 
     def _write(self, file_address: int, buffer_address: int, size: int, offset: int) -> int:
         """Implement `xWrite`: return the code of an injected disk error, or do the real write."""
@@ -197,6 +230,8 @@ def _fill_randomly(_vfs: int, size: int, out: int) -> int:
 
 def _sleep(_vfs: int, duration_us: int) -> int:
     """Implement `xSleep` in simulated time; return the microseconds slept, or 0 if interrupted."""
+    if (process := current_process()) is not None and process.is_unwinding:
+        return 0
     try:
         time.sleep(duration_us / 1e6)
     except BaseException:  # noqa: BLE001 - no exception can pass through C

@@ -27,7 +27,7 @@ from leto_sim.hosts.fakes.fake import (
 )
 from leto_sim.hosts.frames import package_of, system_caller
 from leto_sim.hosts.isolation.marshalling import is_private_module
-from leto_sim.hosts.process import Process
+from leto_sim.hosts.process import FIRST_PID, Process
 from leto_sim.hosts.signals import Handler
 
 _UUID_NODE: Final = 0x02_00_00_00_00_01  # a locally administered MAC address, for `uuid.uuid1`
@@ -49,9 +49,15 @@ def _get_pid(process: Process, real: Function) -> Any:
 
 
 def _kill(process: Process, pid: int, signal_number: int) -> None:
-    """Implement `os.kill`. A process may only signal itself; signal 0 just tests for existence."""
+    """Implement `os.kill` within one host. Signal 0 just tests for existence."""
+    for other in () if process.has_ended or pid == process.pid else process.kernel.processes:
+        if (other.pid, other.name, other.has_ended) == (pid, process.name, False):
+            if signal_number:
+                other.receive_signal(signal_number)
+            return
     if pid not in {process.pid, call_real(os.getpid)}:
-        if signal_number == 0 and process.disk is not None:
+        is_simulated = pid >= FIRST_PID
+        if (signal_number == 0 or is_simulated) and process.disk is not None:
             raise ProcessLookupError(f"no process {pid}")  # as when checking a stale PID file
         process.reject("a signal for another process")
     if signal_number:

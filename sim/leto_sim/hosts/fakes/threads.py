@@ -5,7 +5,7 @@ import asyncio
 import multiprocessing.synchronize
 import queue
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from copy import copy
 from itertools import count
 from typing import Any, Final
@@ -159,7 +159,10 @@ def _use_executor(
         own, new = copy(executor), ThreadPoolExecutor()
         vars(own).update({name: vars(new)[name] for name in _EXECUTOR_STATE})
         process.executors[executor] = own
-    return real(process.executors[executor] or executor, *arguments, **options)
+    job = real(process.executors[executor] or executor, *arguments, **options)
+    if isinstance(job, Future):
+        process.jobs[id(job)] = job
+    return job
 
 
 def _init_semaphore(

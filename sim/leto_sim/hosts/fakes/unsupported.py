@@ -20,7 +20,7 @@ from leto_sim.hosts.isolation.marshalling import (
 )
 from leto_sim.hosts.process import Process, current_process
 
-_SUBPROCESS: Final = "another process; run each process on a host of its own"
+_SUBPROCESS: Final = "another process; start each process from the test, with Host.spawn"
 _RAW_THREAD: Final = "a thread from _thread; use threading.Thread"
 _REAL_SOCKET: Final = "a real socket, created before the run; create it in the program"
 REJECTED_EVENTS: Final = {

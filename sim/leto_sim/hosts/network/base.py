@@ -84,6 +84,7 @@ class Network:
         self.ending_in_reset: set[Pipe] = set()
         self.loss = self.duplication = 0.0
         self.datagram_rng = stream(seed, "datagrams")
+        self.datagrams_sent_at_us: dict[tuple[str, str], int] = {}  # when each link is free again
         self.datagram_numbers = count()
 
 

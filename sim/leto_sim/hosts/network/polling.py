@@ -27,7 +27,7 @@ from leto_sim.hosts.network.base import (
     SocketTable,
 )
 from leto_sim.hosts.network.sockets import SOCKETS
-from leto_sim.hosts.threads import WaitQueue, current_thread
+from leto_sim.hosts.threads import PointKind, WaitQueue, current_thread
 
 _PRIORITY: Final = 0x2
 _ALWAYS_REPORTED: Final = FAILED | HUNG_UP | INVALID
@@ -92,6 +92,7 @@ class Descriptors:
         else:
             probe = find_ready if RealFile in map(type, sources) else None
             thread.wait(find_ready, [source.waiters for source in sources], timeout_s, probe=probe)
+        thread.process.reach(PointKind.STEP, "select")
 
     def select(
         self,

@@ -8,7 +8,6 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from leto.server import world
-from leto_sim.hosts.crash_points import SEND
 from leto_sim.hosts.errors import os_error
 from leto_sim.hosts.network.base import (
     ANY,
@@ -26,7 +25,8 @@ from leto_sim.hosts.network.base import (
     SocketTable,
     check_address,
 )
-from leto_sim.hosts.threads import current_thread
+from leto_sim.hosts.points import SEND
+from leto_sim.hosts.threads import PointKind, current_thread
 from leto_sim.world.time import MS, SECOND
 
 if TYPE_CHECKING:
@@ -225,7 +225,7 @@ class TcpEndpoint(Endpoint):
             raise os_error(errno.EAGAIN)
         space = streams.conditions.window_bytes - end.outgoing.in_flight
         data = data[: space if space > 0 else BUFFER_BYTES]
-        table.process.before_effect(SEND)
+        table.process.reach(PointKind.EFFECT, SEND, peer=end.peer.sockets.host)
         table.network.observer.on_send(table, end, data)
         if thread := current_thread():
             thread.stop_if_interrupted()  # by a fault that the observer has injected

@@ -5,7 +5,6 @@ from collections import deque
 from socket import SOCK_DGRAM
 from typing import Any, Final
 
-from leto_sim.hosts.crash_points import SEND
 from leto_sim.hosts.errors import os_error
 from leto_sim.hosts.network.base import (
     ANY,
@@ -22,9 +21,13 @@ from leto_sim.hosts.network.base import (
     SocketTable,
     check_address,
 )
+from leto_sim.hosts.points import SEND
+from leto_sim.hosts.threads import PointKind
+from leto_sim.world.time import SECOND
 
 _DATAGRAM_BYTES_MAX: Final = 65_507
 _DATAGRAMS_QUEUED_MAX: Final = 1_000
+_LINK_QUEUE_MAX_US: Final = SECOND  # a throttled link drops datagrams that would wait longer
 
 
 class DatagramEndpoint(Endpoint):
@@ -98,7 +101,7 @@ class UdpEndpoint(DatagramEndpoint):
         self.raise_pending_error()
         if self.is_write_shut:
             raise os_error(errno.EPIPE)
-        self.table.process.before_effect(SEND)
+        self.table.process.reach(PointKind.EFFECT, SEND, peer=target[0])
         self._transmit(data, target)
         return len(data)
 
@@ -125,8 +128,15 @@ class UdpEndpoint(DatagramEndpoint):
                 receiver.queue.append((data, source))
                 receiver.notify()
 
+        sent_at_us = network.scheduler.now
+        if bytes_per_second := network.streams.bandwidth_of(link):
+            sent_at_us = max(sent_at_us, network.datagrams_sent_at_us.get(link, 0))
+            if sent_at_us - network.scheduler.now > _LINK_QUEUE_MAX_US:
+                return
+            sent_at_us += len(data) * SECOND // bytes_per_second
+            network.datagrams_sent_at_us[link] = sent_at_us
         for _ in range(1 + (not is_loopback and rng.random() < network.duplication)):
-            network.scheduler.after(network.streams.draw_delay_us(link), arrive)
+            network.scheduler.at(sent_at_us + network.streams.draw_delay_us(link), arrive)
 
     def accepts(self, source: Address, target: Address) -> bool:
         """Return whether the socket is bound to `target`, and is not connected to another peer."""

@@ -1,8 +1,8 @@
 """A simulated machine's disk: a real directory, with simulated syncs, faults and file times.
 
 Writes go to the real files, so they also work from C. A power loss may undo any difference from the
-synced content. After a process has ended, every file is copied to a new inode. The dead process's
-file locks, buffers and memory maps then refer to files that no other process can see.
+synced content. After a host's last process has ended, every file is copied to a new inode. A dead
+process's locks, buffers and memory maps then refer to files that no other process can see.
 """
 
 # ruff: noqa: PTH116 - these run for each system call, where `pathlib` would be slow
@@ -22,7 +22,7 @@ from leto_sim.hosts.current import outside
 from leto_sim.hosts.errors import Killed, os_error
 from leto_sim.hosts.storage.inodes import Inode, InodeTable, Tree
 from leto_sim.hosts.storage.power_loss import Loss, PowerLoss
-from leto_sim.hosts.threads import BaseProcess, WaitQueue, current_thread, wake_all
+from leto_sim.hosts.threads import BaseProcess, PointKind, WaitQueue, current_thread, wake_all
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, Scheduler
 
@@ -56,6 +56,7 @@ class Disk:
         buffer_bytes: The default size of the buffer of a file that is opened for writing.
         on_next_sync: Called once, while the next sync is in progress.
         openers: The `Inode.opener` of each path.
+        unsimulated: The files that something has written without any simulated call.
     """
 
     def __init__(self, path: Path, scheduler: Scheduler, clock: HostClock, seed: int) -> None:
@@ -69,6 +70,7 @@ class Disk:
         self.buffer_bytes = stream(seed, "buffer", path.name).choice(_BUFFER_SIZES_BYTES)
         self.on_next_sync: Callable[[], None] | None = None
         self.openers: dict[str, str] = {}
+        self.unsimulated: set[str] = set()
         self._scheduler, self._clock = scheduler, clock
         self._rng = stream(seed, "disk", path.name)
         self._inodes = InodeTable(path)
@@ -116,7 +118,7 @@ class Disk:
 
     def before_names_change(self, process: BaseProcess, call: str, paths: Sequence[str]) -> None:
         """Prepare a call that creates, deletes or replaces the entries at these absolute paths."""
-        process.before_effect(call)
+        process.reach(PointKind.EFFECT, call)
         with outside():
             self._complete_records()
             undo: dict[Inode, dict[str, Inode | None]] = {}
@@ -167,7 +169,7 @@ class Disk:
             if inode is None:
                 self._sync_elsewhere(file)
                 return
-        thread.process.before_effect("fsync")
+        thread.process.reach(PointKind.EFFECT, "fsync")
         thread.wait(
             lambda: self.state is not DiskState.STALLED,
             [self._stalled_threads],
@@ -225,7 +227,11 @@ class Disk:
             searches = self.state is not DiskState.HEALTHY
             inode = self._find_inode(status, searches=searches) if is_file else None
         if inode is not None:
-            thread.process.before_effect(call)
+            began_us = self._scheduler.now
+            thread.process.reach(PointKind.EFFECT, call)
+            if self._scheduler.now != began_us:  # others may have written meanwhile
+                with outside(), suppress(OSError):
+                    status = os.stat(file)
         return thread.process, inode, status.st_size
 
     def _record_change(self, inode: Inode, file_size: int, start: int, end: int) -> None:
@@ -334,7 +340,7 @@ class Disk:
 
     def read_tree(self, power_loss: PowerLoss | None = None) -> Tree:
         """Return all files, or the part of them that survives `power_loss`."""
-        self.apply_times()
+        self.find_unsimulated_files()
         tree: list[tuple[Path, Inode, bytes]] = []
         seen: set[Inode] = set()
         pending = [(Path(), self._inodes.root)]
@@ -355,6 +361,17 @@ class Disk:
             seen.add(inode)
             tree.append((path, inode, content))
         return tree
+
+    def find_unsimulated_files(self) -> None:
+        """Add the files to `unsimulated` that Python never opened, and whose time is real."""
+        self.apply_times()
+        for directory, _, names in os.walk(self.path):
+            for path in () if "__pycache__" in directory else (f"{directory}/{n}" for n in names):
+                if path.removesuffix("-shm") not in self.openers:  # SQLite maps that file
+                    status = os.lstat(path)
+                    has_data = stat.S_ISREG(status.st_mode) and status.st_size
+                    if has_data and self._is_real_time(status.st_mtime_ns):
+                        self.unsimulated.add(path)
 
     def close(self) -> None:
         self._inodes.close()

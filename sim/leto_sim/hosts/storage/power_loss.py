@@ -46,7 +46,7 @@ class PowerLoss:
         self.losses: list[Loss] = []
         self._seed, self._spared = seed, spared
         rng = stream(seed)
-        self._loss_probability = rng.choice((0.0, 0.5, rng.random(), 1.0, 1.0))
+        self.loss_probability = rng.choice((0.0, 0.5, rng.random(), 1.0, 1.0))
 
     def surviving_content(self, path: str, file: Inode, current: bytes) -> bytes:
         """Return the content of a file after the power loss, and record any loss in `losses`."""
@@ -88,7 +88,7 @@ class PowerLoss:
 
     def _draw_undo_count(self, change_count: int, rng: Random) -> int:
         """Return how many of the latest changes to undo for an intermediate state; often 0."""
-        if change_count and self._loss_probability and rng.random() < _EARLIER_STATE_PROBABILITY:
+        if change_count and self.loss_probability and rng.random() < _EARLIER_STATE_PROBABILITY:
             return rng.randint(1, max(1, change_count - 1))
         return 0
 
@@ -108,15 +108,15 @@ class PowerLoss:
 
         The length is that of either version, or lies in between.
         """
-        if self._loss_probability in {0.0, 1.0}:
-            return durable if self._loss_probability else current
+        if self.loss_probability in {0.0, 1.0}:
+            return durable if self.loss_probability else current
         shortest, longest = sorted((len(durable), len(current)))
         size = rng.choice((shortest, longest, rng.randint(shortest, longest)))
         old = durable.ljust(longest, b"\0")
         image = bytearray(current + old[len(current) :])
         for start in range(0, size, SECTOR_BYTES):
             sector = slice(start, start + SECTOR_BYTES)
-            if image[sector] != old[sector] and rng.random() < self._loss_probability:
+            if image[sector] != old[sector] and rng.random() < self.loss_probability:
                 image[sector] = old[sector]
         return bytes(image[:size])
 
@@ -131,7 +131,7 @@ class PowerLoss:
         surviving = {}
         for name in sorted({*durable, *current}):
             deciding_inode = current.get(name) or durable[name]
-            reverts = is_reverted.setdefault(deciding_inode, rng.random() < self._loss_probability)
+            reverts = is_reverted.setdefault(deciding_inode, rng.random() < self.loss_probability)
             if inode := (durable if reverts else current).get(name):
                 surviving[name] = inode
         # A file was renamed, and another one took its old name: that implies the first rename.

@@ -452,18 +452,18 @@ class StreamNetwork(Links[str]):
         self.sent_bytes[link] += len(chunk)
         if link in self._link_queues:
             self._link_queues[link].append((pipe, chunk, now))
-        elif self._bandwidth_of(link):
+        elif self.bandwidth_of(link):
             self._link_queues[link] = deque([(pipe, chunk, now)])
             self._begin_packet(link)
         else:
             self._propagate(pipe, chunk, now)
 
-    def _bandwidth_of(self, link: Link) -> int:
+    def bandwidth_of(self, link: Link) -> int:
         return self._throttles.get(link) or self.conditions.bytes_per_second
 
     def _begin_packet(self, link: Link) -> None:
         """Start to transmit the first waiting chunk of a link, or a part of it if that is slow."""
-        queue, bytes_per_second = self._link_queues[link], self._bandwidth_of(link)
+        queue, bytes_per_second = self._link_queues[link], self.bandwidth_of(link)
         while queue and not bytes_per_second:
             self._propagate(*queue.popleft())
         if not queue:

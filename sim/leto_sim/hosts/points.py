@@ -1,0 +1,156 @@
+"""Points: the places at which a running program can be interrupted.
+
+Every system call, lock, iteration of an event loop and traced piece of code reports its point to
+`Process.reach`. Any interruption can happen there: a fault that has waited for it (`Points`), a
+delay (`stalls`), or a signal's handler (`signals`).
+"""
+
+import io
+from collections import Counter
+from collections.abc import Callable, Iterator
+from itertools import chain, filterfalse
+from random import Random
+from traceback import walk_stack
+from types import FrameType
+from typing import Final
+
+import attrs
+
+from leto_sim.hosts.current import outside
+from leto_sim.hosts.frames import describe_location, is_internal, package_of
+from leto_sim.hosts.threads import PointKind, SimulatedThread
+
+SEND: Final = "send"
+_PROBABILITIES: Final = (1 / 3, 1 / 8, 1 / 24)  # at a call site that is reached as often as others
+_PROBABILITY_MAX: Final = 0.5
+_COMPILABLE_PACKAGES: Final = ("leto.", "leto_adapters.network.", "leto_adapters.runtime.")
+_RAW_FILE_METHODS: Final = {"close", "read", "readall", "readinto", "seek", "truncate", "write"}
+
+
+@attrs.define(eq=False)
+class Point:
+    """A point that a thread has reached.
+
+    Attributes:
+        name: The system call or function that is next; empty at the start of a line.
+        frame: The innermost frame, which may be the simulator's.
+        peer: The IP address to which a send goes.
+        rarity: Of an effect: 1 if its call site is reached as often as the average one, and higher
+            if it is reached less often.
+    """
+
+    kind: PointKind
+    name: str
+    thread: SimulatedThread
+    frame: FrameType
+    peer: str = ""
+    rarity: float = 1.0
+
+    def __str__(self) -> str:
+        frame = self.call_site()[1]
+        has_location = package_of(frame) != "threading"
+        return f"{self.name} at {describe_location(frame)}" if has_location else self.name
+
+    def callers(self) -> Iterator[FrameType]:
+        """Yield the frames from the one that has called the simulator outwards.
+
+        A seed must choose the same points in Leto's compiled build, so the frames that do not exist
+        there are skipped.
+        """
+        frame: FrameType | None = self.frame
+        while frame is not None and package_of(frame) == "leto_sim":
+            frame = frame.f_back
+        while frame is not None:
+            if not str(frame.f_globals.get("__name__")).startswith(_COMPILABLE_PACKAGES):
+                yield frame
+            frame = frame.f_back
+
+    def call_site(self) -> tuple[FrameType, FrameType]:
+        """Return the frame that makes the call, and the innermost frame of the program."""
+        frames = self.callers()
+        caller = next(frame for frame in frames if package_of(frame) != "leto_sim")
+        return caller, next(filterfalse(is_internal, chain([caller], frames)), caller)
+
+    @property
+    def is_inside_c(self) -> bool:
+        """Whether SQLite or a buffered file may be calling, and so holds a real lock.
+
+        Another thread would block on that for real, and an exception would lose the buffer.
+        """
+        if self.kind is PointKind.EFFECT and self.name in {"truncate", "write"}:
+            return True
+        return any(is_called_by_c(frame) for frame, _ in walk_stack(self.frame))
+
+
+def is_called_by_c(frame: FrameType) -> bool:
+    """Return whether a frame is a callback of SQLite, or a raw file's method below a buffer."""
+    if frame.f_code.co_name in _RAW_FILE_METHODS:
+        return issubclass(type(frame.f_locals.get("self")), io.RawIOBase)
+    return frame.f_globals.get("__name__") == "leto_sim.hosts.fakes.sqlite"
+
+
+@attrs.define(eq=False)
+class Interruption:
+    """Something that happens once, at the first point of a kind for which it `is_due`.
+
+    Attributes:
+        action: Runs with the real system calls. It may pause or end the process.
+        is_pending: False once it has happened, or has been cancelled.
+    """
+
+    kind: PointKind
+    is_due: Callable[[Point], bool]
+    action: Callable[[Point], None]
+    is_pending: bool = True
+
+
+def at_random_call(rng: Random) -> Callable[[str, float], bool]:
+    """Return a rule, for an effect's name and rarity, that prefers rare calls such as compaction.
+
+    Half of the rules ignore sends, which far outnumber the changes to files in most servers.
+    """
+    probability, ignores_sends = rng.choice(_PROBABILITIES), rng.choice((False, True))
+
+    def is_due(call: str, rarity: float) -> bool:
+        is_ignored = ignores_sends and call == SEND
+        return not is_ignored and rng.random() < min(probability * rarity, _PROBABILITY_MAX)
+
+    return is_due
+
+
+class Points:
+    """The points of one host, over all its processes and their incarnations.
+
+    Attributes:
+        pending: The interruptions that wait for a point. One may wait on several hosts.
+        crashed_at: The description of each point at which a process has crashed.
+    """
+
+    def __init__(self) -> None:
+        self.pending: list[Interruption] = []
+        self.crashed_at: list[str] = []
+        self._visits = Counter[tuple[object, ...]]()  # by call site
+        self._visit_count = 0
+
+    def on_point(self, point: Point) -> None:
+        """Let the interruptions happen that are due. After a crash, this does not return."""
+        if point.kind is PointKind.EFFECT:
+            self._count_visit(point)
+        for interruption in self.pending[:]:
+            is_possible = interruption.is_pending and interruption.kind is point.kind
+            if is_possible and interruption.is_due(point):
+                interruption.is_pending = False
+                with outside():  # or the thread would be suspended before the action has finished
+                    interruption.action(point)
+                if point.thread.process.has_ended:
+                    self.crashed_at.append(str(point))
+                point.thread.stop_at_point()
+            if not interruption.is_pending and interruption in self.pending:
+                self.pending.remove(interruption)
+
+    def _count_visit(self, point: Point) -> None:
+        caller, frame = point.call_site()
+        site = point.name, caller.f_lineno, frame.f_code.co_filename, frame.f_lineno
+        self._visits[site] += 1
+        self._visit_count += 1
+        point.rarity = self._visit_count / len(self._visits) / self._visits[site]
