@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from leto_sim.api.simulation import SimulatedResult, simulate
     from leto_sim.api.stateful import ClusterStateMachine
     from leto_sim.api.walks import walk_machine
+    from leto_sim.class_check.check import ClassBroken, check_class
     from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
     from leto_sim.reports.text import render
     from leto_sim.runs.answers import MaybeApplied, NotApplied
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 _MODULES = {
     "api.log_stores.store": "LogStore LogStoreBroken",
     "api.log_stores.suite": "LogStoreSuite",
+    "class_check.check": "ClassBroken check_class",
     "nemesis.cluster_view": "ClusterView NodeDown NodeView",
     "workloads.classes": "encoded_calls",
     "workloads.profile": "ClientProfile Habits",
@@ -50,6 +52,7 @@ _MODULE_BY_NAME = {name: module for module, names in _MODULES.items() for name i
 
 __all__ = [
     "Attempt",
+    "ClassBroken",
     "ClientProfile",
     "ClusterStateMachine",
     "ClusterView",
@@ -83,6 +86,7 @@ __all__ = [
     "Strike",
     "Violation",
     "Workload",
+    "check_class",
     "check_machine",
     "draw_scenario",
     "encoded_calls",

@@ -1,0 +1,216 @@
+"""A case: one or two calls on a new object. Each run of it has a simulated host of its own."""
+
+import inspect
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import nullcontext
+from itertools import islice
+from types import FrameType, GeneratorType
+from typing import Any, Final, TypeAlias
+
+import attrs
+
+from leto_sim.class_check.calls import Call
+from leto_sim.hosts import Deadlock, Host, HostWorld, OutsideTheWorld, Stuck, TookTooLong
+from leto_sim.hosts.current import outside
+from leto_sim.hosts.frames import describe_line, is_internal, package_of
+from leto_sim.hosts.isolation.marshalling import pack_each, unpack_each
+from leto_sim.hosts.isolation.modules import make_private
+from leto_sim.hosts.journal import mask_root
+from leto_sim.hosts.report import UNSIMULATED_FILES
+from leto_sim.lincheck.values import describe_value
+from leto_sim.programs.report import suppress_output
+
+STATE: Final = "state"
+_TIMEOUTS_PER_RUN: Final = 20
+_FRAMES_MAX: Final = 3
+_ITEMS_MAX: Final = 10_000  # of a generator, which may be endless
+
+Function: TypeAlias = Callable[[Any], Any]
+
+
+@attrs.frozen
+class Result:
+    """How a call has ended. Exceptions are compared by their type alone."""
+
+    text: str
+    error: BaseException | None = attrs.field(default=None, eq=False)
+
+    @classmethod
+    def of(cls, value: object) -> "Result":
+        return cls(mask_root(describe_value(value).encode()).decode().replace("\0", "X"))
+
+    @classmethod
+    def raised(cls, error: BaseException) -> "Result":
+        return cls(f"raises {type(error).__name__}", error)
+
+
+NEVER_RETURNS: Final = Result("never returns")
+Outcome: TypeAlias = tuple[tuple[str, Result], ...]
+"""The result of each call of a run, and of reading the state, with their labels."""
+
+
+@attrs.frozen(kw_only=True)
+class Violation:
+    """An outcome that no uninterrupted run has.
+
+    Attributes:
+        trial: The number of the interruption, among those of its case.
+        place: The source lines at which the call was interrupted, the innermost first.
+        allowed: The outcomes of uninterrupted runs, each with a description of that run.
+        details: Further lines for the report, with their labels.
+    """
+
+    headline: str
+    trial: int
+    place: Sequence[str]
+    outcome: Outcome
+    allowed: Sequence[tuple[Outcome, str]]
+    details: Sequence[tuple[str, str]] = ()
+
+
+@attrs.define(kw_only=True)
+class Subject:
+    """The class under test, as `check_class` has got it, and what its runs have shown so far.
+
+    Attributes:
+        trial_count: The number of runs that were interrupted at a point.
+        failures: For each call, how it has failed in every uninterrupted run; None if it has not.
+    """
+
+    create: Callable[[], object]
+    prepare: Function | None
+    state: Function | None
+    is_durable: bool
+    timeout_s: float
+    private_packages: Collection[str]
+    trial_count: int = 0
+    failures: dict[str, Result | None] = attrs.Factory(dict)
+    notices: dict[str, str] = attrs.Factory(dict)
+
+    def on_uninterrupted(self, name: str, result: Result) -> None:
+        """Note how a call ends if nothing interrupts it. A failed assertion is raised."""
+        if isinstance(result.error, AssertionError):
+            raise result.error
+        if result.error is None and result != NEVER_RETURNS:
+            self.failures[name] = None
+        else:
+            self.failures.setdefault(name, result)
+
+
+@attrs.frozen
+class Functions:
+    """One process's own copies of the user's functions."""
+
+    create: Callable[[], Any]
+    prepare: Function
+    state: Function
+    earlier_calls: Sequence[Function]
+    calls: Sequence[Function]
+
+
+class Case:
+    """The `calls` to interrupt, and the `earlier_calls` that lead to the object's state.
+
+    Attributes:
+        only_trial: The number of the one interruption to try, to repeat a failure.
+    """
+
+    def __init__(
+        self, subject: Subject, calls: Sequence[Call], earlier_calls: Sequence[Call] = ()
+    ) -> None:
+        self.subject, self.calls, self.earlier_calls = subject, calls, earlier_calls
+        self.only_trial: int | None = None
+        functions = [call.function for call in (*earlier_calls, *calls)]
+        with make_private(subject.private_packages):  # together, because they may share variables
+            self._packed = pack_each(
+                [subject.create, subject.prepare or _ignore, subject.state or _ignore, *functions]
+            )
+
+    def load(self) -> Functions:
+        """Import the user's modules into the calling process, and return its functions."""
+        create, prepare, state, *calls = unpack_each(self._packed)
+        count = len(self.earlier_calls)
+        return Functions(create, prepare, state, calls[:count], calls[count:])
+
+    def select(self, trials: Iterable[int]) -> Iterator[int]:
+        """Yield the numbers of the interruptions to try."""
+        return (trial for trial in trials if self.only_trial in {None, trial})
+
+    def simulate(self, test: Callable[[Host], object], seed: int = 0) -> HostWorld:
+        """Run `test` with a new host. Time and randomness are the same in all runs of a seed."""
+        world = HostWorld(
+            1,
+            seed=seed,
+            time_limit_s=self.subject.timeout_s * _TIMEOUTS_PER_RUN,
+            check_raft=False,
+            stalls=False,
+            private_packages=self.subject.private_packages,
+        )
+        world.kernel.packages.finish()  # watching them would take most of the time
+        with suppress_output() if self.only_trial is None else nullcontext():
+            try:
+                world.simulate(lambda _: test(world.hosts[0]))
+            except TookTooLong as error:
+                if not isinstance(error, Deadlock):
+                    error.add_note("For check_class, the limit follows from timeout_s.")
+                raise
+        if notice := world.kernel.notices.get(UNSIMULATED_FILES):
+            self.subject.notices[UNSIMULATED_FILES] = notice
+        return world
+
+
+def run_process(host: Host, main: Callable[[], object], timeout_s: float | None = None) -> None:
+    """Run a process, and kill it when `main` returns, whatever threads the object has started."""
+    process = host.processes[0]
+
+    def run() -> None:
+        main()
+        host.kill()
+
+    host.start(run)
+    process.wait_until(lambda: not process.is_running, timeout_s)
+    host.kill()
+
+
+def outcome_or_failure(run: Callable[[], Outcome]) -> Outcome:
+    """Return the outcome of an interrupted run, which may be a deadlock or a thread's error."""
+    try:
+        return run()
+    except (OutsideTheWorld, Stuck):
+        raise
+    except TookTooLong as error:
+        text = "deadlocks" if isinstance(error, Deadlock) else "hangs"
+        return (("the process", Result(text, error)),)
+    except Exception as error:  # noqa: BLE001 - the uninterrupted runs had none
+        return (("the process", Result.raised(error)),)
+
+
+def check_repeatable(first: Outcome, second: Outcome) -> None:
+    """Raise `ValueError` if two uninterrupted runs with different seeds have different outcomes."""
+    for (label, one), (_, other) in zip(first, second, strict=True):
+        if one != other:
+            raise ValueError(
+                f"{label} gives {one.text} in one run and {other.text} in the next, without any"
+                " interruption. Return nothing that depends on the time or on chance. If an"
+                " installed package keeps state in its modules, list it in private_packages."
+            )
+
+
+def consume(value: object) -> object:
+    """Return the items of a generator, whose code has not run yet, or any other value itself."""
+    return list(islice(value, _ITEMS_MAX)) if isinstance(value, GeneratorType) else value
+
+
+async def resolve(value: object) -> Any:  # noqa: ANN401 - the user's
+    return await value if inspect.isawaitable(value) else value
+
+
+def describe_place(stack: Iterable[FrameType]) -> list[str]:
+    """Describe the innermost frames of a stack, preferably outside the standard library."""
+    frames = [frame for frame in stack if package_of(frame) not in {"leto_sim", "threading"}]
+    shown = frames[:1] + [frame for frame in frames[1:] if not is_internal(frame)]
+    with outside():
+        return list(map(describe_line, shown[:_FRAMES_MAX]))
+
+
+def _ignore(_subject: object) -> None: ...

@@ -1,0 +1,256 @@
+"""`check_class`: the choice of cases, and the report of a failure."""
+
+import os
+import shlex
+import sys
+import zlib
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import product
+from typing import Any, Final, NamedTuple
+
+import attrs
+
+from leto_sim.class_check.calls import Call, has_strategy, is_strategy, name_of, to_call
+from leto_sim.class_check.cancellations import find_cancellation_bug
+from leto_sim.class_check.case import STATE, Case, Outcome, Subject, Violation
+from leto_sim.class_check.crashes import find_crash_bug
+from leto_sim.class_check.races import find_race
+from leto_sim.hosts import SimulationWarning
+from leto_sim.hosts.fakes import install_fakes
+from leto_sim.hosts.process import current_process
+from leto_sim.hosts.world import package_names
+from leto_sim.reports.notices import publish_notices
+
+_VARIABLE: Final = "LETO_POINT"
+_LABEL_COLUMNS: Final = 13
+_COLUMNS: Final = 100
+_VALUE_COLUMNS_MAX: Final = 300
+_MISTAKES: Final = (AttributeError, ImportError, NameError, TypeError)
+
+
+class _Kind(NamedTuple):
+    find_violation: Callable[[Case], Violation | None]
+    call_count: int
+    without_points: str
+
+
+_NO_EFFECTS: Final = "changes a file below the working directory; use relative paths"
+_KINDS: Final = {
+    "threads": _Kind(find_race, 2, "runs any Python code"),
+    "kill": _Kind(partial(find_crash_bug, cuts_power=False), 1, _NO_EFFECTS),
+    "power": _Kind(partial(find_crash_bug, cuts_power=True), 1, _NO_EFFECTS),
+    "cancel": _Kind(find_cancellation_bug, 2, "waits in an await"),
+}
+
+
+class ClassBroken(AssertionError):
+    """Raised by `check_class` if an interrupted call has an outcome that it must not have."""
+
+
+def check_class(
+    create: Callable[[], object],
+    calls: Iterable[object] | Mapping[str, object],
+    state: Callable[[Any], object] | None = None,
+    *,
+    against: str | Collection[str] = "threads",
+    prepare: Callable[[Any], object] | None = None,
+    durable: bool = True,
+    accept: Collection[tuple[object, object]] = (),
+    examples: int = 30,
+    timeout_s: float = 60.0,
+    private_packages: Collection[str] = (),
+) -> dict[str, int]:
+    """Interrupt the calls of a class at each point, and compare with uninterrupted runs.
+
+    Each run has a new process on a simulated host, and starts in an empty directory.
+
+    Args:
+        create: Returns the object. After a crash, it is called again, and finds the same files.
+        calls: A list of calls, or a dict of them by name. A call is the name of a method, a
+            function of the object, or a tuple of either and its arguments: `("put", 1)`. A call or
+            an argument may be a strategy of Hypothesis.
+        state: Returns what a user could see of the object. Only `"cancel"` does not need it.
+        against: What the class promises to withstand, or a list of these. `"threads"`: two calls in
+            two threads have the outcome of one of their sequential orders. `"kill"` and `"power"`:
+            after a kill or a power cut, the state is that from before or after the call.
+            `"cancel"`: after an asyncio task is cancelled, other tasks and later calls succeed.
+        prepare: Gets the new object, and brings it into the state in which the calls begin.
+        durable: Whether a call that has returned must survive a crash.
+        accept: Pairs of calls, or of their names, which are harmless together and so not tried.
+        examples: With strategies, the number of generated cases for each kind of interruption.
+        timeout_s: The simulated time after which a call counts as one that never returns.
+        private_packages: Installed packages that keep state in their modules, so that each process
+            must import its own copy.
+
+    Returns:
+        The number of interrupted runs, for each item of `against`.
+
+    Raises:
+        ClassBroken: An interrupted run has had a wrong outcome. The message is the report.
+        ValueError: An argument is invalid, the calls have no point at which to interrupt them, or
+            their results differ even without an interruption.
+        TypeError: A call has none of the forms above.
+    """
+    if current_process() is not None:
+        raise ValueError(
+            "check_class cannot run inside a simulation, which also imports your modules: call it"
+            " in a test without @world.test"
+        )
+    kinds = [against] if isinstance(against, str) else list(against)
+    if not kinds or not _KINDS.keys() >= set(kinds):
+        raise ValueError(f"against must name some of {', '.join(_KINDS)}, but is {against!r}")
+    if state is None and kinds != ["cancel"]:
+        raise ValueError("pass state, a function that returns what a user could see of the object")
+    if not all(map(callable, (create, state or create, prepare or create))):
+        raise TypeError("create, state and prepare must be functions or classes")
+    if examples < 1 or timeout_s <= 0:
+        raise ValueError("examples and timeout_s must be positive")
+    subject = Subject(
+        create=create,
+        prepare=prepare,
+        state=state,
+        is_durable=durable,
+        timeout_s=timeout_s,
+        private_packages=package_names(private_packages),
+    )
+    given = _list_calls(calls)
+    check = _Check(subject, given, _name_pairs(accept, given), examples)
+    with install_fakes():
+        for kind in kinds:
+            check.repeat_failure(kind)
+        counts = {kind: check.search(kind) for kind in kinds}
+    publish_notices(object(), subject.notices.values(), SimulationWarning)
+    return counts
+
+
+def _list_calls(calls: Any) -> list[tuple[str | None, object]]:  # noqa: ANN401 - unchecked input
+    """Return each call with the name that the user has given it, if any."""
+    if isinstance(calls, Mapping):
+        given = list(calls.items())
+    else:
+        is_single = isinstance(calls, str) or callable(calls) or is_strategy(calls)
+        given = [(None, call) for call in ([calls] if is_single else calls)]
+    if not given:
+        raise ValueError("calls is empty")
+    return given
+
+
+def _name_pairs(
+    pairs: Collection[Any], calls: Sequence[tuple[str | None, object]]
+) -> set[frozenset[str]]:
+    """Return the accepted pairs by their names, or raise `ValueError` if one is unknown."""
+    names = [name or name_of(call) for name, call in calls]
+    are_names_drawn = any(is_strategy(c[0] if type(c) is tuple else c) for _, c in calls)
+
+    def find(wanted: object) -> str:
+        for name, (_, call) in zip(names, calls, strict=True):
+            if wanted in (name, call):
+                return name
+        if not are_names_drawn:
+            raise ValueError(f"accept names {name_of(wanted)!r}, but the calls are {names}")
+        return name_of(wanted)
+
+    if not all(isinstance(pair, tuple | list) and len(pair) == 2 for pair in pairs):  # noqa: PLR2004
+        raise ValueError('accept must be a list of pairs, such as [("put", "size")]')
+    return {frozenset(map(find, pair)) for pair in pairs}
+
+
+@attrs.frozen
+class _Check:
+    """One call of `check_class`."""
+
+    _subject: Subject
+    _calls: Sequence[tuple[str | None, object]]
+    _accepted: Collection[frozenset[str]]
+    _examples: int
+
+    def repeat_failure(self, kind: str) -> None:
+        """Try the interruption that the environment names, if it belongs to this check."""
+        prefix, *position = os.environ.get(_VARIABLE, "").split(":")
+        match position:
+            case [key, trial] if prefix == self._prefix(kind) and trial.isdecimal():
+                self._try_cases(kind, key, int(trial))
+
+    def search(self, kind: str) -> int:
+        """Try all interruptions of one kind, and return their number."""
+        subject = self._subject
+        subject.trial_count, subject.failures = 0, {}
+        self._try_cases(kind)
+        for name, result in subject.failures.items():
+            if result is None:
+                continue
+            text = f"{name} {result.text} even without an interruption, so it is hardly tested"
+            if name == STATE or isinstance(result.error, _MISTAKES):
+                raise ValueError(text) from result.error
+            subject.notices[name] = text
+        if subject.failures and not subject.trial_count:
+            reasons = [f"there is nothing to interrupt: no call {_KINDS[kind].without_points}"]
+            raise ValueError("\n".join([*reasons, *subject.notices.values()]))
+        return subject.trial_count
+
+    def _prefix(self, kind: str) -> str:
+        """Identify this check, because a test may have several."""
+        return f"{kind}-{zlib.crc32(name_of(self._subject.create).encode()) % 1000}"
+
+    def _try_cases(self, kind: str, only: str | None = None, trial: int | None = None) -> None:
+        call_count, try_case = _KINDS[kind].call_count, partial(self._try_case, kind, trial)
+        fixed = [to_call(call, name) for name, call in self._calls if not has_strategy(call)]
+        for number, calls in enumerate(product(fixed, repeat=call_count)):
+            if only in {None, str(number)}:
+                try_case(calls, (), str(number))
+        if len(fixed) < len(self._calls) and not (only or "").isdecimal():
+            from leto_sim.class_check.generation import try_generated_cases  # noqa: PLC0415 - slow
+
+            try_generated_cases(
+                self._calls, try_case, call_count=call_count, examples=self._examples, only=only
+            )
+
+    def _try_case(
+        self, kind: str, trial: int | None, calls: Sequence[Call], earlier: Sequence[Call], key: str
+    ) -> None:
+        names = tuple(call.name for call in calls)
+        if len(names) > 1 and frozenset(names) in self._accepted:
+            return
+        case = Case(self._subject, calls, earlier)
+        case.only_trial = trial
+        if (violation := _KINDS[kind].find_violation(case)) is None:
+            return
+        rows = [
+            ("after", ", ".join(call.label for call in earlier)),
+            ("interrupted", "\n".join(violation.place)),
+            ("outcome", _describe_outcome(violation.outcome)),
+            *(("allowed", _describe_outcome(*allowed)) for allowed in violation.allowed),
+            *violation.details,
+            ("if harmless", f"accept=[{names!r}]" * (len(names) > 1)),
+            ("rerun", _rerun_command(f"{self._prefix(kind)}:{key}:{violation.trial}")),
+        ]
+        usual = {item for outcome, _ in violation.allowed for item in outcome}
+        errors = (item[1].error for item in violation.outcome if item not in usual)
+        report = "\n".join([violation.headline, "", *_format_rows(rows)])
+        raise ClassBroken(report) from next(filter(None, errors), None)
+
+
+def _describe_outcome(outcome: Outcome, remark: str = "") -> str:
+    parts = [f"{label} → {_shorten(result.text)}" for label, result in outcome]
+    is_short = sum(len(part) + 2 for part in parts) <= _COLUMNS - 2 * _LABEL_COLUMNS
+    return ("; " if is_short else "\n").join(parts) + f"  ({remark})" * bool(remark)
+
+
+def _shorten(text: str) -> str:
+    half = _VALUE_COLUMNS_MAX // 2
+    is_long = len(text) > _VALUE_COLUMNS_MAX
+    return f"{text[:half]}…{text[-half:]} ({len(text):,} characters)" if is_long else text
+
+
+def _format_rows(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
+    for label, text in rows:
+        for number, line in enumerate(text.splitlines()):
+            yield f"{'' if number else label:<{_LABEL_COLUMNS}}{line}"
+
+
+def _rerun_command(point: str) -> str:
+    test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
+    is_pytest = test and "pytest" in sys.modules  # a test's subprocess inherits the variable
+    words = ["pytest", test] if is_pytest else ["python", *sys.orig_argv[1:]]
+    return f"{_VARIABLE}={shlex.quote(point)} {shlex.join(words)}"

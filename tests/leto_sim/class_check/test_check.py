@@ -1,0 +1,215 @@
+"""`check_class` finds races, crash bugs and bugs of cancellation, and passes correct classes."""
+
+import asyncio
+import os
+import queue
+import re
+import shlex
+import sqlite3
+import threading
+import uuid
+from pathlib import Path
+
+import pytest
+from hypothesis import strategies as st
+
+from leto_sim import ClassBroken, check_class
+from leto_sim.class_check.case import Case
+
+
+def report_of(*arguments, **options):
+    with pytest.raises(ClassBroken) as caught:
+        check_class(*arguments, **options)
+    return str(caught.value)
+
+
+# --- Threads ---
+
+
+class Stock:
+    def __init__(self):
+        self.count, self.lock, self.other_lock = 0, threading.Lock(), threading.Lock()
+
+    def add(self):
+        self.count += 1
+
+    def add_safely(self, amount=1):
+        with self.lock, self.other_lock:
+            self.count += amount
+
+    def audit(self):
+        with self.other_lock, self.lock:
+            return self.count
+
+    def take(self):
+        if self.count > 0:
+            self.add_safely(-1)
+
+
+def count(stock):
+    return stock.count
+
+
+def test_a_lost_update_is_reported_with_its_line_and_the_allowed_outcomes():
+    report = report_of(Stock, ["add"], count)
+
+    assert "in add: self.count += 1" in report
+    assert "outcome      add() → None; add() → None; state → 1\n" in report
+    assert "allowed      add() → None; add() → None; state → 2  (in this order)" in report
+
+
+def test_a_deadlock_is_found_unless_its_pair_is_accepted():
+    calls = [lambda s: s.add_safely(), lambda s: s.audit()]
+
+    report = report_of(Stock, calls, count)
+
+    assert "the process → deadlocks" in report
+    assert "accept=[('s.add_safely()', 's.audit()')]" in report
+    assert check_class(Stock, calls, count, accept=[("s.audit()", calls[0])])["threads"]
+
+
+@pytest.mark.parametrize("size", [pytest.param(0, marks=pytest.mark.thorough), 1])
+def test_a_queue_passes_although_its_calls_block(size):
+    counts = check_class(lambda: queue.Queue(size), [("put", 1), "get"], lambda q: q.queue)
+
+    assert counts["threads"] > 20
+
+
+@pytest.mark.parametrize(
+    "calls, options, line",
+    [
+        (["take"], {"prepare": Stock.add}, "state → -1"),
+        (
+            [("add_safely", st.just(1)), "take"],
+            {"accept": [("add_safely", "add_safely"), ("add_safely", "take")], "examples": 100},
+            "after        add_safely(1)\n",
+        ),
+    ],
+)
+def test_the_printed_command_repeats_only_the_failure(calls, options, line, monkeypatch):
+    report = report_of(Stock, calls, count, **options)
+    monkeypatch.setenv(*shlex.split(report.splitlines()[-1])[1].split("=", 1))
+    runs, simulate = [], Case.simulate
+    monkeypatch.setattr(Case, "simulate", lambda *given: runs.append(0) or simulate(*given))
+
+    assert line in report
+    assert report == report_of(Stock, calls, count, **options)
+    assert 3 + 1 == len(runs)
+
+
+# --- Crashes ---
+
+
+class Setting:
+    path = Path("setting")
+
+    def read(self):
+        return self.path.read_text() if self.path.exists() else None
+
+    def overwrite(self, text):
+        self.path.write_text(text)
+
+    def replace(self, text, synced=("new", ".")):
+        Path("new").write_text(text)
+        if "new" in synced:
+            os.fsync(os.open("new", os.O_RDONLY))
+        Path("new").replace(self.path)
+        if "." in synced:
+            os.fsync(os.open(".", os.O_RDONLY))
+
+
+@pytest.mark.parametrize(
+    "call, options, expected",
+    [
+        (("overwrite", "b"), {"against": "kill"}, "a kill during.*system call write.*state → ''"),
+        (("replace", "b", ["."]), {"against": "power"}, "missing: a sync of the file"),
+        (("replace", "b", ["new"]), {"against": "power"}, "undoes it.*a sync of the directory"),
+        (("replace", "b", ["new"]), {"against": "power", "durable": False}, None),
+        (("replace", "b", []), {"against": "kill"}, None),
+        (("replace", "b"), {"against": "power"}, None),
+    ],
+)
+def test_a_crash_must_leave_the_old_or_the_new_state(call, options, expected):
+    options |= {"prepare": lambda setting: setting.overwrite("a")}
+
+    if expected is None:
+        assert check_class(Setting, [call], Setting.read, **options)[options["against"]]
+    else:
+        assert re.search(expected, report_of(Setting, [call], Setting.read, **options), re.DOTALL)
+
+
+def test_a_change_that_stays_in_a_buffer_is_not_durable():
+    def read(file):
+        return file.seek(0) or file.read()
+
+    report = report_of(lambda: Path("log").open("a+"), [("write", "a")], read, against="kill")  # noqa: SIM115
+
+    assert report.startswith("a kill after write('a') undoes it")
+
+
+def check_sqlite(synchronous):
+    def create():
+        db = sqlite3.connect("db", isolation_level=None)
+        db.executescript(f"pragma synchronous={synchronous}; create table if not exists t(n)")
+        return db
+
+    calls = [("execute", "insert into t values (1)")]
+    return check_class(create, calls, lambda db: [*db.execute("select * from t")], against="power")
+
+
+def test_sqlite_is_durable_with_synchronous_extra():
+    assert check_sqlite("extra")["power"] > 50
+
+
+@pytest.mark.thorough
+def test_sqlite_can_lose_its_last_commit_by_default():
+    with pytest.raises(ClassBroken, match="undoes it"):
+        check_sqlite("full")
+
+
+# --- Cancellations ---
+
+
+async def hold_carelessly(lock):
+    await lock.acquire()
+    await asyncio.sleep(1)
+    lock.release()
+
+
+def test_a_lock_that_a_cancelled_task_keeps_is_found():
+    report = report_of(asyncio.Lock, [hold_carelessly], against="cancel")
+
+    assert "in hold_carelessly: await asyncio.sleep(1)" in report
+    assert "task 2, hold_carelessly → never returns" in report
+
+
+@pytest.mark.parametrize(
+    "create, calls",
+    [(asyncio.Lock, [lambda lock: lock]), (lambda: asyncio.Queue(1), [("put", 1), "get"])],
+)
+def test_the_classes_of_asyncio_survive_cancellations(create, calls):
+    assert check_class(create, calls, against="cancel")["cancel"] > 10
+
+
+# --- Checks that could not fail ---
+
+
+@pytest.mark.parametrize(
+    "calls, options, message",
+    [
+        ([], {}, "calls is empty"),
+        ([3], {}, "a call is the name of a method"),
+        (["misspelled"], {}, "misspelled raises AttributeError even without"),
+        (["take"], {"state": None}, "pass state"),
+        (["take"], {"state": lambda s: 1 / 0}, "state raises ZeroDivisionError"),
+        (["take"], {"against": "fire"}, "against must name"),
+        (["take"], {"accept": [("take", "give")]}, "accept names 'give'"),
+        (["take"], {"against": "kill"}, "no call changes a file"),
+        (["take"], {"against": "cancel"}, "no call waits"),
+        ([hold_carelessly], {}, "hold_carelessly is async"),
+        ([lambda _: uuid.uuid4()], {}, "depends on the time or on chance"),
+    ],
+)
+def test_a_mistake_in_the_test_is_an_error(calls, options, message):
+    with pytest.raises((TypeError, ValueError), match=message):
+        check_class(Stock, calls, **{"state": count} | options)
