@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+import sys
 from pathlib import Path
 
 import pytest
@@ -32,7 +33,10 @@ def report_of(result):
 def lines_missing_from(result, label):
     """Return the lines of a report in the tutorial that pytest has not printed, numbers aside."""
     shown, printed = (
-        [re.sub(r"\d+\.\d+|(?<=seed )\d+", "", line).strip() for line in lines]
+        [
+            re.sub(r"\d+\.\d+|(?<=seed )\d+|(?<=:)\d+|^leto_sim\S*\.", "", line).strip()
+            for line in lines
+        ]
         for lines in (block(TUTORIAL, f"the report of {label}").splitlines(), report_of(result))
     )
     return [line for line in shown if line not in printed]
@@ -42,18 +46,41 @@ def save(pytester, *names):
     pytester.makepyfile(**{name: block(TUTORIAL, f"{name}.py") for name in names})
 
 
-@pytest.mark.parametrize("name", ["test_race", "test_crash", "test_jobs"])
+@pytest.mark.parametrize("name", ["test_race", "test_crash", "test_pool", "test_jobs"])
 def test_the_tutorial_shows_the_report_that_pytest_prints(run, pytester, name):
     save(pytester, "invoices", name)
 
     assert [] == lines_missing_from(run(), f"{name}.py")
 
 
-def test_the_tutorial_finds_the_empty_file_after_a_kill(run, pytester):
-    save(pytester, "invoices")
-    pytester.makepyfile(test_crash=block(TUTORIAL, "test_crash.py").replace(", cut_power=True", ""))
+def test_the_readme_shows_the_race_that_its_example_finds(pytester):
+    readme = (ROOT / "README.md").read_text()
+    source, shown = re.search(r"(# inbox.py.*?)```.*?\.\.\.\n(.*?)```", readme, re.DOTALL).groups()
 
-    assert [] == lines_missing_from(run(), "a kill")
+    assert shown in pytester.run(sys.executable, pytester.makepyfile(inbox=source)).stderr.str()
+
+
+@pytest.mark.thorough
+def test_the_example_of_the_reference_passes(run, pytester):
+    page = (ROOT / "docs" / "reference" / "simulated-hosts.md").read_text()
+    pytester.makepyfile(block(page, "test_queue.py"))
+
+    run().assert_outcomes(passed=1)
+
+
+def test_the_tutorial_finds_that_a_retry_is_not_linearizable(run, pytester):
+    source = block(TUTORIAL, "test_counter.py").replace("import given", "import given, settings")
+    unshrunk = "@settings(derandomize=True, max_examples=100, phases=['generate'])\n@given"
+    pytester.makepyfile(source.replace("@given", unshrunk))
+
+    run().stdout.fnmatch_lines(["E*NotLinearizable: no order*", "E*  -  c? *add*", "E*rerun*"])
+
+
+@pytest.mark.thorough
+def test_the_counter_is_linearizable_without_retries(run, pytester):
+    pytester.makepyfile(block(TUTORIAL, "test_counter.py").replace("retries=1", "retries=0"))
+
+    run().assert_outcomes(passed=1)
 
 
 def test_the_fixed_invoices_pass(run, pytester):

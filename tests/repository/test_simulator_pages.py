@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 from typing import get_args
 
-from leto_sim.faults import AnyFault
+from leto_sim.faults import AnyFault, Fault, HostFault, ServerFault
 from leto_sim.search.mutants.catalog import read_catalog
 from leto_sim.world.exemptions import Exemption
 
@@ -13,7 +13,7 @@ PAGES = ROOT / "docs" / "reference"
 
 
 def first_cells(page):
-    text = (PAGES / page).read_text().partition("## Names in scenario files")[0]
+    text = (PAGES / page).read_text().partition("## Which system has")[0]
     rows = re.findall(r"^\| (.+?) \|", text, re.MULTILINE)
     return {row.strip("`") for row in rows} - {"---", "Fault", "Property"}
 
@@ -22,6 +22,24 @@ def test_every_fault_is_on_its_page():
     faults = {fault.__name__ for fault in get_args(AnyFault)}
 
     assert faults == first_cells("faults.md")
+
+
+def test_the_page_says_which_system_has_which_fault(request):
+    names_by_row = {}
+    for fault in sorted(get_args(AnyFault), key=lambda fault: fault.__name__):
+        cells = [
+            "yes" if issubclass(fault, has) else "no" for has in (Fault, ServerFault, HostFault)
+        ]
+        names_by_row.setdefault(" | ".join(cells), []).append(f"`{fault.__name__}`")
+    table = "| Faults | Node level | Server level | Hosts |\n| --- | --- | --- | --- |\n"
+    for row in sorted(names_by_row, key=lambda row: row.split()[::-1], reverse=True):
+        table += f"| {', '.join(names_by_row[row])} | {row} |\n"
+    page = PAGES / "faults.md"
+    expected = re.sub(r"(?s)(by system -->\n).*?(<!-- end)", rf"\1\n{table}\n\2", page.read_text())
+    if request.config.getoption("--update"):
+        page.write_text(expected)
+
+    assert table in page.read_text(), "run this test with --update"
 
 
 def test_every_property_that_catches_a_planted_bug_is_on_its_page():

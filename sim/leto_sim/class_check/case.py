@@ -12,7 +12,7 @@ import attrs
 from leto_sim.class_check.calls import Call
 from leto_sim.hosts import Deadlock, Host, HostWorld, OutsideTheWorld, Stuck, TookTooLong
 from leto_sim.hosts.current import outside
-from leto_sim.hosts.frames import describe_line, is_internal, package_of
+from leto_sim.hosts.frames import describe_line, describe_location, is_internal, package_of
 from leto_sim.hosts.isolation.marshalling import pack_each, unpack_each
 from leto_sim.hosts.isolation.modules import make_private
 from leto_sim.hosts.journal import mask_root
@@ -208,9 +208,12 @@ async def resolve(value: object) -> Any:  # noqa: ANN401 - the user's
 def describe_place(stack: Iterable[FrameType]) -> list[str]:
     """Describe the innermost frames of a stack, preferably outside the standard library."""
     frames = [frame for frame in stack if package_of(frame) not in {"leto_sim", "threading"}]
-    shown = frames[:1] + [frame for frame in frames[1:] if not is_internal(frame)]
+    own = [frame for frame in frames if not is_internal(frame)]
     with outside():
-        return list(map(describe_line, shown[:_FRAMES_MAX]))
+        lines = list(map(describe_line, (own or frames)[:_FRAMES_MAX]))
+    if own and is_internal(frames[0]):
+        lines.append(f"(inside the standard library, at {describe_location(frames[0])})")
+    return lines
 
 
 def _ignore(_subject: object) -> None: ...

@@ -24,7 +24,7 @@ from leto_sim.world.randomness import Draws
 from leto_sim.world.time import MS, SECOND
 
 _POINT_PROBABILITY: Final = 2 / 3
-_SEND_PROBABILITY: Final = 1 / 3  # that a waiting partition begins at a send which it affects
+_SEND_PROBABILITY: Final = 1 / 2  # that a waiting partition begins at a send which it affects
 _SHORT_WRITE_PROBABILITY: Final = 0.5
 _SYSTEM: Final = "simulated hosts"
 
@@ -37,6 +37,7 @@ class Injector:
         hosts: The world's hosts, which a fault's `victim`, `left` and `right` refer to by position.
         uses_points: Whether random faults may wait for a point.
         slowed: The hosts that a fault has slowed down.
+        faulty_until_us: When the last of the faults in effect will end.
     """
 
     hosts: Sequence[Host]
@@ -45,6 +46,7 @@ class Injector:
     journal: HostJournal
     uses_points: bool
     slowed: list[Host] = attrs.Factory(list)
+    faulty_until_us: Micros = 0
     _epoch: int = 0  # `heal` increments it, which cancels all that is scheduled
 
     def schedule(self, delay_us: Micros, action: Callable[[], None]) -> None:
@@ -59,6 +61,7 @@ class Injector:
     def heal(self) -> None:
         """Cancel the faults that are waiting, undo those in effect, and restart killed programs."""
         self._epoch += 1
+        self.faulty_until_us = 0
         self.links.heal()
         while self.slowed:
             self.slowed.pop().slow_down()
@@ -125,24 +128,53 @@ class _Injection(FaultInterpreter):
         begin = injector.unless_healed(self._begin)
         if waits and isinstance(fault, faults.Kill | faults.CutPower | faults.Pause):
             hosts, is_due = [self._victim_of(fault)], partial(_follows_rule, at_random_call(rng))
+        elif (
+            waits and isinstance(fault, faults.CutLinks) and injector.kernel.stalls.has_long_delays
+        ):
+            self._cut_one_by_one(fault, rng, timeout_us)
+            return
         elif waits and isinstance(fault, faults.OnLinks):
-            hosts, is_due = [*injector.hosts], partial(self._is_due_at_send, fault, rng)
+            hosts, is_due = (
+                [*injector.hosts],
+                partial(self._is_due_at_send, self._links_between(fault.left, fault.right), rng),
+            )
         else:
             self._begin(None)
             return
         wait_for_effect(injector.kernel, hosts, is_due, begin, timeout_us)
 
-    def _is_due_at_send(self, fault: faults.OnLinks, rng: Random, point: Point) -> bool:
+    def _cut_one_by_one(self, fault: faults.CutLinks, rng: Random, timeout_us: Micros) -> None:
+        """Cut each link at a send of its own, so that each delivers an old message afterwards."""
+        injector, links = self._injector, self._links_between(fault.left, fault.right)
+        intact = list(links)
+
+        def cut(link: Link, point: Point | None) -> None:
+            self._record_point(point)
+            self._cut_links_for([link] if fault.one_way else [link, link[::-1]], fault.for_us)
+            intact.remove(link)
+            if len(intact) == len(links) - 1:
+                self._on_begun(True)  # noqa: FBT003
+
+        for link in links:
+            is_due = partial(self._is_due_at_send, [link], rng)
+            begin = injector.unless_healed(partial(cut, link))
+            wait_for_effect(injector.kernel, injector.hosts, is_due, begin, timeout_us)
+        if not links:
+            self._on_begun(False)  # noqa: FBT003
+
+    def _record_point(self, point: Point | None) -> None:
+        if point is not None:
+            self._injector.journal.record(point.thread.process.name, f"is about to call {point}")
+
+    def _is_due_at_send(self, links: Sequence[Link], rng: Random, point: Point) -> bool:
         addresses = self._links.addresses
         ends = {addresses[point.thread.process.name], point.peer}
-        links = self._links_between(fault.left, fault.right)
         is_affected = any(ends == {addresses[one], addresses[other]} for one, other in links)
         return is_affected and rng.random() < _SEND_PROBABILITY
 
     def _begin(self, point: Point | None) -> None:
         fault, journal = self._fault, self._injector.journal
-        if point is not None:
-            journal.record(point.thread.process.name, f"is about to call {point}")
+        self._record_point(point)
         if self._rng is not None and isinstance(fault, faults.Kill | faults.Pause):
             candidates = [
                 process
@@ -169,7 +201,9 @@ class _Injection(FaultInterpreter):
     def after(
         self, after_us: Micros, callback: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
-        self._injector.schedule(after_us, lambda: callback(*arguments))
+        injector, end_us = self._injector, self._injector.kernel.scheduler.now + after_us
+        injector.faulty_until_us = max(injector.faulty_until_us, end_us)
+        injector.schedule(after_us, lambda: callback(*arguments))
 
     def _draws_for(self, purpose: str) -> Draws:
         return Draws(self._injector.kernel.seed, purpose, self._injector.kernel.scheduler.now)

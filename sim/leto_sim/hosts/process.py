@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, copy_context
+from math import ceil, log2
 from pathlib import Path
 from traceback import clear_frames
 from types import FrameType
@@ -62,6 +63,8 @@ class Kernel:
         pipes: The inode numbers of the real pipes that processes have created.
         context: The context variables with which each process starts: those from before the run.
         unsimulated: The libraries with I/O in C that programs have used.
+        timeouts_us: The timeouts that have ended early, also in the test. A request's
+            timeout is pending too briefly for a fault to meet it.
         test_paths: The paths that the test itself has opened or changed.
         notices: Reasons why the run may have missed a bug, by their topic.
     """
@@ -81,6 +84,7 @@ class Kernel:
     real_locks: RealLocks = attrs.Factory(RealLocks)
     context: Context = attrs.Factory(copy_context)
     unsimulated: set[str] = attrs.Factory(set)
+    timeouts_us: set[Micros] = attrs.Factory(set)
     test_paths: set[str] = attrs.Factory(set)
     notices: dict[str, str] = attrs.Factory(dict)
 
@@ -311,6 +315,11 @@ class Process(BaseProcess):
             if may_stall:
                 self._stalls.on_point(point)
             self.signals.on_point(point)
+
+    def on_timeout_unused(self, seconds: float) -> None:
+        if 0 < seconds < threading.TIMEOUT_MAX and not self.has_ended:
+            # Rounded up, by at most a fifth, so that the set stays small.
+            self.kernel.timeouts_us.add(int(2 ** (ceil(4 * log2(seconds)) / 4) * SECOND) + 1)
 
     def pending_timers_us(self) -> Iterator[Micros]:
         yield from super().pending_timers_us()

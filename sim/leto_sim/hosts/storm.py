@@ -33,7 +33,8 @@ _ONE_WAY_PROBABILITY: Final = 0.25
 _RESET_PROBABILITY: Final = 0.5  # that packet loss also resets a host's connections
 _TIMER_MULTIPLE_MAX: Final = 4  # a lease that only a clock measures lasts a few of its renewals
 _TIMER_MAX_US: Final = 300_000 * MS  # a longer sleep only keeps a program alive
-_BURST_PROBABILITY: Final = 0.6  # that another fault follows at once
+_OVERLAP_PROBABILITY: Final = 1 / 3  # that a storm does not let programs recover between bursts
+_BURST_PROBABILITY: Final = 0.4  # that another fault follows at once
 _BURST_GAP_MAX_US: Final = 300 * MS
 
 
@@ -44,7 +45,7 @@ class _Choices:
     Attributes:
         victims: The positions of the hosts that the storm may hit.
         host_count: The number of hosts in the world.
-        timers_us: With long delays, what remains of the programs' timers.
+        timers_us: With long delays, the programs' pending timers, and all earlier timeouts.
     """
 
     rng: Random
@@ -62,7 +63,7 @@ class _Choices:
 
     def duration_us(self, usual_max_us: Micros = DURATION_MAX_US) -> Micros:
         if self.timers_us and self.rng.randrange(2):
-            return int(self.rng.choice(self.timers_us) * self.rng.uniform(1, _TIMER_MULTIPLE_MAX))
+            return int(self.rng.choice(self.timers_us) * _TIMER_MULTIPLE_MAX ** self.rng.random())
         return self.rng.randrange(usual_max_us)
 
     def partition(self) -> faults.CutLinks:
@@ -171,7 +172,7 @@ class Storms:
         counts: How often each kind of fault has had an effect.
         storm_count: The number of storms that have begun.
         active_count: The number of storms that have not ended.
-        longest_timer_us: The longest timer of a program that was pending at a fault.
+        longest_timer_us: The longest timer or timeout that any fault has found.
     """
 
     def __init__(self, injector: Injector, seed: int, selected: frozenset[int] | None) -> None:
@@ -200,11 +201,14 @@ class Storms:
         self.storm_count += 1
         self.active_count += 1
         rng = stream(self._seed, self.storm_count)
-        self._kernel.stalls.is_healed = False
         has_bursts, end_us = (
             self._kernel.stalls.has_long_delays,
             self._kernel.scheduler.now + for_us,
         )
+        overlaps = not has_bursts or rng.random() < _OVERLAP_PROBABILITY
+        self._kernel.stalls.is_healed = not overlaps
+        # A selection has only faults that were injected, whichever others shrinking has dropped.
+        inject = self._inject if overlaps or self._selected else self._inject_unless_faulty
         if has_bursts:
             kinds = _emphasize(kinds, rng)
         delay_us = rng.randint(1, every_us)
@@ -219,7 +223,7 @@ class Storms:
             ]
             self._planned_count += len(burst)
             if selected:
-                self._injector.schedule(delay_us, partial(self._inject, selected, victims, end_us))
+                self._injector.schedule(delay_us, partial(inject, selected, victims, end_us))
             delay_us += rng.randint(1, 2 * every_us)
         self._injector.schedule(for_us, self._end_storm)
 
@@ -235,6 +239,12 @@ class Storms:
         if not self.active_count:
             self.end_all()
 
+    def _inject_unless_faulty(
+        self, burst: Sequence[tuple[int, _Kind]], victims: Sequence[int], end_us: Micros
+    ) -> None:
+        if self._kernel.scheduler.now >= self._injector.faulty_until_us:
+            self._inject(burst, victims, end_us)
+
     def _inject(
         self, burst: Sequence[tuple[int, _Kind]], victims: Sequence[int], end_us: Micros
     ) -> None:
@@ -243,8 +253,11 @@ class Storms:
         self.injected.append(number)
         rng = stream(self._seed, "fault", number)
         timers_us = pending_timers_us(kernel.processes[1:], _TIMER_MAX_US)
-        self.longest_timer_us = max([self.longest_timer_us, *timers_us])
-        timers_us = timers_us if kernel.stalls.has_long_delays else []
+        timeouts_us = [
+            timeout_us for timeout_us in kernel.timeouts_us if timeout_us <= _TIMER_MAX_US
+        ]
+        self.longest_timer_us = max([self.longest_timer_us, *timers_us, *timeouts_us])
+        timers_us = sorted({*timers_us, *timeouts_us}) if kernel.stalls.has_long_delays else []
         first, *others = kind.draw(_Choices(rng, victims, len(self._injector.hosts), timers_us))
 
         def on_begun(has_effect: bool) -> None:  # noqa: FBT001

@@ -5,6 +5,7 @@ waits, for a lock, a socket, a timer or a sync, or until it stalls (see `stalls`
 two waits is a *time slice*, and takes no simulated time.
 """
 
+import asyncio
 import threading
 from _thread import allocate_lock, get_ident
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -108,6 +109,9 @@ class BaseProcess:
         self, kind: PointKind, name: str, frame: FrameType | None = None, peer: str = ""
     ) -> None:
         """Let the calling thread be interrupted. The arguments are those of `points.Point`."""
+
+    def on_timeout_unused(self, seconds: float) -> None:
+        """Take note of a timeout that was not needed, because the operation has finished first."""
 
     def pending_timers_us(self) -> Iterator[Micros]:
         """Yield the time that remains of each timeout or sleep."""
@@ -217,6 +221,8 @@ class SimulatedThread:
                     del self._dispatcher.probes[self]
             if is_interruptible:
                 self.process.handle_signals(self)
+        if timeout_s and asyncio._get_running_loop() is None:  # noqa: SLF001 - a loop reports its own
+            self.process.on_timeout_unused(timeout_s)
         return True
 
     def sleep(self, seconds: float) -> None:

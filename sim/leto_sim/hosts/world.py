@@ -399,7 +399,7 @@ class HostWorld:
             )
         if self._suggests_long_delays and self.storms.longest_timer_us > DURATION_MAX_US:
             notices["timeouts"] = (
-                "a program has a timeout that outlasts every fault of the storm"
+                "a timeout or timer outlasts every fault of the storm"
                 f" ({DURATION_MAX_US / SECOND:g} s): pass long_delays=True to test what follows it,"
                 " or long_delays=False to accept that"
             )

@@ -52,11 +52,16 @@ _NO_STALLS: Final = StallPlan(frozenset())
 
 @attrs.define(eq=False)
 class Progress:
-    """What the runs of a test have shown so far, over all of Hypothesis's examples."""
+    """What the runs of a test have shown so far, over all of Hypothesis's examples.
+
+    Attributes:
+        failed_seed: That of the first example that has failed.
+    """
 
     totals: Totals = attrs.Factory(Totals)
     private_packages: frozenset[str] = frozenset()
     may_add_private_packages: bool = True
+    failed_seed: int | None = None
 
 
 class ProgramTest(SimulatedTest[Trial, AnyWorld]):
@@ -94,6 +99,8 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
         """Run the trials, and raise the error of the first that fails, with a report."""
         example, numbers = self._example, self._option("--leto-seeds", None)
         if numbers is None and example and example.seed is not None and not self._victims:
+            if self._progress.failed_seed not in {None, example.seed}:
+                return  # Hypothesis is shrinking, and a smaller seed is no simpler
             numbers = range(example.seed, example.seed + (run_count or 1))
         count = default_count if run_count is None else run_count
         with example.simulating() if example else nullcontext():
@@ -155,6 +162,7 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
     def _report(self, failed: _Outcome) -> BaseException:
         assert failed.error is not None, "a failed run has an error"
         if self._example and not self._example.is_final:
+            self._progress.failed_seed = self._example.seed
             return failed.error  # Hypothesis shrinks its example first
         if isinstance(failed.error, OutsideTheWorld | Stuck):  # no fault is to blame
             run = failed.run

@@ -31,10 +31,15 @@ def install(module, directory):
     shutil.copy(FOLDER / f"{module}.py", directory)
     environment = os.environ | {"PYTHONPATH": str(target), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 
-    def run(*arguments):
+    def run(*arguments, **variables):
         command = [sys.executable, "-m", "pytest", "-p", "leto_sim.pytest_plugin", *arguments]
         return subprocess.run(
-            command, cwd=directory, env=environment, capture_output=True, text=True, check=False
+            command,
+            cwd=directory,
+            env=environment | variables,
+            capture_output=True,
+            text=True,
+            check=False,
         ).stdout
 
     return run
@@ -48,6 +53,11 @@ def run_trial(tmp_path_factory):
 @pytest.fixture(scope="module")
 def run_known_bug(tmp_path_factory):
     return install("known_bugs", tmp_path_factory.mktemp("known_bugs"))
+
+
+@pytest.fixture(scope="module")
+def run_broken_class(tmp_path_factory):
+    return install("broken_classes", tmp_path_factory.mktemp("broken_classes"))
 
 
 def test_the_manual_lists_the_packages_that_have_a_trial():
@@ -81,3 +91,13 @@ def test_a_known_bug_is_found_and_repeated_by_the_printed_command(run_known_bug,
     assert re.search(
         r"^E +(stalled|seed \d+: fails with [1-9]|\S*Deadlock)", found, re.MULTILINE
     ), found
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", names_in("broken_classes"))
+def test_check_class_finds_a_known_bug_and_the_printed_command_repeats_it(run_broken_class, name):
+    found = run_broken_class(f"broken_classes.py::test_{name}")
+    command = re.search(r"rerun +LETO_POINT=(\S+) pytest (.*)", found)
+    assert command, found
+
+    assert command[0] in run_broken_class(command[2], LETO_POINT=command[1])

@@ -17,6 +17,7 @@ from leto_sim.hosts.hangs import waiting_for
 from leto_sim.hosts.locks import Lock, RLock
 from leto_sim.hosts.process import Process
 from leto_sim.hosts.threads import SimulatedThread, current_thread
+from leto_sim.world.time import SECOND
 
 _HASH: Final = "_leto_hash"  # the attribute that holds the hash of a program's thread
 _REAL_LOCK_TYPES: Final = (_thread.LockType, _thread.RLock)
@@ -101,6 +102,12 @@ def _init_loop(process: Process, real_init: Function, loop: asyncio.BaseEventLoo
         process.tasks[id(task)] = task
         return task
 
+    def on_timer_cancelled(timer: asyncio.TimerHandle) -> None:
+        process.on_timeout_unused(timer.when() - process.clock.now_us / SECOND)
+        count_cancelled(timer)
+
+    count_cancelled = loop._timer_handle_cancelled  # type: ignore[attr-defined]  # noqa: SLF001
+    vars(loop)["_timer_handle_cancelled"] = on_timer_cancelled
     loop.set_task_factory(new_task)
     process.loops.append(loop)
 
