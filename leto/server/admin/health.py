@@ -57,13 +57,20 @@ def is_serving(conditions: list[Condition]) -> bool:
 
 
 def _check_disk_progress(server: ServerStatus) -> Iterator[Condition]:
-    """Check that the disk finishes the operations that the node has submitted."""
+    """Check that the disk finishes the operations that the node has submitted, and soon."""
     if (stall_us := server.disk_stall_us) >= STALL_US:
         yield Condition(
             "disk_hangs",
             Severity.NOT_SERVING,
             f"the disk of {server.settings.name} is not responding: an operation has been pending"
             f" for {stall_us // _SECOND_US} s. Check that disk, and stop no other node",
+        )
+    elif server.raft is not None and (write_us := server.raft.slow_write_us):
+        yield Condition(
+            "disk_slow",
+            Severity.WARNING,
+            f"the disk of {server.settings.name} is slow: its last syncs took"
+            f" {write_us / _SECOND_US:.1f} s. Check its load, and the limits of its volume",
         )
 
 

@@ -19,7 +19,7 @@ class StoreStatus(Protocol):
         """Return the additional fields of the INFO section with this title."""
 
     def conditions(self) -> Iterator[Condition]:
-        """Return the health conditions that concern shards."""
+        """Return the health conditions that concern shards, or the memory for keys."""
 
     def shard_fields(self) -> list[dict[str, str]]:
         """Return the fields of each shard; nothing if the cluster has never split."""

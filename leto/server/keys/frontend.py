@@ -359,7 +359,8 @@ class KeyValueFrontend(AdminFrontend):
         )
 
     def conditions(self) -> Iterator[Condition]:
-        return self._shard_info.conditions()
+        yield from self._memory_limit.conditions()
+        yield from self._shard_info.conditions()
 
     def shard_fields(self) -> list[dict[str, str]]:
         return self._shard_info.shard_fields()

@@ -17,12 +17,14 @@ Invariants:
     2. The limit only decides what is proposed. Applying an entry never depends on it.
 """
 
+from collections.abc import Iterator
 from typing import Final
 
 from leto.kv.lua import Sandbox
 from leto.kv.storage.keyspace import KEY_OVERHEAD_BYTES
 from leto.kv.storage.meter import Headroom
 from leto.raft.types import Micros
+from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.health import is_memory_full, memory_remedy
 from leto.server.admin.status import ServerStatus
 from leto.server.host.turn import Turn
@@ -89,6 +91,17 @@ class MemoryLimit:
             if usage.memory_max_bytes:
                 self._derive_limits(usage.resident_bytes, usage.memory_max_bytes)
         self._log_transitions()
+
+    def conditions(self) -> Iterator[Condition]:
+        """Yield a condition while the limit is low for a reason that only a restart removes."""
+        if self._is_fragmented and self.lowered_limit_bytes:
+            yield Condition(
+                "memory_fragmented",
+                Severity.WARNING,
+                f"the memory of {self._status.settings.name} is fragmented, which has lowered the"
+                f" automatic maxmemory of all nodes to {self.lowered_limit_bytes >> 20} MiB: restart"
+                " the nodes that report this, one by one",
+            )
 
     def next_update_in_us(self) -> Micros | None:
         """Return when to update again, or None if a few updates per second are enough.

@@ -87,6 +87,22 @@ def test_leto_status_notes_the_nodes_that_are_not_compiled(world, monkeypatch, c
     assert [True, False, None] == [member["compiled"] for member in members]
 
 
+def test_slow_syncs_are_named_until_one_is_fast(world):
+    machine = world.founded()
+    client = world.client(machine)
+
+    for _ in range(2):
+        assert "disk_slow" not in warnings(machine)
+        machine.holds_disk = True
+        client.send("SET a b")
+        world.run(1_200)
+        machine.release_disk()
+
+    assert "took 1.2 s" in warnings(machine)["disk_slow"]
+    client.send("SET a b")
+    assert "disk_slow" not in warnings(machine)
+
+
 def test_a_single_node_whose_disk_hangs_is_not_ready(world):
     machine = world.founded()
     machine.holds_disk = True
