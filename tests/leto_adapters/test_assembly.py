@@ -13,12 +13,14 @@ import pytest
 
 from leto.server.settings import InvalidSettings
 from leto_adapters.archive import entries
+from leto_adapters.archive.folders import format_time
 from leto_adapters.certificates import Tls, TlsFiles
-from leto_adapters.commands import certs
+from leto_adapters.commands import certs, restore
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.http import server as http_server
 from leto_adapters.network.listening import CannotListen
 from leto_adapters.replicated import Counter, replicate, replicate_blocking
+from leto_adapters.runtime import clock
 from leto_adapters.runtime.directory import DataDirectory
 from leto_adapters.startup import reload
 
@@ -151,6 +153,29 @@ async def test_an_embedded_node_reloads_certificates_and_reports_a_bad_renewal(
         certs.create_certificates(tmp_path, [])
         await until_metrics('condition="certificate_expires"')
         await until_metrics("reload_failed", is_present=False)
+
+
+@pytest.mark.plain
+async def test_an_embedded_archive_follows_a_jump_of_the_clock(arguments, tmp_path, monkeypatch):
+    true_ms, archive = clock.unix_ms, tmp_path / "archive"
+    monkeypatch.setattr(clock, "unix_ms", lambda: true_ms() + 3_600_000)
+    async with replicate(Counter(), **arguments) as counter:
+        await counter.add()  # the log's timestamps stay an hour ahead from now on
+    monkeypatch.setattr(clock, "unix_ms", true_ms)
+    async with replicate(Counter(), **arguments, archive=archive) as counter:
+        while not any(archive.glob("*/*.backup")):  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+        await counter.add()
+        await asyncio.sleep(0.2)
+        moment = format_time(true_ms())
+        await asyncio.sleep(0.2)
+        await counter.add()
+
+    arguments["directory"] = new = tmp_path / "new"
+    assert 0 == restore.main([str(archive), "--before", moment, "-id=a", f"-raftdir={new}"])
+
+    async with replicate(Counter(), **arguments) as counter:
+        assert 2 == await counter.read(lambda counter: counter.value)
 
 
 @pytest.mark.parametrize(
