@@ -51,7 +51,7 @@ class LogCopy:
         is_reverted: Whether its node has found that its earlier folder contradicts its log.
         slots: The shard's slots, or None if they are unknown.
         slots_index: The entry at which the shard had these slots.
-        lifetime_ms: Some times at which a folder or backup shows its node alive.
+        lifetime_ms: Some times at which a folder or backup shows its node alive, in their order.
         describe_size: Returns the amount of data in words. It may have to read the data.
     """
 
@@ -164,6 +164,11 @@ class History:
         """When its folders and backups show it alive, first and last; empty if it has none."""
         times_ms = [each for copy in self.copies for each in copy.lifetime_ms]
         return (min(times_ms), max(times_ms)) if times_ms else ()
+
+    @property
+    def last_seen_ms(self) -> int:
+        """The last time that its longest copy shows, even if the clock was set back; or 0."""
+        return next((copy.lifetime_ms[-1] for copy in self.copies if copy.lifetime_ms), 0)
 
     def has_medium(self, *media: Medium) -> bool:
         """Return whether it has such a copy."""

@@ -39,7 +39,7 @@ from leto_adapters.restoring.reports import (
 )
 from leto_adapters.restoring.sources import Source, share_backups
 
-_CLOCK_SKEW_MS: Final = 60_000
+_CLOCK_SKEW_MS: Final = 5_000
 
 
 class ChoiceNeeded(Exception):
@@ -306,7 +306,6 @@ class ShardHistories:
         )
         if has_origin or self._shard.keeps_nodes or not self._node_logs:
             return []
-        start_ms, now_ms = min(history.lifetime_ms, default=EVERY_INDEX), self._observations.unix_ms
         earlier = [
             each
             for each in self._histories
@@ -315,8 +314,7 @@ class ShardHistories:
             and each.lifetime_ms
             and each.last_write.entry_index
             and self._shares_nodes(each)
-            # A cluster that runs beside this one only happens to use the same names.
-            and not start_ms < each.lifetime_ms[-1] < now_ms + _CLOCK_SKEW_MS
+            and not self._runs_beside(each, history)
         ]
         choice = choose_history([history, *earlier], slots=self._slots)
         return (
@@ -324,6 +322,13 @@ class ShardHistories:
             if isinstance(choice, History)
             else [each for each in choice.candidates if each is not history]
         )
+
+    def _runs_beside(self, other: History, own: History) -> bool:
+        """Return whether a cluster was still alive with ours, and only happens to use its names."""
+        if not own.lifetime_ms:
+            return False
+        since_ms = max(own.lifetime_ms[0], own.last_seen_ms - _CLOCK_SKEW_MS)
+        return since_ms < other.last_seen_ms < self._observations.unix_ms + _CLOCK_SKEW_MS
 
     @property
     def discarded_logs(self) -> list[LogCopy]:
@@ -342,14 +347,27 @@ class ShardHistories:
         """True if the shard's nodes are in another history than the one that it continues with."""
         if self.present is None:
             return False
+        if self.has_unknown_logs and self.present.cluster_id == self._shard.shard_id:
+            return False
         usable = {log for log in self._node_logs if not log.is_excluded}
         is_elsewhere = bool(self._node_logs) and usable.isdisjoint(self.present.copies)
         return is_elsewhere or self.present.cluster_id != self._shard.shard_id
 
     @property
-    def is_confirmed(self) -> bool:
-        """True if the operator or a node's own log has shown which history is the present one."""
-        return bool(self._names or self._node_logs)
+    def has_unknown_logs(self) -> bool:
+        """True until the directory of a damaged node has shown which history the shard had."""
+        nodes = [
+            node
+            for node in self._shard.nodes
+            if node.has_log and node.name not in self._request.unreadable_names
+        ]
+        read = {
+            (each.name, each.last_id)
+            for each in self._observations.stored
+            if each.cluster_id == self._shard.shard_id
+        }
+        is_known = any(node.report or (node.name, node.last_id) in read for node in nodes)
+        return bool(nodes) and not is_known and self._leader is None
 
     # --- what can be restored ----------------------------------------------------------------
 

@@ -57,13 +57,13 @@ class Previews:
             if not (isinstance(step, Rebuild) and isinstance(step.order, RestoreOrder)):
                 continue
             try:
-                staged = self.stage(step.place, step.order, must_leave_room=has_running_nodes)
+                staged = self.stage(step.place, step.order, is_beside_nodes=has_running_nodes)
             except Failed as error:
                 return Plan(problems=plan.problems, needs=(str(error),))
             plan += Plan(previews=(f"{step.place.name} gets {staged}",), notes=staged.notes)
         return plan
 
-    def stage(self, place: Place, order: RestoreOrder, *, must_leave_room: bool = False) -> Staged:
+    def stage(self, place: Place, order: RestoreOrder, *, is_beside_nodes: bool = False) -> Staged:
         """Stage a restore, unless this run has done so.
 
         Raises:
@@ -72,8 +72,8 @@ class Previews:
         if order not in self._staged:
             try:
                 directory = self._make_directory(place)
-                if must_leave_room:
-                    _check_room(order.state, directory)
+                if is_beside_nodes:
+                    _check_resources(order.state, directory)
                 staged = stage(order.state, directory)
             except (MemoryError, OSError) as error:
                 if isinstance(error, OSError) and error.errno not in _NO_SPACE_ERRNOS:
@@ -118,7 +118,7 @@ def delete_staged(data_directory: str) -> None:
     shutil.rmtree(Path(data_directory, STAGING_DIRECTORY), ignore_errors=True)
 
 
-def _check_room(state: State, directory: Path) -> None:
+def _check_resources(state: State, directory: Path) -> None:
     """Raise the error of a full memory or disk, before a node on this host would suffer it."""
     base = state.base
     if state.source.medium is Medium.BACKUP:

@@ -274,7 +274,7 @@ class Remedies:
             state = self._find_own_state()
         if state is not None and _has_more(state, best_id):
             # A damaged node does not say which history it has, so its directory is read first.
-            is_certain = self._histories.is_confirmed or not self._unread_nodes
+            is_certain = not (self._histories.has_unknown_logs and self._unread_nodes)
             return self._restore(state) if is_certain else self._repair()
         if survivor is not None and survivor_id == best_id:
             return self._force(survivor)
@@ -573,6 +573,8 @@ class Remedies:
                 )
             elif node.role:
                 lines.append(describe_silence(node, self._observations))
+        if (state := self._find_own_state()) is not None:
+            lines.append(f"{state.source.location} has the log up to entry {state.index}")
         if any(not node.address for node in self._silent_nodes):
             addresses = {node.address for node in self._shard.nodes}
             lines += [text for at, text in self._observations.silent.items() if at not in addresses]

@@ -85,7 +85,7 @@ def test_no_node_is_stopped_for_a_directory_that_cannot_reach_the_moment(new_sit
     "name, value, reason",
     [("available_memory_bytes", lambda: 1, "memory"), ("_DISK_RESERVE_BYTES", 1 << 60, "No space")],
 )
-def test_without_room_for_a_preview_the_nodes_can_be_stopped_first(
+def test_without_resources_for_a_preview_the_nodes_can_be_stopped_first(
     site, monkeypatch, name, value, reason
 ):
     moment = flush(site)
