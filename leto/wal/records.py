@@ -113,6 +113,9 @@ Record: TypeAlias = SegmentHead | ClusterJoined | Write
 _HEAD: Final = 1
 _CLUSTER: Final = 2
 _WRITE: Final = 3
+# Added to the kind of a record whose snapshot has a lineage. An older release then rejects the log.
+# It would otherwise begin a segment without the lineage, which contradicts the earlier ones.
+_WITH_LINEAGE: Final = 0x40
 
 _HEAD_NUMBERS: Final = Struct(">QQIQQQ")  # node, cluster, incarnation, last index, previous
 _WRITE_NUMBERS: Final = Struct(">BQBQ")  # kind, seq, flags, truncate_from
@@ -139,7 +142,7 @@ def decode_record(body: bytes) -> Record:
         MalformedError: The bytes are not a record that this version supports.
     """
     reader = Reader(body)
-    kind = reader.number(U8)
+    kind = reader.number(U8) & ~_WITH_LINEAGE
     if kind == _WRITE:
         return _read_write(Reader(body))
     if kind == _HEAD:
@@ -147,6 +150,10 @@ def decode_record(body: bytes) -> Record:
     if kind == _CLUSTER:
         return ClusterJoined(ClusterId(reader.number(U64)))
     raise MalformedError(f"records of kind {kind} are unknown here")
+
+
+def _kind_for(kind: int, snapshot: SnapshotMark | None) -> int:
+    return kind | _WITH_LINEAGE if snapshot is not None and snapshot.configuration.lineage else kind
 
 
 def _encode_write(write: Write) -> Parts:
@@ -157,7 +164,8 @@ def _encode_write(write: Write) -> Parts:
         | _HAS_SNAPSHOT * (write.snapshot is not None)
         | _HAS_CLUSTER * (write.cluster_id is not None)
     )
-    parts: Parts = [_WRITE_NUMBERS.pack(_WRITE, write.seq, flags, write.truncate_from or 0)]
+    kind = _WRITE if write.snapshot is None else _kind_for(_WRITE, write.snapshot)
+    parts: Parts = [_WRITE_NUMBERS.pack(kind, write.seq, flags, write.truncate_from or 0)]
     if write.hard_state is not None:
         put_hard_state(parts, write.hard_state)
     put_entries(parts, write.entries)
@@ -191,7 +199,7 @@ def _encode_head(head: SegmentHead) -> Parts:
         head.previous.segment,
         head.previous.offset,
     )
-    parts: Parts = [U8.pack(_HEAD), U16.pack(head.format), fixed_fields]
+    parts: Parts = [U8.pack(_kind_for(_HEAD, head.snapshot)), U16.pack(head.format), fixed_fields]
     parts += text_parts(head.identity.name)
     put_hard_state(parts, head.hard_state)
     parts.append(U8.pack(head.snapshot is not None))

@@ -55,6 +55,7 @@ _MEMBER: Final = Struct(">QBI")  # node id, role, priority
 _NOOP: Final = 0
 _COMMAND: Final = 1
 _CONFIGURATION: Final = 2
+_CONFIGURATION_WITH_LINEAGE: Final = 3  # an older release must reject it, and not drop the lineage
 
 _ROLES: Final = (MemberRole.VOTER, MemberRole.LEARNER, MemberRole.JOINING, MemberRole.SPLITTING)
 _ROLE_NUMBERS: Final = {role: number for number, role in enumerate(_ROLES)}
@@ -234,7 +235,7 @@ def _encode_payload(payload: Payload) -> tuple[int, Part]:
     if isinstance(payload, Configuration):
         parts: Parts = []
         put_configuration(parts, payload)
-        return _CONFIGURATION, join_parts(parts)
+        return _CONFIGURATION_WITH_LINEAGE if payload.lineage else _CONFIGURATION, join_parts(parts)
     return _NOOP, b""
 
 
@@ -253,7 +254,7 @@ def _decode_payload(kind: int, encoded: Part) -> Payload:
         encoded = encoded.data
     if kind == _COMMAND:
         return Command(encoded)
-    if kind == _CONFIGURATION:
+    if kind in {_CONFIGURATION, _CONFIGURATION_WITH_LINEAGE}:
         return read_configuration(Reader(encoded))
     if kind == _NOOP:
         return Noop()

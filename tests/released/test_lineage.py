@@ -1,7 +1,8 @@
 """The record of a recovery is understood as command level 9 has stored it.
 
 `lineage-0.5/` is never written again. Three nodes had 3 keys, and id2 and id3 got 27 more. Then id1
-continued alone, the others joined again, and 2 keys were added. The files are those of id2.
+continued alone, the others joined again, and 2 keys were added. The files are those of id2. Only
+`id2-restarted` uses the kinds of records and entries that an older release rejects.
 """
 
 from pathlib import Path
@@ -15,8 +16,9 @@ FILES = Path(__file__).parent / "lineage-0.5"
 FIRST_ID, SECOND_ID = 0x299E27DDDFFA1BC9, 0xC67CD1DABD0D51C7
 
 
-def test_a_data_directory_names_its_history():
-    (branch,) = read_directory(FILES / "id2").lineage
+@pytest.mark.parametrize("name", ["id2", "id2-restarted"])
+def test_a_data_directory_names_its_history(name):
+    (branch,) = read_directory(FILES / name).lineage
 
     assert (SECOND_ID, FIRST_ID, 8) == (branch.history_id, branch.parent_id, branch.index)
     assert (((FIRST_ID, 8),), 2) == (branch.replaced, len(branch.excluded_ids))
