@@ -93,10 +93,10 @@ def repair(
             chosen_scans = [scans[each] for each in paths]
             snapshots = locate_intact_snapshots(paths, chosen_scans)
             merged = merge_logs(chosen_scans, list(snapshots))
+            losses += _find_losses(merged, chosen_scans, is_loss_accepted=is_loss_accepted)
         except CannotSalvage as error:
             is_on_disk = any((each / MACHINE_DIRECTORY).is_dir() for each in directories)
             raise Failed(f"{error}{_DISK_MACHINE_REMEDY if is_on_disk else ''}") from error
-        losses += _find_losses(merged, chosen_scans, is_loss_accepted=is_loss_accepted)
         base = snapshot_base(snapshots.get(merged.snapshot, paths[0]), merged.snapshot)
         level, is_shard = int(base.description["command_level"]), "slots" in base.description
         for entry in merged.entries:
@@ -160,7 +160,7 @@ def _find_losses(
     """Raise `Failed` if acknowledged writes may be missing; if that is accepted, say which."""
     last_index = merged_log.last_id.index
     if not last_index:
-        raise Failed("no directory has an intact snapshot or first entry: restore a backup")
+        raise CannotSalvage("no directory has an intact snapshot or first entry: restore a backup")
     losses: list[str] = []
     if missing_voters := find_missing_voters(merged_log, scans):
         names = ", ".join([member.name for member in missing_voters])
