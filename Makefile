@@ -15,7 +15,7 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup --no-load
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
-.PHONY: help demo docs playground servers quick slow-tests test mutations thorough bench dissertation soak torture check lint layout mypy imports compiled dist wheel native format constraints clean
+.PHONY: help demo docs playground servers quick slow-tests test mutations thorough bench bench-database dissertation soak torture check lint layout mypy imports compiled dist wheel native format constraints clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / { printf "make %-22s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -144,6 +144,20 @@ bench: $(VENV)/bench.stamp ## Measure three nodes: throughput, failover, expiry,
 	$(BIN)/python -m benchmarks.speed.simulation
 	$(BIN)/python -m benchmarks.speed.programs
 	$(BIN)/python -m benchmarks.speed.hosts
+
+EARLIER ?= 5d3008b6
+bench-database: build/postgres/bin/postgres build/leto-$(EARLIER)/bin/leto $(VENV)/bench.stamp ## Compare the database with a file, PostgreSQL and the commit EARLIER (needs micromamba)
+	test -d build/psycopg || $(INSTALL) --target build/psycopg psycopg==3.3.11 psycopg-binary==3.3.11
+	PYTHONPATH=$(CURDIR)/build/psycopg $(BIN)/python -m benchmarks.speed.database_peers \
+		--postgres build/postgres/bin --earlier build/leto-$(EARLIER)/bin/python $(ARGS)
+
+build/postgres/bin/postgres:
+	micromamba create --quiet --yes --prefix $(CURDIR)/build/postgres --channel conda-forge postgresql
+
+build/leto-%/bin/leto: | $(VENV)/run.stamp
+	$(BIN)/python -m venv build/leto-$*
+	git archive --prefix leto/ --output build/leto-$*/source.tar $*
+	$(@D)/pip install --quiet "build/leto-$*/source.tar[database,uvloop]"
 
 dissertation: $(VENV)/test.stamp ## Write build/dissertation.md: Raft's requirements, and the tests that cover them
 	@mkdir -p build
