@@ -1,11 +1,10 @@
-"""The replay of committed entries on a key-value store, up to a time or an index.
+"""The replay of committed entries on a key-value store, and the moment at which a restore ends.
 
 The time of an entry is the cluster's Unix time: its timestamp plus the correction that the log has
 set (`leto.server.log.log_clock`). It does not depend on the clock of the node that has archived it.
 """
 
 from collections.abc import Iterable
-from enum import Enum, auto
 
 import attrs
 
@@ -30,44 +29,20 @@ class Cutoff:
         """True if there is a limit."""
         return self.index is not None or self.unix_ms is not None
 
-    def admits(self, index: Index, unix_ms: int) -> bool:
-        """Return whether an entry or a state with this index and time lies before the cutoff."""
-        is_index_before = self.index is None or index < self.index
-        return is_index_before and (self.unix_ms is None or unix_ms < self.unix_ms)
 
-
-class ReplayEnd(Enum):
-    """The reason why a replay has ended."""
-
-    CUTOFF = auto()
-    END_OF_LOG = auto()
-    GAP = auto()
-
-
-def replay(
-    machine: KeyValueMachine, applied_index: Index, entries: Iterable[Entry], cutoff: Cutoff
-) -> tuple[Index, ReplayEnd]:
-    """Apply the entries after `applied_index` and before `cutoff`; repeated ones are skipped.
-
-    Return the index of the last applied entry, and why no more were applied.
+def replay(machine: KeyValueMachine, applied_index: Index, entries: Iterable[Entry]) -> None:
+    """Apply the entries after `applied_index`, up to any gap; repeated ones are skipped.
 
     Raises:
         CannotApply: The machine has raised an exception.
     """
-    end_reason = ReplayEnd.END_OF_LOG
     for entry in entries:
-        index = entry.id.index
-        if index <= applied_index:
-            continue
-        if index > applied_index + 1:
-            end_reason = ReplayEnd.GAP
-            break
-        if not cutoff.admits(index, _unix_ms_of(entry, machine)):
-            return applied_index, ReplayEnd.CUTOFF
-        if isinstance(entry.payload, Command):
-            _apply_command(machine, index, entry.payload.data)
-        applied_index = index
-    return applied_index, ReplayEnd.CUTOFF if cutoff.index == applied_index + 1 else end_reason
+        if entry.id.index > applied_index + 1:
+            return
+        if entry.id.index == applied_index + 1:
+            applied_index += 1
+            if isinstance(entry.payload, Command):
+                _apply_command(machine, applied_index, entry.payload.data)
 
 
 def correction_after(entry: Entry, correction_ms: int) -> int:
@@ -80,17 +55,6 @@ def correction_after(entry: Entry, correction_ms: int) -> int:
         return correction_ms
     clock_requests = find_requests(entry.payload.data, control_command(CLOCK))
     return int(clock_requests[-1][-1]) if clock_requests else correction_ms
-
-
-def _unix_ms_of(entry: Entry, machine: KeyValueMachine) -> int:
-    """Return the Unix time of the entry that `machine` applies next.
-
-    A command has a timestamp, which `correction_ms` converts to Unix time. Any other entry gets the
-    machine's current time.
-    """
-    if isinstance(entry.payload, Command):
-        return decode_stamp(entry.payload.data) + machine.correction_ms
-    return machine.unix_ms
 
 
 def _apply_command(machine: KeyValueMachine, index: Index, entry_data: bytes) -> None:

@@ -6,14 +6,23 @@ import pytest
 
 from leto.server.addresses import Address
 from leto_adapters.cluster_client.connection import Credentials
+from leto_adapters.cluster_client.info import NodeInfo
 from leto_adapters.cluster_client.leaders import Leader, LeaderFinder, RetryLater
 
 
 def test_a_member_of_a_shard_that_only_its_parent_knows_yet_is_waited_for():
     credentials = Credentials()
     leaders = [
-        Leader(Address("127.0.0.1", 1), credentials, {"groups": "2", "member0": "name=a1"}),
-        Leader(Address("127.0.0.1", 2), credentials, {"groups": "3", "member0": "name=b1"}),
+        Leader(
+            Address("127.0.0.1", 1),
+            credentials,
+            NodeInfo.parse({"groups": "2", "member0": "name=a1"}),
+        ),
+        Leader(
+            Address("127.0.0.1", 2),
+            credentials,
+            NodeInfo.parse({"groups": "3", "member0": "name=b1"}),
+        ),
     ]
 
     with (

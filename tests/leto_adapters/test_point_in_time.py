@@ -7,7 +7,7 @@ import pytest
 
 from leto.archive.folder_record import FolderRecord
 from leto.archive.log_files import Batch
-from leto.archive.replay import Cutoff, replay
+from leto.archive.replay import replay
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.changes import merge_rows_command
 from leto.kv.sharding.shard_map import Shard
@@ -26,7 +26,7 @@ ENTRIES = [command(n, 1, text, AT_1400_MS + n * 60_000) for n, text in enumerate
 
 def state_after(index):
     machine = KeyValueMachine()
-    replay(machine, 0, ENTRIES[:index], Cutoff())
+    replay(machine, 0, ENTRIES[:index])
     return machine
 
 

@@ -9,6 +9,7 @@ import pytest
 from leto.server.addresses import Address
 from leto.server.log.errors import LOADING_AWAITS_REPAIR
 from leto_adapters.cluster_client.connection import Client, Credentials, Unreachable
+from leto_adapters.cluster_client.info import NodeInfo
 from leto_adapters.commands import status
 from leto_adapters.errors import Failed
 from leto_adapters.processes import wait_until
@@ -54,7 +55,7 @@ def test_a_password_does_not_hide_that_a_node_waits_for_its_repair(monkeypatch):
 
 def test_a_node_that_is_starting_is_reported_with_its_own_problem(monkeypatch):
     info = {"loading": "1", "problem0": "id3 has lost data", "problem1": "id3 is loading its data"}
-    monkeypatch.setattr(status, "fetch_info_at", lambda *_: info)
+    monkeypatch.setattr(status, "fetch_info_at", lambda *_: NodeInfo.parse(info))
 
     with pytest.raises(Failed, match=r"is still starting: id3 has lost data$"):
         status.collect_report([Address("127.0.0.1", 1)], Credentials())
@@ -74,7 +75,7 @@ def test_a_given_address_is_reported_while_the_address_of_a_member_is_unknown(mo
             "member1": "name=id2,id=2,role=voter,link=down",
         }
 
-    monkeypatch.setattr(status, "fetch_info_at", fetch_info_at)
+    monkeypatch.setattr(status, "fetch_info_at", lambda *args: NodeInfo.parse(fetch_info_at(*args)))
 
     report = status.collect_report([seed, waiting], Credentials())
 
@@ -98,7 +99,9 @@ def test_a_removed_node_is_named_and_the_newest_configuration_is_shown(monkeypat
         }
 
     infos = {1: info_of(1, [1, 3], "id3"), 2: info_of(2, [1, 2], ""), 3: info_of(3, [1, 3], "id3")}
-    monkeypatch.setattr(status, "fetch_info_at", lambda address, *_: infos[address.port])
+    monkeypatch.setattr(
+        status, "fetch_info_at", lambda address, *_: NodeInfo.parse(infos[address.port])
+    )
 
     report = status.collect_report([Address("127.0.0.1", 2)], Credentials())
 

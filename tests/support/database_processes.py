@@ -45,4 +45,4 @@ def is_free(directory, address):
 
 
 def info_of(address, secret="s3cret"):
-    return fetch_info_at(parse_address(address), Credentials(password=secret), 30)
+    return fetch_info_at(parse_address(address), Credentials(password=secret), 30).fields

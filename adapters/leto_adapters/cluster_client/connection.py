@@ -12,10 +12,12 @@ import attrs
 from leto.resp import ErrorReply, Reply, ReplyParser, Request, encode_requests
 from leto.server.addresses import Address
 from leto.server.log.errors import LOADING_AWAITS_REPAIR, LOADING_DISK_FULL
-from leto_adapters.cluster_client.info import parse_info
+from leto_adapters.cluster_client.info import NodeInfo, parse_info
 from leto_adapters.errors import Failed
 
 REPLY_TIMEOUT_S: Final = 10.0  # a node replies within 4 s, if only with an error
+# The first word of `not leader` counts as its code.
+_TRANSIENT_CODES: Final = ("BUSY", "CLUSTERDOWN", "LOADING", "UNKNOWN", "not", "MOVED", "READONLY")
 _RECV_BYTES: Final = 1 << 20
 _CERT_EXPIRED_CODE: Final = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
 
@@ -229,6 +231,14 @@ def _describe_failed_addresses(addresses: Sequence[str], reason: str) -> str:
     return f"{first_address} {reason}{suffix}"
 
 
+def is_transient(error: str) -> bool:
+    """Return whether a command with this error may succeed if it is sent to the leader again.
+
+    That includes `UNKNOWN`, so the caller must know that the command is safe to repeat.
+    """
+    return error.partition(" ")[0] in _TRANSIENT_CODES
+
+
 def make_request(*args: str | bytes | int) -> Request:
     """Build a request, encoding string and integer arguments as bytes."""
     return tuple([arg if isinstance(arg, bytes) else str(arg).encode() for arg in args])
@@ -245,14 +255,14 @@ def fetch_info(client: Client) -> Mapping[str, str]:
 
 def fetch_info_at(
     address: Address, credentials: Credentials, timeout_s: float = REPLY_TIMEOUT_S
-) -> Mapping[str, str]:
-    """Fetch the INFO fields of the node at `address` over a temporary connection.
+) -> NodeInfo:
+    """Fetch the INFO of the node at `address` over a temporary connection.
 
     Raises:
         Failed: The node does not respond, or replies with an error.
     """
     with Client(address, credentials, timeout_s) as client:
-        return fetch_info(client)
+        return NodeInfo.parse(fetch_info(client))
 
 
 def describe_os_error(error: OSError) -> str:

@@ -20,13 +20,13 @@ from leto_adapters.cluster_client.connection import (
     Unreachable,
     connect,
     fetch_info_at,
+    is_transient,
 )
 from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
-    InfoFields,
+    ListedMember,
+    NodeInfo,
     Shard,
-    parse_member_fields,
-    parse_other_shards,
     parse_slot_range,
 )
 from leto_adapters.errors import Failed
@@ -35,15 +35,6 @@ PROGRESS_TIMEOUT_S: Final = 600.0  # generous, because a learner may have to loa
 RETRY_S: Final = 0.1
 
 _PROGRESS_INTERVAL_S: Final = 1.0
-_TRANSIENT_ERROR_PREFIXES: Final = (
-    "BUSY",
-    "CLUSTERDOWN",
-    "LOADING",
-    "UNKNOWN",
-    "not leader",
-    "MOVED",
-    "READONLY",
-)
 
 
 class RetryLater(Failed):
@@ -59,7 +50,7 @@ def connect_to_shard(shard: Shard, credentials: Credentials) -> Client:
     reasons: list[str] = []
     for address in shard.nodes.values():
         try:
-            if fetch_info_at(address, credentials).get("cluster_id") == shard.shard_id:
+            if fetch_info_at(address, credentials).cluster_id == shard.shard_id:
                 return Client(address, credentials)
             reasons.append(f"{address} does not belong to this shard")
         except Failed as error:  # a node that has returned empty may reject the password
@@ -88,7 +79,7 @@ class LeaderFinder:
             RetryLater: No node responds.
         """
         info = self._fetch_info(self._addresses)
-        other_shards = parse_other_shards(info)
+        other_shards = info.other_shards
         other_shard_addresses = [list(shard.nodes.values()) for shard in other_shards]
         self._addresses += [
             address
@@ -103,8 +94,8 @@ class LeaderFinder:
                     self._resolve_leader(info if addresses is None else self._fetch_info(addresses))
                 )
         # A node of another cluster may have taken a lost shard's address.
-        shard_ids = [info.get("cluster_id"), *[shard.shard_id for shard in other_shards]]
-        return [leader for leader in leaders if leader.info.get("cluster_id") in shard_ids]
+        shard_ids = [info.cluster_id, *[shard.shard_id for shard in other_shards]]
+        return [leader for leader in leaders if leader.info.cluster_id in shard_ids]
 
     def find_for_member(self, name: str) -> "Leader":
         """Return the leader of the shard that has the member `name`.
@@ -121,45 +112,46 @@ class LeaderFinder:
         if matches:
             return max(matches, key=lambda leader: leader.first_slot)
         # Right after a split, only the shard that has split may know of the new one.
-        shard_count = max([int(leader.info.get("groups", 1)) for leader in leaders], default=1)
+        shard_count = max(
+            [int(leader.info.fields.get("groups", 1)) for leader in leaders], default=1
+        )
         if len(leaders) < shard_count:
             raise RetryLater(f"waiting for a leader in the shard of {name}")
         names = ", ".join(sorted([member for leader in leaders for member in leader.members]))
         raise NoSuchMember(f"no node is named '{name}': the members are {names}")
 
-    def _fetch_info(self, addresses: Sequence[Address]) -> InfoFields:
+    def _fetch_info(self, addresses: Sequence[Address]) -> NodeInfo:
         """Return the INFO of the first node that knows a leader, or else the first that responds.
 
         Also remember the member addresses that the nodes report. Raise `RetryLater` if none
         responds.
         """
-        infos: list[InfoFields] = []
+        infos: list[NodeInfo] = []
         for address in list(addresses):
             try:
                 infos.append(fetch_info_at(address, self._credentials))
             except Unreachable:
                 continue
             member_addresses = [
-                parse_address(member["client_address"])
-                for member in parse_member_fields(infos[-1]).values()
+                parse_address(member.client_address) for member in infos[-1].members.values()
             ]
             self._addresses += [
                 member_address
                 for member_address in member_addresses
                 if member_address and member_address not in self._addresses
             ]
-            if infos[-1].get("leader_address"):
+            if infos[-1].leader_address:
                 return infos[-1]
         if not infos:
             raise RetryLater("waiting for a node that answers")
         return infos[0]
 
-    def _resolve_leader(self, info: InfoFields) -> "Leader":
+    def _resolve_leader(self, info: NodeInfo) -> "Leader":
         """Return the leader that a node's INFO names, once that node confirms that it leads."""
-        address = parse_address(info.get("leader_address", ""))
-        if address is not None and info.get("raft_role") != "leader":
+        address = info.leader_address
+        if address is not None and not info.is_leader:
             info = self._fetch_info([address])
-        if address is None or info.get("raft_role") != "leader":
+        if address is None or not info.is_leader:
             raise RetryLater("waiting for a leader")
         return Leader(address, self._credentials, info)
 
@@ -174,17 +166,17 @@ class Leader:
 
     address: Address
     credentials: Credentials
-    info: InfoFields
+    info: NodeInfo
 
     @property
-    def members(self) -> Mapping[str, InfoFields]:
+    def members(self) -> Mapping[str, ListedMember]:
         """The INFO fields of each member of the shard, by name."""
-        return parse_member_fields(self.info)
+        return self.info.members
 
     @property
     def slots(self) -> str:
         """The shard's hash slots, as `first-last`."""
-        return self.info.get("slots") or ALL_SLOTS
+        return self.info.slots or ALL_SLOTS
 
     @property
     def first_slot(self) -> int:
@@ -205,7 +197,7 @@ class Leader:
             raise RetryLater(str(unreachable)) from unreachable
         if isinstance(reply, ErrorReply):
             reason = reply.message.removesuffix("; nothing was changed")
-            if reason.startswith(_TRANSIENT_ERROR_PREFIXES):
+            if is_transient(reason):
                 raise RetryLater(f"waiting: {reason.removeprefix('BUSY ')}")
             raise Failed(reason.removeprefix("ERR "))
         return reply

@@ -26,7 +26,11 @@ from leto_adapters.cluster_client.connection import (
     fetch_info,
     make_request,
 )
-from leto_adapters.cluster_client.info import ALL_SLOTS, parse_other_shards, parse_slot_range
+from leto_adapters.cluster_client.info import (
+    ALL_SLOTS,
+    NodeInfo,
+    parse_slot_range,
+)
 from leto_adapters.cluster_client.leaders import connect_to_shard
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.status import parse_members
@@ -161,14 +165,14 @@ class _BackupAttempt:
 
     def choose_sources(self, seed: Client) -> list[Client]:
         """Connect to one node of each shard that `seed` knows, preferably to a follower."""
-        info = fetch_info(seed)
-        if info.get("slots") == "":
+        info = NodeInfo.parse(fetch_info(seed))
+        if info.slots == "":
             raise Failed(
                 f"the node at {seed.address} owns no slots: run leto status to see why, or add"
                 " --local to back up only that node"
             )
         nodes = [seed]
-        for shard in parse_other_shards(info):
+        for shard in info.other_shards:
             try:
                 nodes.append(
                     self.connections.enter_context(connect_to_shard(shard, self.credentials))
@@ -228,12 +232,12 @@ def _connect_to_follower(node: Client, credentials: Credentials) -> Client | Non
     Return None if `node` is not the leader, or no follower is reachable. Members with the role
     `dividing` are skipped, because they are moving to a new shard in a split.
     """
-    info = fetch_info(node)
-    if info.get("raft_role") != "leader":
+    info = NodeInfo.parse(fetch_info(node))
+    if not info.is_leader:
         return None
     for member in parse_members(info, node.address):
         address = parse_address(member.address)
-        is_candidate = member.node_id != info["node_id"] and member.member_role != "dividing"
+        is_candidate = member.node_id != info.node_id and member.member_role != "dividing"
         if member.link != "up" or not is_candidate or address is None:
             continue
         with suppress(Failed):

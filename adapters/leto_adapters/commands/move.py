@@ -73,7 +73,7 @@ def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
             f"waiting for {new_name}: start it with leto -id {new_name} -join {leader.address}"
         )
     _prepare_replacement(leader, old_name, new_name)
-    if leader.info["name"] == old_name:
+    if leader.info.name == old_name:
         leader.execute("RAFT", "TRANSFER")
         raise RetryLater(f"{old_name} is transferring its leadership")
     leader.execute("LEAVE", old_name)
@@ -86,17 +86,17 @@ def _prepare_replacement(leader: Leader, old_name: str, new_name: str) -> None:
     A `joining` node becomes a voter by itself, so it needs a command only to stay a learner.
     """
     old_member, new_member = leader.members[old_name], leader.members[new_name]
-    role = "learner" if old_member["role"] == "learner" else "voter"
-    if new_member["role"] not in {role, "joining"} or (new_member["role"], role) == (
+    role = "learner" if old_member.role == "learner" else "voter"
+    if new_member.role not in {role, "joining"} or (new_member.role, role) == (
         "joining",
         "learner",
     ):
         leader.execute("RAFT", "ROLE", new_name, role)
-    if new_member["priority"] != old_member["priority"]:
-        leader.execute("RAFT", "PRIORITY", new_name, old_member["priority"])
-    commit_index = int(leader.info["commit_index"])
-    lag = commit_index - int(new_member.get("match_index", commit_index))
-    if new_member["link"] != "up":
+    if new_member.priority != old_member.priority:
+        leader.execute("RAFT", "PRIORITY", new_name, old_member.priority)
+    commit_index = int(leader.info.fields["commit_index"])
+    lag = 0 if new_member.match_index is None else commit_index - new_member.match_index
+    if new_member.link != "up":
         raise RetryLater(f"waiting for a link to {new_name}")
-    if lag > LAG_MAX or new_member["role"] != role:
+    if lag > LAG_MAX or new_member.role != role:
         raise RetryLater(f"waiting until {new_name} has all data: it is {lag} entries behind")

@@ -28,7 +28,7 @@ def main(arguments: Sequence[str]) -> int:
             raise Failed(
                 f"the shard of {options.name} has no leader: leto recover shows what to do"
             ) from error
-        slots, is_database = leader.slots, "write_lock" in leader.info
+        slots, is_database = leader.slots, "write_lock" in leader.info.fields
         retry_until_done(lambda: _leave(leaders, options.name))
         if is_database:
             print(f"{options.name} is no longer a member. Remove it from peers= on all hosts")

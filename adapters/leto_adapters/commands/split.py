@@ -15,7 +15,10 @@ import attrs
 
 from leto.server.addresses import parse_address
 from leto_adapters.cluster_client.connection import Unreachable, fetch_info_at
-from leto_adapters.cluster_client.info import InfoFields, parse_other_shards, parse_subfields
+from leto_adapters.cluster_client.info import (
+    NodeInfo,
+    parse_subfields,
+)
 from leto_adapters.cluster_client.leaders import Leader, LeaderFinder, RetryLater, retry_until_done
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.status import format_size
@@ -106,14 +109,14 @@ class _Split:
         if leader.first_slot and set(leader.members) == set(self.names):
             self._check_finished(leader)
             return
-        if any(set(shard.nodes) == set(self.names) for shard in parse_other_shards(leader.info)):
+        if any(set(shard.nodes) == set(self.names) for shard in leader.info.other_shards):
             raise RetryLater("waiting until the new shard has a leader")
         self._check_preconditions(leader)
         if not self.is_size_confirmed:
             self._confirm_shard_sizes(leader)
             self.is_size_confirmed = True
         for name in self.names:
-            if leader.members[name]["role"] not in {"learner", "dividing"}:
+            if leader.members[name].role not in {"learner", "dividing"}:
                 leader.execute("RAFT", "ROLE", name, "LEARNER")
         if self.first_slot is None:
             self.first_slot = self._find_split_point(leader)
@@ -125,9 +128,9 @@ class _Split:
 
         `skips_crossslot_check` is set once that check has passed, or from the start by `--anyway`.
         """
-        if "slots" not in leader.info:
+        if "slots" not in leader.info.fields:
             raise Failed(
-                f"{leader.info['name']} cannot be split: a split needs a key-value server with"
+                f"{leader.info.name} cannot be split: a split needs a key-value server with"
                 " Leto 0.3 or newer"
             )
         non_members = [name for name in self.names if name not in leader.members]
@@ -136,7 +139,7 @@ class _Split:
                 f"{non_members[0]} is not in the shard of {self.names[0]}: start it with -join {leader.address}"
             )
         remaining_roles = [
-            fields["role"] for name, fields in leader.members.items() if name not in self.names
+            listed.role for name, listed in leader.members.items() if name not in self.names
         ]
         if "voter" not in remaining_roles:
             raise Failed(
@@ -156,21 +159,21 @@ class _Split:
             )
         self.skips_crossslot_check = True
         print(_CROSSSLOT_CAVEAT, file=sys.stderr)
-        if any(info.get("writes") in {"refuse", "readonly"} for info in infos):
+        if any(info.fields.get("writes") in {"refuse", "readonly"} for info in infos):
             print(
                 "note: only Redis Cluster clients follow MOVED redirects. If you use such"
                 " clients, start the nodes with -writes moved. If you use other clients, start"
                 " the nodes with -writes forward",
                 file=sys.stderr,
             )
-        if any(info.get("cluster_enabled") == "1" for info in infos):
+        if any(info.fields.get("cluster_enabled") == "1" for info in infos):
             print(_STANDALONE_NOTE, file=sys.stderr)
 
     def _confirm_shard_sizes(self, leader: Leader) -> None:
         """Warn if a shard would not survive the loss of a node. On a terminal, ask to go on."""
         remaining_voter_count = sum(
-            fields["role"] == "voter" and name not in self.names
-            for name, fields in leader.members.items()
+            listed.role == "voter" and name not in self.names
+            for name, listed in leader.members.items()
         )
         if min(remaining_voter_count, len(self.names)) >= _FAULT_TOLERANT_VOTERS_MIN:
             return
@@ -187,10 +190,10 @@ class _Split:
             if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
                 raise Failed("nothing was changed")
 
-    def _fetch_member_infos(self, leader: Leader) -> Iterator[InfoFields]:
+    def _fetch_member_infos(self, leader: Leader) -> Iterator[NodeInfo]:
         """Yield the INFO of each reachable member, since each counts only its own clients."""
-        for fields in leader.members.values():
-            address = parse_address(fields["client_address"])
+        for listed in leader.members.values():
+            address = parse_address(listed.client_address)
             if address is not None:
                 with suppress(Unreachable):
                     yield fetch_info_at(address, leader.credentials)
@@ -225,26 +228,26 @@ class _Split:
         if not old_leaders:
             raise RetryLater("waiting for a leader in the old shard")
         both_leaders = (old_leaders[0], new_leader)
-        percent = min([int(leader.info["swept_percent"]) for leader in both_leaders])
+        percent = min([int(leader.info.fields["swept_percent"]) for leader in both_leaders])
         if percent < 100:  # noqa: PLR2004 - 100 % means done
             raise RetryLater(
                 "both shards are serving; each is deleting the keys that now belong to the other:"
                 f" {percent} %"
             )
-        if pending_nodes := old_leaders[0].info["division_waits_for"]:
+        if pending_nodes := old_leaders[0].info.fields["division_waits_for"]:
             raise RetryLater(
                 "both shards are serving; waiting until these nodes have moved to the new shard:"
                 f" {pending_nodes}"
             )
         for leader in both_leaders:
             names = ", ".join(sorted(leader.members))
-            print(f"slots {leader.slots}: {leader.info['keys']} keys at {names}")
+            print(f"slots {leader.slots}: {leader.info.fields['keys']} keys at {names}")
 
 
-def _describe_crossslot_commands(infos: Sequence[InfoFields]) -> str:
+def _describe_crossslot_commands(infos: Sequence[NodeInfo]) -> str:
     """List recent commands with keys in several hash slots, and their counts over all nodes."""
     calls: dict[str, int] = {}
-    for field, line in [item for info in infos for item in info.items()]:
+    for field, line in [item for info in infos for item in info.fields.items()]:
         stats = parse_subfields(line) if field.startswith(_CROSSSLOT_FIELD_PREFIX) else None
         if stats is not None and int(stats["seconds_ago"]) < CROSSSLOT_WINDOW_S:
             name = field.removeprefix(_CROSSSLOT_FIELD_PREFIX).upper()

@@ -14,6 +14,7 @@ from typing import Final
 
 import attrs
 
+from leto.raft.types import EntryId
 from leto.resp.quoting import escape_unprintable
 from leto.server.addresses import Address, parse_address
 from leto.server.admin.health import memory_remedy
@@ -26,12 +27,9 @@ from leto_adapters.cluster_client.connection import (
 )
 from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
-    InfoFields,
+    NO_INFO,
+    NodeInfo,
     Shard,
-    numbered_fields,
-    parse_join_addresses,
-    parse_member_fields,
-    parse_other_shards,
     parse_slot_range,
 )
 from leto_adapters.commands import subcommand
@@ -55,13 +53,13 @@ class Member:
     link: str  # the state of the seed node's link to it
     link_error: str  # why the seed node rejects the link; empty if it does not
     address: str  # the client address; empty if unknown
-    info: InfoFields = attrs.field(factory=dict[str, str])
+    info: NodeInfo = NO_INFO
     error: str = ""  # why `info` could not be fetched
 
     @property
     def role(self) -> str:
         """The role to display: a voter's or leader's Raft state, otherwise the membership role."""
-        raft_role = self.info.get("raft_role", "")
+        raft_role = self.info.raft_role
         return (
             raft_role if raft_role == "leader" or self.member_role == "voter" else self.member_role
         )
@@ -82,9 +80,9 @@ class Report:
     other_shards: Sequence[Shard] = ()
 
     @property
-    def leader_info(self) -> InfoFields:
-        """The leader's INFO, or an empty dict if there is no leader."""
-        return next((member.info for member in self.members if member.name == self.leader), {})
+    def leader_info(self) -> NodeInfo:
+        """The leader's INFO, which is empty if there is no leader."""
+        return next((member.info for member in self.members if member.name == self.leader), NO_INFO)
 
 
 @attrs.frozen
@@ -99,7 +97,7 @@ class _InfoFetcher:
         """True if a node is running that could not be asked."""
         return any(isinstance(error, TlsFailed) for error in self.errors.values())
 
-    def fetch(self, address: Address) -> InfoFields:
+    def fetch(self, address: Address) -> NodeInfo:
         """Return the INFO of the node at `address`.
 
         Raises:
@@ -168,42 +166,38 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
     seed_address, seed_info = _find_seed(addresses, fetcher)
     members = parse_members(seed_info, seed_address)
     if not members:
-        state = (
-            "is still starting"
-            if seed_info.get("loading") == "1"
-            else "has not joined a cluster yet"
-        )
-        reason = seed_info.get("waits_for") or seed_info.get("problem0")
+        state = "is still starting" if seed_info.is_loading else "has not joined a cluster yet"
+        reason = seed_info.fields.get("waits_for") or seed_info.fields.get("problem0")
         raise Failed(f"the node at {seed_address} {state}" + (f": {reason}" if reason else ""))
-    _fetch_all_members(members, [*addresses, *parse_join_addresses(seed_info)], fetcher)
-    outdated_infos: list[InfoFields] = []
+    _fetch_all_members(members, [*addresses, *seed_info.join_addresses], fetcher)
+    outdated_infos: list[NodeInfo] = []
     while (newer := _find_newer_seed(seed_info, members)) is not None:
         outdated_infos.append(seed_info)
         seed_address, seed_info = newer
         members = parse_members(seed_info, seed_address)
-        _fetch_all_members(members, [*addresses, *parse_join_addresses(seed_info)], fetcher)
+        _fetch_all_members(members, [*addresses, *seed_info.join_addresses], fetcher)
     last_index = max([_int_field(member, "commit_index") or 0 for member in members])
     problems = [
         *_find_removed_nodes(outdated_infos, members),
         *_find_problems(
-            members, seed_info["cluster_id"], last_index, has_tls_error=fetcher.has_tls_error
+            members, seed_info.cluster_id, last_index, has_tls_error=fetcher.has_tls_error
         ),
         *_find_unmatched_errors(members, fetcher.errors),
     ]
     return Report(
-        cluster=seed_info["cluster_id"],
+        cluster=seed_info.cluster_id,
         leader=_leader_name(members),
         last_index=last_index,
         check_result=_latest_check_result(members),
         members=members,
         problems=tuple(dict.fromkeys(problems)),
         warnings=tuple(_find_warnings(members)),
-        slots=seed_info.get("slots", ALL_SLOTS) or "none",
-        other_shards=parse_other_shards(seed_info),
+        slots=seed_info.slots or "none",
+        other_shards=seed_info.other_shards,
     )
 
 
-def _find_seed(addresses: Sequence[Address], fetcher: _InfoFetcher) -> tuple[Address, InfoFields]:
+def _find_seed(addresses: Sequence[Address], fetcher: _InfoFetcher) -> tuple[Address, NodeInfo]:
     """Return the address and INFO of the node from which to take the list of members.
 
     That is the first node that knows a leader. Failing that, it is the first that knows any
@@ -212,36 +206,35 @@ def _find_seed(addresses: Sequence[Address], fetcher: _InfoFetcher) -> tuple[Add
     Raises:
         Failed: No node responds, or the first one that does replies with an error.
     """
-    leaderless: list[tuple[Address, InfoFields]] = []
+    leaderless: list[tuple[Address, NodeInfo]] = []
     for address in addresses:
         with suppress(Failed if leaderless else Unreachable):
             info = fetcher.fetch(address)
-            if info.get("leader"):
+            if info.leader:
                 return address, info
             leaderless.append((address, info))
     if not leaderless:
         raise merge_unreachable(fetcher.errors)
-    return next((seed for seed in leaderless if "member0" in seed[1]), leaderless[0])
+    return next((seed for seed in leaderless if seed[1].members), leaderless[0])
 
 
 def _find_newer_seed(
-    seed_info: InfoFields, members: Sequence[Member]
-) -> tuple[Address, InfoFields] | None:
+    seed_info: NodeInfo, members: Sequence[Member]
+) -> tuple[Address, NodeInfo] | None:
     """Return the member with the newest configuration, if the seed has no leader and is behind."""
 
-    def recency(info: InfoFields) -> tuple[bool, int, int]:
-        term, index = info.get("last_log_term", 0), info.get("last_log_index", 0)
-        return bool(info.get("leader")), int(term), int(index)
+    def recency(info: NodeInfo) -> tuple[bool, EntryId]:
+        return bool(info.leader), info.last_id or EntryId(0, 0)
 
     candidates = [
         (address, member.info)
         for member in members
-        if member.info.get("cluster_id") == seed_info["cluster_id"]
-        and "member0" in member.info
+        if member.info.cluster_id == seed_info.cluster_id
+        and member.info.members
         and recency(member.info) > recency(seed_info)
         and (address := parse_address(member.address)) is not None
     ]
-    if seed_info.get("leader"):
+    if seed_info.leader:
         return None
     return max(candidates, key=lambda candidate: recency(candidate[1]), default=None)
 
@@ -290,21 +283,21 @@ def _merge_reports(seed_report: Report, shard_reports: Sequence[Report]) -> Repo
     )
 
 
-def parse_members(info: InfoFields, node_address: Address) -> Sequence[Member]:
+def parse_members(info: NodeInfo, node_address: Address) -> Sequence[Member]:
     """Return the members listed in the INFO of the node at `node_address`, sorted by name."""
     members: list[Member] = []
-    for fields in parse_member_fields(info).values():
-        address = fields.get("client_address", "")
-        is_reporting_node = fields["id"] == info["node_id"]
+    for listed in info.members.values():
+        address = listed.client_address
+        is_reporting_node = listed.node_id == info.node_id
         members.append(
             Member(
-                name=fields["name"],
-                node_id=fields["id"],
-                member_role=fields["role"],
-                link=fields["link"],
-                link_error=fields.get("refused_for", ""),
+                name=listed.name,
+                node_id=listed.node_id,
+                member_role=listed.role,
+                link=listed.link,
+                link_error=listed.link_error,
                 address=address or (str(node_address) if is_reporting_node else ""),
-                info=info if is_reporting_node else {},
+                info=info if is_reporting_node else NO_INFO,
             )
         )
     return sorted(members, key=lambda member: member.name)
@@ -321,9 +314,9 @@ def _find_missing_addresses(
         with suppress(Failed):
             info = fetcher.fetch(address)
             for member in members:
-                if member.node_id == info.get("node_id"):
+                if member.node_id == info.node_id:
                     member.address, member.info = str(address), info
-                elif not member.address and member.name == info.get("name"):
+                elif not member.address and member.name == info.name:
                     member.address = str(address)  # `_fetch_member_info` reports the mismatch
 
 
@@ -342,18 +335,18 @@ def _fetch_member_info(member: Member, fetcher: _InfoFetcher) -> None:
     except Failed as error:
         member.error = str(error)
         return
-    if info.get("node_id", member.node_id) == member.node_id:
+    if info.fields.get("node_id", member.node_id) == member.node_id:
         member.info = info
-    elif info.get("name") == member.name:
+    elif info.name == member.name:
         member.error = f"the node at {member.address} has started without the data of {member.name}"
     else:
-        member.error = f"{member.address} is another node, {info.get('name')}"
+        member.error = f"{member.address} is another node, {info.name}"
 
 
 def _latest_check_result(members: Sequence[Member]) -> str:
     """Format the newest consistency check (RAFT COMPARE) result of any member; empty if none."""
     results = [
-        (at_ms, member.info["compared"])
+        (at_ms, member.info.fields["compared"])
         for member in members
         if (at_ms := _int_field(member, "compared_at_ms"))
     ]
@@ -390,25 +383,25 @@ def _find_problems(
         if member.error:
             yield f"{member.name}: {member.error}"
             continue
-        yield from numbered_fields(info, "problem") if "ready" in info else _infer_problems(member)
-        if info.get("loading") == "1":
+        yield from info.problems if "ready" in info.fields else _infer_problems(member)
+        if info.is_loading:
             continue
-        if info.get("cluster_id") != cluster_id:
-            yield f"{member.name} belongs to another cluster, {info.get('cluster_id')}"
+        if info.cluster_id != cluster_id:
+            yield f"{member.name} belongs to another cluster, {info.cluster_id}"
         elif member.link != "up":
             reason = f": {member.link_error}" if member.link_error else ""
             yield f"{member.name} is not connected to the queried node{reason}"
-        elif info.get("ready") != "0" and (lag := _lag(member, commit_index) or 0) > LAG_MAX:
+        elif info.fields.get("ready") != "0" and (lag := _lag(member, commit_index) or 0) > LAG_MAX:
             yield f"{member.name} is {lag} log entries behind"
 
 
-def _find_removed_nodes(infos: Sequence[InfoFields], members: Sequence[Member]) -> Iterator[str]:
+def _find_removed_nodes(infos: Sequence[NodeInfo], members: Sequence[Member]) -> Iterator[str]:
     """Yield a message for each of the nodes with these INFOs that is not among `members`."""
     member_ids = {member.node_id for member in members}
     for info in infos:
-        if info["node_id"] not in member_ids:
+        if info.node_id not in member_ids:
             yield (
-                f"{info['name']} was removed from the cluster, and has outdated data: stop it. To"
+                f"{info.name} was removed from the cluster, and has outdated data: stop it. To"
                 " add it again, start it with an empty data directory"
             )
 
@@ -429,19 +422,19 @@ def _find_unmatched_errors(
 def _infer_problems(member: Member) -> Iterator[str]:
     """Yield the problems of a member of an older release, which lists none in its INFO."""
     info = member.info
-    if info.get("loading") == "1":
+    if info.is_loading:
         yield f"{member.name} is loading its data"
-    elif not info.get("leader"):
+    elif not info.leader:
         yield f"{member.name} does not know a leader"
-    if cluster_mismatch := info.get("two_clusters"):
+    if cluster_mismatch := info.fields.get("two_clusters"):
         yield cluster_mismatch
-    if info.get("aof_last_write_status") == "err":
+    if info.fields.get("aof_last_write_status") == "err":
         yield f"the disk of {member.name} is full: delete keys or other files, or enlarge the disk"
     data_max_bytes = _int_field(member, "maxmemory") or 0
     if 0 < data_max_bytes <= (_int_field(member, "used_memory_dataset") or 0):
         yield (
             f"{member.name} has reached -maxmemory, and refuses writes:"
-            f" {memory_remedy(is_limit_derived=info.get('maxmemory_auto') == '1')}"
+            f" {memory_remedy(is_limit_derived=info.fields.get('maxmemory_auto') == '1')}"
         )
 
 
@@ -450,13 +443,13 @@ def _find_warnings(members: Sequence[Member]) -> Iterator[str]:
 
     The INFO field `serves_everybody` marks a node that other hosts can use without a password.
     """
-    versions = sorted({member.info["leto_version"] for member in members if member.info})
+    versions = sorted({member.info.version for member in members if member.info})
     if len(versions) > 1:
         yield f"the members run different versions: {', '.join(versions)}"
-    node_warnings = [text for member in members for text in numbered_fields(member.info, "warning")]
+    node_warnings = [text for member in members for text in member.info.warnings]
     yield from dict.fromkeys(node_warnings)  # several nodes may report the same warning
     for member in members:
-        if member.info.get("serves_everybody") == "1":
+        if member.info.fields.get("serves_everybody") == "1":
             yield f"{member.name} has no password: everybody who can reach {member.address} can read and change all data"
 
 
@@ -466,7 +459,7 @@ def _find_notes(shard_reports: Sequence[Report]) -> Iterator[str]:
         member.name
         for shard in shard_reports
         for member in shard.members
-        if member.info.get("leto_compiled") == "0"  # older releases do not report it
+        if member.info.fields.get("leto_compiled") == "0"  # older releases do not report it
     ]
     if plain_names:
         yield (
@@ -515,9 +508,11 @@ def _shard_to_json(report: Report) -> Mapping[str, object]:
                 "disk_free_bytes": _int_field(member, "disk_free_bytes"),
                 "memory_bytes": _int_field(member, "used_memory_rss"),
                 "memory_max_bytes": _int_field(member, "total_system_memory"),
-                "version": member.info.get("leto_version"),
+                "version": member.info.fields.get("leto_version"),
                 "program_version": _int_field(member, "program_version"),
-                "compiled": {"1": True, "0": False}.get(member.info.get("leto_compiled", "")),
+                "compiled": {"1": True, "0": False}.get(
+                    member.info.fields.get("leto_compiled", "")
+                ),
             }
             for member in report.members
         ],
@@ -538,7 +533,7 @@ def format_report(report: Report, shard_reports: Sequence[Report]) -> str:
         if shard.check_result:
             slots_text = f" of slots {shard.slots}" if len(shard_reports) > 1 else ""
             lines.append(f"content{slots_text}: {shard.check_result}")
-    if holder := report.leader_info.get("write_lock"):
+    if holder := report.leader_info.fields.get("write_lock"):
         lines.append(f"database: {holder}")
     lines += [f"problem: {problem}" for problem in report.problems]
     lines += [f"warning: {warning}" for warning in report.warnings]
@@ -554,8 +549,8 @@ def _shard_row(shard: Report) -> Sequence[object]:
         shard.slots,
         shard.leader,
         ",".join([member.name for member in shard.members]),
-        info.get("keys"),
-        format_size(int(info["used_memory_dataset"])) if info else None,
+        info.fields.get("keys"),
+        format_size(int(info.fields["used_memory_dataset"])) if info else None,
         sum(rates) if rates else None,
     )
 
@@ -578,13 +573,13 @@ def _member_row(member: Member, shard: Report) -> Sequence[object]:
 
 def _format_versions(member: Member) -> str | None:
     """Return a member's release of Leto, and the version of its program if it has one."""
-    release, program = member.info.get("leto_version"), _int_field(member, "program_version")
+    release, program = member.info.fields.get("leto_version"), _int_field(member, "program_version")
     return f"{release} (program {program})" if program else release
 
 
 def _describe_absence(member: Member) -> str | None:
     """Return the word that stands in for the role of a member that has none."""
-    if member.info.get("repair_state") == "replacing":
+    if member.info.is_damaged:
         return "damaged"
     return "down" if member.address else None
 
@@ -627,5 +622,5 @@ def _lag(member: Member, commit_index: int) -> int | None:
 
 def _int_field(member: Member, field: str) -> int | None:
     """Return a field of the member's INFO as an integer, or None if the field is missing."""
-    text = member.info.get(field)
+    text = member.info.fields.get(field)
     return None if text is None else int(text)

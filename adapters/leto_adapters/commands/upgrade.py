@@ -27,7 +27,7 @@ def _upgrade(options: Namespace) -> int:
         if not report.leader or not all(member.info for member in report.members):
             raise Failed(f"{report.problems[0]}; nothing was changed")
         for member in report.members:
-            names_by_version.setdefault(member.info["leto_version"], []).append(member.name)
+            names_by_version.setdefault(member.info.version, []).append(member.name)
     if len(names_by_version) > 1:
         versions = [
             f"{version} on {', '.join(names)}" for version, names in names_by_version.items()
@@ -44,7 +44,7 @@ def _upgrade(options: Namespace) -> int:
 
 def _upgrade_shard(leaders: LeaderFinder, shard_id: str) -> None:
     for leader in leaders.find_all():
-        if leader.info["cluster_id"] == shard_id:
+        if leader.info.cluster_id == shard_id:
             leader.execute("RAFT", "UPGRADE")
             return
     raise RetryLater("waiting for a leader")

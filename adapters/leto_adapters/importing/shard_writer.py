@@ -20,9 +20,10 @@ from leto_adapters.cluster_client.connection import (
     Unreachable,
     connect,
     fetch_info,
+    is_transient,
     make_request,
 )
-from leto_adapters.cluster_client.info import ALL_SLOTS, parse_key_counts, parse_member_fields
+from leto_adapters.cluster_client.info import NodeInfo, parse_key_counts
 from leto_adapters.errors import Failed
 
 SkippedCallback: TypeAlias = Callable[[bytes, int | None, str], None]
@@ -37,9 +38,6 @@ BATCHES_IN_FLIGHT_MAX: Final = 3
 _RETRY_S: Final = 0.2
 
 # Error codes that allow a retry ("not" starts "not leader"), and codes that end the import.
-_TRANSIENT_ERROR_CODES: Final = frozenset(
-    ["not", "CLUSTERDOWN", "UNKNOWN", "LOADING", "BUSY", "MOVED", "READONLY"]
-)
 _FATAL_ERROR_CODES: Final = frozenset(["MISCONF", "OOM", "NOAUTH", "NOPERM", "NOSESSION"])
 
 
@@ -128,10 +126,7 @@ class ShardWriter:
         for _ in range(round(LEADER_TIMEOUT_S / _RETRY_S)):
             try:
                 reply = self._client.execute(*args)
-                if (
-                    not isinstance(reply, ErrorReply)
-                    or reply.message.split()[0] not in _TRANSIENT_ERROR_CODES
-                ):
+                if not isinstance(reply, ErrorReply) or not is_transient(reply.message):
                     return reply
                 last_error = _LeaderLost(reply.message)
             except Unreachable as unreachable:
@@ -181,7 +176,7 @@ class ShardWriter:
         error_messages = [reply.message for reply in replies if isinstance(reply, ErrorReply)]
         for error in error_messages:
             code = error.partition(" ")[0]
-            if code in _TRANSIENT_ERROR_CODES:
+            if is_transient(error):
                 raise _LeaderLost(error)
             if code in _FATAL_ERROR_CODES:
                 raise Failed(f"the cluster rejects further writes: {error}")
@@ -227,8 +222,8 @@ class ShardWriter:
     def _find_leader(self) -> Client:
         """Return a connection to the current leader, and remember all members' addresses."""
         client = connect(self._addresses, self._credentials)
-        info = fetch_info(client)
-        slots = info.get("slots", ALL_SLOTS)
+        info = NodeInfo.parse(fetch_info(client))
+        slots = info.slots
         if slots != self._slots:
             client.close()
             raise Unreachable(
@@ -236,18 +231,17 @@ class ShardWriter:
                 " split a shard during an import"
             )
         member_addresses = [
-            parse_address(fields.get("client_address", ""))
-            for fields in parse_member_fields(info).values()
+            parse_address(listed.client_address) for listed in info.members.values()
         ]
         self._addresses += [
             address
             for address in member_addresses
             if address is not None and address not in self._addresses
         ]
-        if info.get("raft_role") == "leader":
+        if info.is_leader:
             return client
         client.close()
-        leader_address = parse_address(info.get("leader_address", ""))
+        leader_address = info.leader_address
         if leader_address is None:
             raise Unreachable(f"the node at {client.address} knows no leader")
         return Client(leader_address, self._credentials)

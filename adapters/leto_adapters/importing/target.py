@@ -21,8 +21,8 @@ from leto.server.addresses import Address
 from leto_adapters.cluster_client.connection import Credentials, connect, make_request
 from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
+    NodeInfo,
     parse_info,
-    parse_other_shards,
     parse_slot_range,
 )
 from leto_adapters.errors import Failed
@@ -50,10 +50,10 @@ class Target:
     ) -> None:
         """Connect to the leader of each shard. `on_skipped` is called for each rejected write."""
         with connect(addresses, credentials) as client:
-            info = parse_info(client.execute("INFO"))
+            info = NodeInfo.parse(parse_info(client.execute("INFO")))
         self._on_skipped = on_skipped
         self.address = client.address
-        self.looks_standalone = info.get("cluster_enabled") == "0"
+        self.looks_standalone = info.fields.get("cluster_enabled") == "0"
         addresses_by_slots = _find_shards(info, client.address, addresses)
         slot_ranges = sorted(addresses_by_slots, key=lambda slots: parse_slot_range(slots).start)
         self._first_slots = [parse_slot_range(slots).start for slots in slot_ranges]
@@ -142,23 +142,23 @@ class Target:
 
 
 def _find_shards(
-    info: Mapping[str, str], node_address: Address, given_addresses: Sequence[Address]
+    info: NodeInfo, node_address: Address, given_addresses: Sequence[Address]
 ) -> Mapping[str, Sequence[Address]]:
     """Return the known addresses of each shard by its slot range, from the INFO of one node.
 
     Raises:
         Failed: No node is known for some slots.
     """
-    other_shards = parse_other_shards(info)
+    other_shards = info.other_shards
     if not other_shards:
         return {ALL_SLOTS: given_addresses}
     addresses_by_slots = {shard.slots: list(shard.nodes.values()) for shard in other_shards}
     for slots, addresses in addresses_by_slots.items():
         if not addresses:
             raise Failed(f"no node is known for the slots {slots}: see leto status")
-    if not info["slots"]:
+    if not info.slots:
         raise Failed(f"the node at {node_address} owns no slots: use the address of another node")
-    return {info["slots"]: [node_address], **addresses_by_slots}
+    return {info.slots: [node_address], **addresses_by_slots}
 
 
 def _make_idempotent(request: Request) -> Request:

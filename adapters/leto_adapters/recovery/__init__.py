@@ -6,7 +6,7 @@ So it needs no record of which steps are done, and an interrupted run can simply
 These modules change nothing:
 
 - `observations` has the facts from which a plan is made, and `plan` has its steps.
-- `shards` derives the cluster's shards and their nodes from the observations.
+- `shards` and `archived_shards` derive the cluster's shards and their nodes from the observations.
 - `choices` finds the history with which each shard continues, or asks the operator.
 - `remedies` chooses what to do about a shard without a leader, and `planner` makes the whole plan.
 - `report` formats a plan.

@@ -18,13 +18,8 @@ from leto.server.log.errors import LOADING_AWAITS_REPAIR
 from leto.server.settings import Settings
 from leto_adapters.cluster_client.connection import Client, Credentials, TlsFailed, Unreachable
 from leto_adapters.cluster_client.info import (
-    ALL_SLOTS,
-    InfoFields,
-    numbered_fields,
+    NodeInfo,
     parse_info,
-    parse_join_addresses,
-    parse_member_fields,
-    parse_other_shards,
     parse_slot_range,
     parse_subfields,
 )
@@ -123,7 +118,7 @@ def find_running_nodes(
                     )
                 )
                 continue
-            info = parse_info(reply)
+            info = NodeInfo.parse(parse_info(reply))
             nodes.append(_parse_node(address, info) if info else _parse_rejection(address, reply))
             for name, other_address in _named_addresses(info):
                 if name:
@@ -139,14 +134,14 @@ def find_running_nodes(
     return tuple(unique.values()), silent
 
 
-def _named_addresses(info: InfoFields) -> Iterator[tuple[str, str]]:
+def _named_addresses(info: NodeInfo) -> Iterator[tuple[str, str]]:
     """Yield the client addresses in a node's INFO, each with its node's name if that is given."""
-    for name, fields in parse_member_fields(info).items():
-        if fields.get("client_address"):
-            yield name, fields["client_address"]
-    for shard in parse_other_shards(info):
+    for name, listed in info.members.items():
+        if listed.client_address:
+            yield name, listed.client_address
+    for shard in info.other_shards:
         yield from [(name, str(address)) for name, address in shard.nodes.items()]
-    yield from [("", str(address)) for address in parse_join_addresses(info)]
+    yield from [("", str(address)) for address in info.join_addresses]
 
 
 def _parse_rejection(address: str, reply: Reply) -> RunningNode:
@@ -161,46 +156,46 @@ def _parse_rejection(address: str, reply: Reply) -> RunningNode:
     return RunningNode(address=address, name="", state=state, problems=(message,))
 
 
-def _parse_node(address: str, info: InfoFields) -> RunningNode:
+def _parse_node(address: str, info: NodeInfo) -> RunningNode:
     """Describe a node by its INFO."""
     state = _parse_state(info)
     id_prefix = "damaged_" if state is NodeState.DAMAGED else ""
     # An older release does not say whether it has applied its log, but with a leader it soon has.
-    has_applied = info.get("slots_are_current", "1" if info.get("leader") else "0") == "1"
+    has_applied = info.fields.get("slots_are_current", "1" if info.leader else "0") == "1"
     knows_slots = has_applied and state is NodeState.INTACT
-    can_cancel_split = any("SPLIT CANCEL" in text for text in numbered_fields(info, "warning"))
-    slots_text = info.get("held_slots", info.get("slots", ALL_SLOTS))
+    can_cancel_split = any("SPLIT CANCEL" in text for text in info.warnings)
+    slots_text = info.fields.get("held_slots", info.slots)
     node = RunningNode(
         address=address,
-        name=info.get("name", ""),
+        name=info.name,
         state=state,
-        node_id=int(info.get(f"{id_prefix}node_id", "0"), 16),
-        cluster_id=int(info.get(f"{id_prefix}cluster_id", "0"), 16),
-        directory=info.get("data_directory", ""),
-        is_embedded="program_version" in info,
-        leader=info.get("leader", ""),
-        term=int(info.get("term", 0)),
-        last_id=EntryId(int(info["last_log_term"]), int(info["last_log_index"]))
-        if "last_log_index" in info
-        else None,
+        node_id=int(info.fields.get(f"{id_prefix}node_id", "0"), 16),
+        cluster_id=int(info.fields.get(f"{id_prefix}cluster_id", "0"), 16),
+        directory=info.fields.get("data_directory", ""),
+        is_embedded="program_version" in info.fields,
+        leader=info.leader,
+        term=int(info.fields.get("term", 0)),
+        last_id=info.last_id,
         members=tuple(
             [
                 Node(
                     name=name,
-                    node_id=int(fields["id"], 16),
-                    role=fields["role"],
-                    address=fields.get("client_address", ""),
+                    node_id=int(listed.node_id, 16),
+                    role=listed.role,
+                    address=listed.client_address,
                 )
-                for name, fields in sorted(parse_member_fields(info).items())
+                for name, listed in sorted(info.members.items())
             ]
         ),
         slots=parse_slot_range(slots_text) if knows_slots else None,
         other_shards=_parse_other_shards(info) if knows_slots else (),
-        is_held="held" in info,
-        unserved_names=tuple(info["division_waits_for"].split(",")) if can_cancel_split else (),
-        rejects_writes="refuses writes" in info.get("two_clusters", ""),
-        problems=tuple(numbered_fields(info, "problem")),
-        command_level=int(info.get("command_level", EPOCHS_LEVEL)),
+        is_held="held" in info.fields,
+        unserved_names=tuple(info.fields["division_waits_for"].split(","))
+        if can_cancel_split
+        else (),
+        rejects_writes="refuses writes" in info.fields.get("two_clusters", ""),
+        problems=info.problems,
+        command_level=int(info.fields.get("command_level", EPOCHS_LEVEL)),
     )
     if state is not NodeState.INTACT or node.last_id is None:
         return node
@@ -209,40 +204,42 @@ def _parse_node(address: str, info: InfoFields) -> RunningNode:
         report.to_copy(node.name, node.cluster_id, node.last_id),
         location=address,
         is_leading=node.is_leader,
-        is_excluded=info.get("is_excluded") == "1",
+        is_excluded=info.fields.get("is_excluded") == "1",
     )
     return attrs.evolve(node, report=report, log=log)
 
 
-def _parse_report(info: InfoFields, last_id: EntryId) -> LogReport:
+def _parse_report(info: NodeInfo, last_id: EntryId) -> LogReport:
     """Describe a node's history. An older release shows the time only of what it has applied."""
-    applied_index = int(info.get("last_applied", 0))
+    applied_index = int(info.fields.get("last_applied", 0))
     index, term = last_id.index, last_id.term
-    stamp_ms = int(info.get("stamp_ms", 0)) if applied_index == index else 0
-    if "last_command" in info:
-        fields = parse_subfields(info["last_command"])
+    stamp_ms = int(info.fields.get("stamp_ms", 0)) if applied_index == index else 0
+    if "last_command" in info.fields:
+        fields = parse_subfields(info.fields["last_command"])
         index, term, stamp_ms = int(fields["index"]), int(fields["term"]), int(fields["stamp_ms"])
-    forced = [text.partition("@") for text in info.get("forced_entries", "").split(",") if text]
-    has_keys = "slots" in info and "keys" in info and applied_index >= index
+    forced = [
+        text.partition("@") for text in info.fields.get("forced_entries", "").split(",") if text
+    ]
+    has_keys = "slots" in info.fields and "keys" in info.fields and applied_index >= index
     return LogReport(
-        lineage=info.get("lineage"),
-        last_command=(index, term, stamp_ms, stamp_ms + int(info.get("correction_ms", 0)))
+        lineage=info.fields.get("lineage"),
+        last_command=(index, term, stamp_ms, stamp_ms + int(info.fields.get("correction_ms", 0)))
         if stamp_ms
         else (),
         forced_ids=tuple([EntryId(int(term), int(index)) for index, _, term in forced]),
-        key_count=int(info["keys"]) if has_keys else None,
+        key_count=int(info.fields["keys"]) if has_keys else None,
     )
 
 
-def _parse_state(info: InfoFields) -> NodeState:
-    if info.get("repair_state") == "replacing":
+def _parse_state(info: NodeInfo) -> NodeState:
+    if info.is_damaged:
         return NodeState.DAMAGED
-    if "node_id" not in info or info.get("loading") == "1":
+    if "node_id" not in info.fields or info.is_loading:
         return NodeState.STARTING
-    return NodeState.INTACT if "member0" in info else NodeState.EMPTY
+    return NodeState.INTACT if info.members else NodeState.EMPTY
 
 
-def _parse_other_shards(info: InfoFields) -> tuple[Shard, ...]:
+def _parse_other_shards(info: NodeInfo) -> tuple[Shard, ...]:
     """Return the other shards in a node's INFO. One without nodes has no meaningful id."""
     return tuple(
         [
@@ -256,7 +253,7 @@ def _parse_other_shards(info: InfoFields) -> tuple[Shard, ...]:
                     ]
                 ),
             )
-            for shard in parse_other_shards(info)
+            for shard in info.other_shards
             if shard.slots
         ]
     )

@@ -20,7 +20,8 @@ from leto.lineage import (
     related_cluster_ids,
 )
 from leto_adapters.errors import Failed
-from leto_adapters.recovery.choices import ChoiceNeeded, ShardHistories, find_archived_shards
+from leto_adapters.recovery.archived_shards import find_archived_shards
+from leto_adapters.recovery.choices import ChoiceNeeded, ShardHistories
 from leto_adapters.recovery.observations import (
     Node,
     NodeState,

@@ -573,8 +573,8 @@ class Remedies:
                 )
             elif node.role:
                 lines.append(describe_silence(node, self._observations))
-        if (state := self._find_own_state()) is not None:
-            lines.append(f"{state.source.location} has the log up to entry {state.index}")
+        if (saved := self._find_own_state()) is not None:
+            lines.append(f"{saved.source.location} has the log up to entry {saved.index}")
         if any(not node.address for node in self._silent_nodes):
             addresses = {node.address for node in self._shard.nodes}
             lines += [text for at, text in self._observations.silent.items() if at not in addresses]

@@ -19,7 +19,7 @@ from leto.levels import EPOCHS_LEVEL
 from leto.lineage import format_ends
 from leto.resp import ErrorReply
 from leto.server.settings import Settings
-from leto_adapters.cluster_client.connection import Unreachable
+from leto_adapters.cluster_client.connection import Unreachable, is_transient
 from leto_adapters.errors import Failed
 from leto_adapters.recovery import swap
 from leto_adapters.recovery.directories import DirectoryReader, read_owner_name
@@ -52,7 +52,6 @@ _POLL_S: Final = 0.5
 _ATTEMPTS_MAX: Final = 120  # of one step; RAFT MEET needs ten seconds of silence from a lost shard
 _COMMAND_TIMEOUT_S: Final = 20.0  # RAFT RECOVER can take fifteen seconds
 
-_TRANSIENT_PREFIXES: Final = ("BUSY", "CLUSTERDOWN", "LOADING", "UNKNOWN", "not leader")
 _TRANSIENT_TEXTS: Final = ("is still running", "still seems to be running", "has not voted")
 
 
@@ -347,10 +346,7 @@ class Runner:
             reply = ErrorReply(f"UNKNOWN {error}")
         if isinstance(reply, ErrorReply):
             message = self.last_error = reply.message
-            if not (
-                message.startswith(_TRANSIENT_PREFIXES)
-                or any(text in message for text in _TRANSIENT_TEXTS)
-            ):
+            if not (is_transient(message) or any(text in message for text in _TRANSIENT_TEXTS)):
                 raise Failed(f"{address} answers {' '.join(args[:2])} with: {message}")
         network.sleep(_POLL_S)  # so that the next observation shows the effect
 

@@ -1,9 +1,9 @@
 """The derivation of a cluster's shards and their nodes from the observations.
 
 The evidence is used in the order of its reliability: what earlier rounds have found, running nodes,
-and data directories. Each kind adds only the shards that are still unknown; `choices` adds those
-that only archives and backups know. A shard's nodes come from the most up-to-date log, because any
-other may be that of a node that has been removed.
+and data directories. Each kind adds only the shards that are still unknown; `archived_shards` adds
+those that only archives and backups know. A shard's nodes come from the most up-to-date log,
+because any other may be that of a node that has been removed.
 """
 
 from collections.abc import Iterator, Sequence

@@ -13,7 +13,7 @@ from leto.archive.folder_record import FolderRecord
 from leto.archive.histories import LogCopy, Medium, have_diverged
 from leto.archive.log_files import Batch
 from leto.archive.outline import Outline, OutlineBuilder, Sample
-from leto.archive.replay import Cutoff, correction_after, replay
+from leto.archive.replay import correction_after, replay
 from leto.lineage import Lineage, decode_lineage, history_id_of, lineage_at
 from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Command, Entry, SnapshotMark
@@ -311,7 +311,7 @@ def _with_size(source: Source, log_bytes: int) -> Source:
                 if size_bytes > _COUNTED_BYTES_MAX:
                     return f"{size_bytes} bytes, and {base.description.get('keys', 0)} keys at entry {base.index}"
                 machine = base.load_store()
-                replay(machine, base.index, source.read_entries_after(base.index), Cutoff())
+                replay(machine, base.index, source.read_entries_after(base.index))
                 return f"{machine.key_count} keys"
         return f"{size_bytes} bytes"
 

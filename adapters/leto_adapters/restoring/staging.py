@@ -13,7 +13,7 @@ from zlib import crc32
 import attrs
 
 from leto.archive.histories import Medium
-from leto.archive.replay import Cutoff, replay
+from leto.archive.replay import replay
 from leto.levels import COMMAND_LEVEL
 from leto.raft.entries import Command
 from leto.server.log.entries import decode_stamp
@@ -113,7 +113,7 @@ def _replay_store(state: State, path: Path) -> tuple[Base, tuple[str, ...]]:
     """Write the state of a key-value store to a backup; return it, and a note on expired keys."""
     machine = state.base.load_store()
     try:
-        replay(machine, state.base.index, state.read_entries(), Cutoff())
+        replay(machine, state.base.index, state.read_entries())
     except CannotApply as error:
         if isinstance(error.__cause__, MemoryError):
             raise error.__cause__ from None

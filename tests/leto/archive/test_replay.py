@@ -1,8 +1,8 @@
-"""A replay stops exactly before its cutoff, and says if it could not get there."""
+"""A replay applies each entry once, and stops at a gap."""
 
 import pytest
 
-from leto.archive.replay import Cutoff, ReplayEnd, correction_after, replay
+from leto.archive.replay import correction_after, replay
 from leto.kv import KeyValueMachine
 from tests.support.stored_logs import command
 
@@ -16,21 +16,14 @@ ENTRIES = [
 
 
 @pytest.mark.parametrize(
-    "entries, cutoff, index, end, value",
-    [
-        (ENTRIES, Cutoff(index=4), 3, ReplayEnd.CUTOFF, b"2"),
-        (ENTRIES[:3], Cutoff(index=4), 3, ReplayEnd.CUTOFF, b"2"),
-        (ENTRIES, Cutoff(unix_ms=HOUR_MS + 4000), 3, ReplayEnd.CUTOFF, b"2"),
-        (ENTRIES, Cutoff(unix_ms=4000), 2, ReplayEnd.CUTOFF, b"1"),
-        (ENTRIES, Cutoff(unix_ms=HOUR_MS + 4001), 4, ReplayEnd.END_OF_LOG, None),
-        ([*ENTRIES[:3], *ENTRIES[:3]], Cutoff(), 3, ReplayEnd.END_OF_LOG, b"2"),
-        ([ENTRIES[0], *ENTRIES[2:]], Cutoff(index=4), 1, ReplayEnd.GAP, b"1"),
-    ],
+    "entries, value",
+    [(ENTRIES, None), ([*ENTRIES[:3], *ENTRIES[:3]], b"2"), ([ENTRIES[0], *ENTRIES[2:]], b"1")],
 )
-def test_where_and_why_a_replay_ends(entries, cutoff, index, end, value):
+def test_only_consecutive_entries_are_applied(entries, value):
     machine = KeyValueMachine()
 
-    assert (index, end) == replay(machine, 0, entries, cutoff)
+    replay(machine, 0, entries)
+
     assert value == machine.read((b"GET", b"n"), 0)
 
 

@@ -12,6 +12,7 @@ from leto.server.admin.health_monitor import CHECK_INTERVAL_US
 from leto.server.host.disk_forecast import PERIOD_US, DiskForecast
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.world import DiskSpaceMeasured, FilesRead, ProcessUsage
+from leto_adapters.cluster_client.info import NodeInfo
 from leto_adapters.commands import status
 from leto_adapters.http.metrics import render_metrics
 from tests.support.damage import info_fields
@@ -65,7 +66,9 @@ def test_leto_status_fails_while_a_disk_hangs(world, monkeypatch, capsys):
     assert OK == world.client(leader).execute("SET a 1")
     world.run(3_000)
     infos = {port: info_fields(machine, "everything") for port, machine in by_port.items()}
-    monkeypatch.setattr(status, "fetch_info_at", lambda address, *_: infos[address.port])
+    monkeypatch.setattr(
+        status, "fetch_info_at", lambda address, *_: NodeInfo.parse(infos[address.port])
+    )
 
     assert 1 == status.main([str(leader.settings.listen_address.port)])
     assert "problem: the disk of id2 is not responding" in capsys.readouterr().out
@@ -77,7 +80,9 @@ def test_leto_status_notes_the_nodes_that_are_not_compiled(world, monkeypatch, c
     compiled.server.status.process_usage = partial(usage, is_compiled=True)
     plain.server.status.process_usage = usage
     infos = {m.settings.listen_address.port: info_fields(m, "everything") for m in machines}
-    monkeypatch.setattr(status, "fetch_info_at", lambda address, *_: infos[address.port])
+    monkeypatch.setattr(
+        status, "fetch_info_at", lambda address, *_: NodeInfo.parse(infos[address.port])
+    )
     port = str(plain.settings.listen_address.port)
 
     assert 0 == status.main([port])
