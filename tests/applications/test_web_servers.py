@@ -286,3 +286,44 @@ def test_hosts_whose_workers_run_the_node_are_upgraded_and_rolled_back(tmp_path)
                 host.reload()
 
         wait_for(lambda: all(map(runs_in_own_process, hosts)))
+
+
+POOLED_IN_MASTER = """
+import logging, sqlalchemy
+logging.basicConfig(level="INFO")
+engine = sqlalchemy.create_engine("sqlite+leto:///data?timeout=60&cluster_timeout=60")
+def run(sql):
+    with engine.begin() as connection:
+        return connection.exec_driver_sql(sql).lastrowid
+run("create table t (v)")
+
+def application(_environment, start_response):
+    start_response("200 OK", [])
+    return [b"%d" % run("insert into t values (1)")]
+"""
+
+
+@pytest.mark.parametrize(
+    "flags", ["", "--master --threads 2", "--master --py-call-osafterfork --max-requests 9"]
+)
+def test_workers_of_uwsgi_inherit_a_connection_and_log_for_the_node(tmp_path, flags):
+    def insert(_):
+        with closing(HTTPConnection("127.0.0.1", port, timeout=HANG_S)) as connection:
+            connection.request("GET", "/")
+            return int(connection.getresponse().read())
+
+    [port], log = free_ports(1), tmp_path / "log"
+    (tmp_path / "app.py").write_text(POOLED_IN_MASTER)
+    log.touch()
+    flags += f" -p 3 --die-on-term --module app --logto log --http-socket 127.0.0.1:{port}"
+    command = [program("uwsgi"), "-H", sys.prefix, *flags.split()]
+
+    with subprocess.Popen(command, cwd=tmp_path, start_new_session=True) as server:
+        try:
+            wait_for(lambda: "INFO:leto:leading" in log.read_text())
+            with ThreadPoolExecutor(6) as threads:
+                assert list(range(1, 101)) == sorted(threads.map(insert, range(100)))
+        finally:
+            os.killpg(server.pid, signal.SIGTERM)
+
+    wait_for(lambda: not processes_with_file(tmp_path / "data"))

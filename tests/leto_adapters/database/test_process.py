@@ -16,7 +16,7 @@ import pytest
 from leto.raft import Config
 from leto_adapters.commands import certs, database
 from leto_adapters.database import NotCommitted, connect
-from leto_adapters.database.node import launcher, settings
+from leto_adapters.database.node import launcher, settings, users
 from leto_adapters.network.certificates import Tls
 from tests.leto_adapters.database.conftest import start_program, values, wait_for
 from tests.support.certificates import files_in
@@ -236,3 +236,33 @@ def test_the_command_explains_wrong_flags(directory, capsys):
         database.main([str(directory), "--peers", "127.0.0.1:1"])
 
     assert "--peers needs --address" in capsys.readouterr().err
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_leaves_no_lock_file_that_the_application_cannot_open(tmp_path):
+    os.chown(tmp_path, 1234, 1234)
+
+    users.try_lock(tmp_path, users.NODE_LOCK).close()
+
+    assert [1234, 1234] == [path.stat().st_uid for path in tmp_path.rglob("*")]
+
+
+WRITES_AT_EXIT = """
+    import atexit
+    os.mkdir(release := f"{sys.argv[1]}-release")
+    os.chdir(release)
+    os.rmdir(release)
+    sys.path.insert(0, "")
+    atexit.register(lambda: db.execute("create table t (v)"))
+    db = connect(sys.argv[1], address=sys.argv[2], cluster_timeout=60)
+"""
+
+
+@pytest.mark.thorough
+def test_a_program_without_a_working_directory_writes_at_its_exit(host):
+    host.directory.parent.mkdir()
+
+    with start_program(WRITES_AT_EXIT, host.directory, host.address) as program:
+        assert ("", "") == program.communicate()
+
+    assert is_free(host.directory, host.address)

@@ -142,7 +142,8 @@ class ProcessClient:
         key = users.UserKey(*report["key"])
         if key == self._key or report["is_stopping"] or self._has_warned:
             return
-        if key.release != self._key.release or not self._settings.is_only_directory:
+        expects_own_settings = not (self._settings.is_only_directory or report["is_command"])
+        if key.release != self._key.release or expects_own_settings:
             self._has_warned = True
             difference = "other settings" if key.release == self._key.release else "another release"
             logs.log(

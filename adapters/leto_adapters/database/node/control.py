@@ -37,6 +37,7 @@ class Report(TypedDict):
     key: list[Any]  # a `UserKey`
     version: str
     pid: int
+    is_command: bool
     is_stopping: bool
     failure: str | None
     wait_reason: str

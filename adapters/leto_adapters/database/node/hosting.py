@@ -4,6 +4,7 @@ import atexit
 import os
 import sys
 import threading
+from functools import partial
 from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
@@ -33,18 +34,19 @@ class Host:
         """Use these settings from the next start on. The host must not be started."""
         self.settings = settings
         self.node = (
-            NodeThread(settings) if needs_thread() else ProcessClient(settings, self._restart)
+            NodeThread(settings, self) if needs_thread() else ProcessClient(settings, self._restart)
         )
 
     def start(self) -> None:
         """Use the node, and start it unless it runs."""
         with self._hosts.lock:
-            self._hosts.in_use[self.directory] = self
+            if isinstance(self.node, ProcessClient):
+                self._hosts.in_use[self.directory] = self
             try:
                 self.node.start()
             except CannotLaunch as error:
                 self.node.stop()
-                self.node = NodeThread(self.settings)
+                self.node = NodeThread(self.settings, self)
                 self.node.start()
                 logs.log(
                     LogLevel.WARNING,
@@ -93,7 +95,7 @@ class Hosts:
 
     Attributes:
         lock: Protects the set of hosts, and their starts and stops. A fork holds it.
-        in_use: The hosts that have been started, and not been stopped since.
+        in_use: Keeps the started hosts that may have no thread to keep them.
     """
 
     def __init__(self) -> None:
@@ -135,12 +137,12 @@ class Hosts:
 
     def started(self) -> list[Host]:
         """Return the hosts whose nodes this process uses."""
-        return [host for host in self.in_use.values() if host.node.is_started]
+        return [host for host in self._hosts.values() if host.node.is_started]
 
     def adopt(self) -> None:
         """Make these the hosts of the calling process, which is the child of a fork."""
         self.lock = threading.RLock()
-        self._inherited = set(self.in_use)
+        self._inherited = {host.directory for host in self.started()}
         _hosts_by_pid.clear()
         _hosts_by_pid[os.getpid()] = self
 
@@ -174,3 +176,7 @@ def _stop_hosts_at_exit() -> None:
 def _stop_hosts_in_last_thread() -> None:
     if all(each.daemon or each is threading.current_thread() for each in threading.enumerate()):
         stop_hosts()
+
+
+# Once more after the program's own exit handlers, which may use the database again.
+atexit.register(partial(stop_hosts))

@@ -49,7 +49,10 @@ def launch(
         CannotLaunch: There is no such Python.
     """
     python = _find_python()
-    search_path = [str(Path(entry).absolute()) for entry in sys.path]
+    search_path = []
+    for entry in sys.path:
+        with suppress(OSError):  # a deploy may have deleted the working directory
+            search_path.append(str(Path(entry).absolute()))
     message = {"python": sys.implementation.cache_tag, "path": search_path, **instructions}
     ours, theirs = _socket.socketpair()
     owner.callback(theirs.close)

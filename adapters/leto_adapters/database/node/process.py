@@ -142,6 +142,7 @@ class NodeProcess:
             key=list(self._key),
             version=running_version(),
             pid=os.getpid(),
+            is_command=self._is_command,
             is_stopping=self._is_stopping,
             failure=None if self._is_stopping else self._runner.failure,
             wait_reason=self._runner.wait_reason,

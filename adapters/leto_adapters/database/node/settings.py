@@ -113,11 +113,13 @@ class NodeSettings:
         return cls.of(**values)
 
     def user_key(self) -> UserKey:
-        """Return the key of the processes that have these settings and this release."""
+        """Return the key of the processes that have these settings, this release and this user."""
         # Containers may mount the directory in different places.
         settings = attrs.evolve(self, directory=Path("/"), peers=tuple(sorted(self.peers)))
         return UserKey(
-            self.address is not None, _digest(running_version()), _digest(settings.encode())
+            self.address is not None,
+            _digest(running_version()),
+            _digest(f"{os.geteuid()} {settings.encode()}"),
         )
 
     @property

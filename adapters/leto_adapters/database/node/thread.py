@@ -19,7 +19,8 @@ _DELAY_AFTER_FORK_S: Final = 1.0  # a server forks its workers one after the oth
 class NodeThread:
     """The thread that runs a node, or waits to take it over from another process."""
 
-    def __init__(self, settings: NodeSettings) -> None:
+    def __init__(self, settings: NodeSettings, owner: object) -> None:
+        self._owner = owner  # it must live as long as the thread, and in a simulation no longer
         self._runner = NodeRunner(settings, has_own_process=False)
         self._thread: threading.Thread | None = None
         self._task: asyncio.Task[None] | None = None

@@ -52,8 +52,10 @@ class FileLock:
         self.path = directory / FOLDER / name
         if not self.path.parent.is_dir():
             create_durably(self.path.parent)
+            _give_to_owner(self.path.parent, directory)
         while True:
-            self.descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600)
+            self.descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+            _give_to_owner(self.path, directory)
             self._file = os.fstat(self.descriptor)
             try:
                 fcntl.flock(self.descriptor, operation)
@@ -80,6 +82,14 @@ class FileLock:
         if self._is_same_file(self.descriptor):
             os.close(self.descriptor)
         self.descriptor = -1
+
+
+def _give_to_owner(path: Path, directory: Path) -> None:
+    """Keep a command that root runs, such as a migration, from locking the application out."""
+    if os.geteuid() == 0:
+        with suppress(OSError):
+            owner = directory.stat()
+            os.lchown(path, owner.st_uid, owner.st_gid)
 
 
 def try_lock(directory: Path, name: str) -> FileLock | None:
