@@ -16,15 +16,18 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, Flag
 from inspect import Parameter
+from itertools import islice
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, get_args
 
 import attrs
 
 from leto.replicated.calls import CommandEntry
+from leto.replicated.changes import FrozenView, UndoLog
 from leto.replicated.codec import SCALARS, NotPlain, Type, origin_of
 from leto.replicated.collection_types import CollectionType, DictType, StoredType
 from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.fields import Field
 from leto.replicated.machine import Machine, machine_type_variables, walk_fields
 from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.schema.model import (
@@ -44,6 +47,7 @@ from leto.replicated.schema.model import (
 from leto.replicated.tagged import find_class, first_spelling, is_union
 from leto.replicated.values import codec_of, substitute_type_variables
 
+_DEFAULT_BYTES_MAX: Final = 4_096
 _REQUIRED: Final = Parameter.empty
 _COMPUTED: Final = object()  # a default that is not a constant
 
@@ -56,6 +60,7 @@ def describe_machine(machine: Machine, commands: Mapping[str, CommandEntry]) -> 
         Member(
             path,
             describer.stored_shape(field.stored_type),
+            value=_default_chunk(field),
             detail=" ".join(_collections_in(field.stored_type)),
         )
         for path, _, field in walk_fields(machine)
@@ -74,6 +79,14 @@ def describe_machine(machine: Machine, commands: Mapping[str, CommandEntry]) -> 
         results[name] = describer.shape(substitute_type_variables(signature.result, variables))
     version = max((command.since for command in commands.values()), default=1)
     return Schema(version, definitions, results)
+
+
+def _default_chunk(field: Field) -> tuple[object, ...]:
+    """Return a tuple with the plain data of a field's default, which is empty if that is large."""
+    chunks = field.stored_type.encode_chunks(field.initial_value(UndoLog()), FrozenView())
+    encoded = [to_bytes(chunk) for chunk, _ in islice(chunks, 2)] or [b"[]"]
+    is_small = len(encoded) == 1 and len(encoded[0]) <= _DEFAULT_BYTES_MAX
+    return (from_bytes(encoded[0]),) if is_small else ()
 
 
 def _collections_in(stored_type: StoredType) -> Iterator[str]:

@@ -19,7 +19,8 @@ class FieldTranslator:
         schemas.add(writer)
         self._translator = schemas.translator(writer.id)
         self._fields = writer.definitions[FIELDS].by_name
-        self._targets = self._translator.match(("ref", FIELDS), ("ref", FIELDS)).targets
+        self._match = self._translator.match(("ref", FIELDS), ("ref", FIELDS))
+        self._targets = self._match.targets
         self._seen_paths: set[str] = set()
         self._joined: dict[str, list[Plain]] = {}  # the collections that cannot be read in chunks
 
@@ -42,6 +43,11 @@ class FieldTranslator:
             if path not in self._seen_paths:  # an empty collection has no chunks
                 with suppress(Incompatible):  # then there is no data to lose
                     yield self._translate(path, [])
+        for path in self._match.added:
+            with suppress(Incompatible):
+                yield from self._translator.first_default(
+                    self._match, ("ref", FIELDS), path
+                ).items()
 
     def _translate(self, path: str, chunk: Plain) -> tuple[str, Plain]:
         target = self._targets[path]

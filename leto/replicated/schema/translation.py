@@ -133,17 +133,21 @@ class Translator:
         return {}
 
     def _added_members(self, match: Match, read: Shape) -> dict[str, Plain]:
-        """Return the defaults with which members were added, where these have changed since."""
         values: dict[str, Plain] = {}
-        for name, (schema, first) in match.added.items():
-            target = self.reader.definitions[read[1]].by_name[name]
-            if schema is not self.reader and not first.is_required:
-                if schema.id not in self._from_later:
-                    self._from_later[schema.id] = Translator(self.route[self.route.index(schema) :])
-                values |= self._from_later[schema.id].default(first, target, _place(read, name))
-            elif target.is_required:
-                raise Incompatible(f"{_place(read, name)} has no default, and the data lacks it")
+        for name in match.added:
+            values |= self.first_default(match, read, name)
         return values
+
+    def first_default(self, match: Match, read: Shape, name: str) -> dict[str, Plain]:
+        """Return the default with which a member was added, or nothing if that is still its own."""
+        (schema, first), target = match.added[name], self.reader.definitions[read[1]].by_name[name]
+        if schema is not self.reader and not first.is_required:
+            if schema.id not in self._from_later:
+                self._from_later[schema.id] = Translator(self.route[self.route.index(schema) :])
+            return self._from_later[schema.id].default(first, target, _place(read, name))
+        if target.is_required:
+            raise Incompatible(f"{_place(read, name)} has no default, and the data lacks it")
+        return {}
 
     # --- values ---
 

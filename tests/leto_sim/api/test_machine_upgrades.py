@@ -20,6 +20,18 @@ HARMFUL = {
 NARROWED = {"union: drop an unused member": "Fee", "union: A | None to A": "None"}
 
 
+def mostly_thorough(names):
+    quick = (
+        "union: reorder",
+        "parameter: remove",
+        "enum: remove a used member",
+        "command: change the body",
+    )
+    return [
+        pytest.param(name, marks=[pytest.mark.thorough] * (name not in quick)) for name in names
+    ]
+
+
 def verdict(word):
     return pytest.raises(MachineBroken, match=re.escape(word)) if word else contextlib.nullcontext()
 
@@ -31,7 +43,7 @@ def versions_of(name):
     return scope["App"], load(new.source)["App"], calls
 
 
-@pytest.mark.parametrize("name", EDITS)
+@pytest.mark.parametrize("name", mostly_thorough(EDITS))
 def test_the_verdict_for_given_calls(name):
     old, new, calls = versions_of(name)
 
@@ -58,7 +70,7 @@ def backup_of(app, calls, path):
     return path
 
 
-@pytest.mark.parametrize("name", [name for name in EDITS if "body" not in name])
+@pytest.mark.parametrize("name", mostly_thorough(name for name in EDITS if "body" not in name))
 def test_the_verdict_for_a_backup(name, tmp_path):
     old, new, calls = versions_of(name)
     path = backup_of(old, calls, tmp_path / "app.backup")

@@ -39,6 +39,15 @@ def test_old_data_follows_each_deploy_since(world, second, third, expected, has_
     assert repr([{"name": "ann", **expected}]) == host.view(ITEMS)
 
 
+def test_a_field_keeps_the_default_with_which_it_was_added(world):
+    [host] = cluster(world, BANK, 1)
+
+    for default in 1, 2:
+        host.restart(BANK.replace("#", f"fee: int = {default}\n    fees: set[int] = {{{default}}}"))
+
+    assert "(1, {1})" == host.view("m.fee, m.fees")
+
+
 def test_a_host_that_has_missed_a_deploy_does_not_keep_a_wrong_guess(world):
     a, b, c = cluster(world, users("age: int = 0"))
     a.run("m.put(User('ann', 3))")
