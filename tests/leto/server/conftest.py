@@ -38,6 +38,7 @@ from leto.server.world import (
     Transmit,
 )
 from leto.wal import Delete, ReadAt, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
+from leto_sim.systems.servers.observer import INVARIANTS_INTERVAL_TURNS
 
 NOBODY = ConnectionId(0)
 
@@ -266,6 +267,11 @@ class Machine:
         ):
             self.orders.append(order)
             self._perform(order)
+        if (
+            self.server is not None
+            and self.server.status.turn.number % INVARIANTS_INTERVAL_TURNS == 0
+        ):
+            self.server.check_invariants()
         self.largest_slice = max(self.largest_slice, self._commands_applied() - before)
 
     def _commands_applied(self):

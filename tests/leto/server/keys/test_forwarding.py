@@ -78,7 +78,7 @@ def test_a_batch_that_is_sent_again_names_the_users_by_whose_rules_it_was_taken(
     monkeypatch.setattr(Links, "send", lambda _links, _to, word: said.append(word))
 
     world.client(follower).send("SET a 1")
-    monkeypatch.setattr(follower.log.admission, "users_fingerprint", lambda: 7)
+    monkeypatch.setattr(follower.log.admission.policy, "users_fingerprint", lambda: 7)
     forwarder = follower.node_at_work._forwarder
     forwarder._sent_on_connection = None  # as on a new link
     forwarder.run()
