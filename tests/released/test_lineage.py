@@ -2,7 +2,8 @@
 
 `lineage-0.5/` is never written again. Three nodes had 3 keys, and id2 and id3 got 27 more. Then id1
 continued alone, the others joined again, and 2 keys were added. The files are those of id2. Only
-`id2-restarted` uses the kinds of records and entries that an older release rejects.
+`id2-restarted` uses the kinds of records and entries that an older release rejects. `excluded` is
+from another cluster: its node has learned that a forced recovery has continued without it.
 """
 
 from pathlib import Path
@@ -29,3 +30,7 @@ def test_both_histories_of_an_archive_are_restored(tmp_path, capsys, flags, key_
     assert 0 == restore.main([str(FILES / "archive"), *flags, f"-raftdir={tmp_path}", "-id=a"])
 
     assert f": {key_count} keys" in capsys.readouterr().out
+
+
+def test_the_notice_of_an_exclusion_is_understood():
+    assert read_directory(FILES / "excluded").is_excluded

@@ -25,22 +25,22 @@ class LeadershipRequester:
     def __init__(self, host: Host) -> None:
         """Start without an attempt in progress."""
         self._host = host
-        self._is_asking = False
+        self._is_requesting = False
         self._next_attempt_at: Micros = 0
 
     def request_transfer(self, leader_address: str) -> None:
         """Request leadership from the node at `leader_address`, unless an attempt is too recent."""
-        if not self._is_asking and self._host.turn.now >= self._next_attempt_at:
+        if not self._is_requesting and self._host.turn.now >= self._next_attempt_at:
             start_task(self._ask(leader_address))
 
     def _ask(self, leader_address: str) -> Task[None]:
-        host, self._is_asking = self._host, True
+        host, self._is_requesting = self._host, True
         probe = Probe(host, leader_address)
         reply = yield from probe.next_reply()
         if parse_probe_result(reply) is not None:
             reply = yield from probe.call(b"RAFT", b"TRANSFER", host.settings.name.encode())
         probe.close()
-        self._is_asking, self._next_attempt_at = False, host.turn.now + _RETRY_US
+        self._is_requesting, self._next_attempt_at = False, host.turn.now + _RETRY_US
         if reply != OK:
             remedy = "upgrade the leader, or transfer leadership to this node"
             host.turn.log_warning(
