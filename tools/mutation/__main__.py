@@ -28,7 +28,7 @@ from tools.mutation.live_code import LiveFunctions
 # The other folders start real nodes, in which mutated code must not run.
 TESTS = [f"tests/{name}" for name in ("leto", "traces", "paper", "properties", "scenarios")]
 CI_SEEDS = Path("tests/leto_sim/systems/seeds.toml")
-CI_SECONDS_EACH = 2
+CI_SECONDS_EACH = 2.5
 RECORDED_SECONDS_EACH = 8
 
 

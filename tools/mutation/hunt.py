@@ -59,7 +59,7 @@ class Hunt:
             index.records.update(tqdm(records, "recording coverage", unit=" cases", disable=None))
             index.save()
         self._cases |= {seed.name: seed for level in levels for seed in self.recorded_seeds(level)}
-        for name in self._cases.keys() & index.records.keys():
+        for name in sorted(self._cases.keys() & index.records.keys()):
             if index.records[name].has_failed:
                 print(f"left out, because it fails without a mutation: {name}")
         if missing := [case.name for case in outdated if case.name not in index.records]:
