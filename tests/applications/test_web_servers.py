@@ -315,7 +315,8 @@ def test_workers_of_uwsgi_inherit_a_connection_and_log_for_the_node(tmp_path, fl
     [port], log = free_ports(1), tmp_path / "log"
     (tmp_path / "app.py").write_text(POOLED_IN_MASTER)
     log.touch()
-    flags += f" -p 3 --die-on-term --module app --logto log --http-socket 127.0.0.1:{port}"
+    flags += " -p 3 --worker-reload-mercy 30"
+    flags += f" --die-on-term --module app --logto log --http-socket 127.0.0.1:{port}"
     command = [program("uwsgi"), "-H", sys.prefix, *flags.split()]
 
     with subprocess.Popen(command, cwd=tmp_path, start_new_session=True) as server:
@@ -324,6 +325,7 @@ def test_workers_of_uwsgi_inherit_a_connection_and_log_for_the_node(tmp_path, fl
             with ThreadPoolExecutor(6) as threads:
                 assert list(range(1, 101)) == sorted(threads.map(insert, range(100)))
         finally:
-            os.killpg(server.pid, signal.SIGTERM)
+            (os.kill if "--master" in flags else os.killpg)(server.pid, signal.SIGTERM)
 
+    assert "NO MERCY" not in log.read_text()
     wait_for(lambda: not processes_with_file(tmp_path / "data"))

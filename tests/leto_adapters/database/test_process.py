@@ -14,6 +14,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from leto.raft import Config
+from leto.server.settings import InvalidSettings
 from leto_adapters.commands import certs, database
 from leto_adapters.database import NotCommitted, connect
 from leto_adapters.database.node import launcher, settings, users
@@ -266,3 +267,25 @@ def test_a_program_without_a_working_directory_writes_at_its_exit(host):
         assert ("", "") == program.communicate()
 
     assert is_free(host.directory, host.address)
+
+
+@pytest.mark.thorough
+def test_a_node_without_an_address_makes_way_for_one_that_can_replicate(host, start_worker):
+    db = host.connect()
+    db.execute(CREATE)
+    pid = node_pid(host.directory)
+
+    start_worker()
+
+    wait_for(lambda: values(db) and node_pid(host.directory) not in {0, pid})
+    assert ["first"] == values(db)
+    assert "leader" == info_of(host.address)["raft_role"]
+
+
+def test_tls_is_not_silently_ignored_for_a_node_that_runs_without_it(host, tmp_path, request):
+    request.getfixturevalue("in_threads")
+    certs.create_certificates(tmp_path / "certs", [])
+    host.start()
+
+    with pytest.raises(InvalidSettings, match="other settings"):
+        host.start(tls=Tls(files_in(tmp_path / "certs")))

@@ -72,6 +72,9 @@ class ProcessClient:
             return
         with ExitStack() as owner:
             owner.enter_context(closing(lock))
+            with closing(users.UserMonitor(directory)) as monitor:
+                if not self._key.is_wanted_by(monitor.find_users()):
+                    return
             listener = owner.enter_context(control.bind(directory))
             instructions = {
                 "settings": self._encoded_settings,

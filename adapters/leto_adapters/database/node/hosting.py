@@ -119,7 +119,7 @@ class Hosts:
                     host = self._hosts.setdefault(settings.directory, Host(settings, self))
                 else:
                     host.configure(settings)
-            elif settings == host.settings or settings.is_only_directory:
+            elif settings.is_satisfied_by(host.settings):
                 if not is_inherited:
                     return host
             elif is_inherited:

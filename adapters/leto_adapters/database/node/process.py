@@ -99,10 +99,7 @@ class NodeProcess:
             return True
         if users.is_command_running(directory):
             return False
-        keys = self._users.find_users()
-        return self._key in keys or (
-            bool(keys) and not any(key.replaces(self._key) for key in keys)
-        )
+        return self._key.is_wanted_by(self._users.find_users())
 
     def _stop_unless_needed(self) -> None:
         with suppress(OSError):  # such as too many open files

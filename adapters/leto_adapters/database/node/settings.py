@@ -127,6 +127,12 @@ class NodeSettings:
         """True if these settings leave it to others how the node runs."""
         return self == NodeSettings(directory=self.directory)
 
+    def is_satisfied_by(self, running: "NodeSettings") -> bool:
+        """Return whether a node with the settings `running` does what these ask for."""
+        if self.tls is not None and running.tls is None:
+            return False
+        return self == running or self.is_only_directory
+
     def validate(self) -> None:
         """Raise `InvalidSettings` if a node cannot run with these settings."""
         if self.directory.is_file():

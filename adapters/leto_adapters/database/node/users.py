@@ -36,9 +36,13 @@ class UserKey(NamedTuple):
         """The name of the file that such processes lock."""
         return f"{_USER_PREFIX}{self.has_address:d}-{self.release}-{self.settings}"
 
-    def replaces(self, running: "UserKey") -> bool:
-        """Return whether such a process replaces a node that has no users of its own kind left."""
-        return self.has_address or (not running.has_address and self.release != running.release)
+    def is_wanted_by(self, users: list["UserKey"]) -> bool:
+        """Return whether a node of this kind should run for these users."""
+        if any(user.has_address for user in users):
+            return self.has_address and self in users  # without one, it could replicate nothing
+        if self.has_address:
+            return bool(users)
+        return any(user.release == self.release for user in users)
 
 
 class FileLock:
@@ -111,7 +115,7 @@ def is_command_running(directory: Path) -> bool:
 
 
 class UserMonitor:
-    """The node's view of its users. Two monitors at once would take each other for users.
+    """A view of the users. It needs `NODE_LOCK`, as two monitors would take each other for one.
 
     It keeps their files open. So if the directory is deleted, the node lives as long as the users
     that it had, and a backup can still save its data.
@@ -141,6 +145,11 @@ class UserMonitor:
                         (self._folder / name).unlink()
                 os.close(self._descriptors.pop(name))
         return users
+
+    def close(self) -> None:
+        """Close the users' files."""
+        while self._descriptors:
+            os.close(self._descriptors.popitem()[1])
 
     def _find_node_lock(self) -> int | None:
         try:
