@@ -506,6 +506,21 @@ async def test_output_that_cannot_leave_is_told_until_it_has_left(tmp_path):
     assert before[0] + 10 == before[1]
 
 
+async def test_the_backlog_is_reported_again_when_a_client_has_read_a_part(tmp_path):
+    def answer(event):
+        is_new = isinstance(event, ConnectionAccepted)
+        return [Transmit(event.connection, bytes(60_000_000))] if is_new else []
+
+    script = Script(answer)
+    async with running(script, tmp_path) as node, node.client() as (reader, _):
+        await script.next(OutputBacklog)
+
+        await reader.readexactly(10_000_000)
+
+        await script.until(lambda: script.all(OutputBacklog)[-1].unsent_bytes <= 50_000_000)
+        assert script.all(OutputBacklog)[-1].unsent_bytes > 0
+
+
 @pytest.mark.parametrize("ends", [False, True])
 async def test_long_output_leaves_in_order_and_lets_others_have_their_turn(
     tmp_path, monkeypatch, ends

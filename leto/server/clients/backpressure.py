@@ -26,11 +26,13 @@ from leto.server.clients.read_ahead import READ_AHEAD_AFTER_US, ReadAheadBuffer
 from leto.server.clients.reply_queue import ReplyQueue
 from leto.server.host.connection_table import ConnectionTable
 from leto.server.host.turn import Turn
+from leto.server.log.overload import OverloadControl
 from leto.server.settings import Limits
 from leto.server.world import ConnectionId
 
 _COMMAND_BYTES: Final = 256  # the memory of a parsed command and its reply, apart from arguments
 _COPIES: Final = 2  # of each argument: the parsed one, and the one that is encoded for the log
+_SATURATED_DIVISOR: Final = 32  # by default, this leaves one or two thousand commands
 # Input that has waited in the socket arrives this soon after reading is resumed.
 _PROMPT_INPUT_TURNS: Final = 3
 _PROMPT_INPUT_US: Final = 1_000_000
@@ -45,7 +47,8 @@ class RequestBudget:
         holder_count: The number of connections that have any.
     """
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: Limits, overload: OverloadControl) -> None:
+        self._overload = overload
         self.command_count = 0
         self.size_bytes = 0
         self.holder_count = 0
@@ -55,6 +58,8 @@ class RequestBudget:
         """Return how many more commands a connection may add; zero or less if it has its share."""
         sharer_count = self.holder_count + (own_command_count == 0)
         bytes_max = self._bytes_max
+        if self._overload.is_saturated:  # it would parse most requests only to reject them
+            bytes_max //= _SATURATED_DIVISOR
         free_bytes = max(bytes_max - self.size_bytes, bytes_max // sharer_count - own_bytes)
         return free_bytes // _COMMAND_BYTES
 

@@ -70,7 +70,7 @@ class ClientTable(ConnectionOwner):
         self.statistics = statistics
         self.assign_default_user = assign_default_user  # called for each new client
         self.memory = ClientMemory(runtime_config)
-        self.budget = RequestBudget(self._limits)
+        self.budget = RequestBudget(self._limits, dispatcher.overload)
         self.memory_rejection_count = 0  # requests, replies and clients dropped for lack of memory
         # The buffered bytes of each client, in the order in which the clients started buffering.
         self._buffered_bytes_by_client: dict[ClientConnection, int] = {}

@@ -414,12 +414,13 @@ class WriteBatcher:
 
         Writes beyond the size limit or the window stay behind as the new open batch.
         """
-        batch, commands_max = self.open_batch, NO_WINDOW
+        batch, bytes_max = self.open_batch, self._limits.batch_bytes_max
         if self.window.is_active:
-            commands_max, batch.slow_count = self.window.fit(batch.pending_replies)
-        self.open_batch = batch.split_off(
-            self._limits.batch_bytes_max, commands_max, self.on_run_split
-        )
+            commands_max = self.window.fit(batch.pending_replies)
+            self.open_batch = batch.split_off(bytes_max, commands_max, self.on_run_split)
+            batch.slow_count = sum(map(self.window.is_slow, batch.write_requests()))
+        else:
+            self.open_batch = batch.split_off(bytes_max, NO_WINDOW, self.on_run_split)
         self._last_batch_id += 1
         batch.batch_id, batch.term, batch.sent_at = self._last_batch_id, term, self._turn.now
         batch.append_timeout_ms = (

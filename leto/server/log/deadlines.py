@@ -94,6 +94,8 @@ class ReplyDeadlines:
         queued = self._batches.open_batch.pending_replies
         oldest_at = min([pending.received_at for pending in queued], default=now)
         overload.on_waited(now - oldest_at)
+        if self._batches.window.is_limiting:
+            overload.on_slow_writes_queued(now - oldest_at)
         if not overload.may_shed_load:
             if oldest_at <= now - self._reply_timeout_us:
                 self._batches.drop_abandoned()

@@ -105,6 +105,7 @@ class OverloadControl:
         self._idle_timer = Timer(timers, self._on_idle)
         self._progress_at: Micros = _NEVER  # when the node was last busy under a leader
         self._overloaded_at: Micros = _NEVER
+        self._saturated_at: Micros = _NEVER
         self._slow_request: Request | None = None
         self._slow_request_since: Micros = 0
         self._slow_request_name = ""
@@ -179,6 +180,11 @@ class OverloadControl:
         if waited_us >= self.reply_timeout_us // 4:
             self._note_overloaded()
 
+    def on_slow_writes_queued(self, waited_us: Micros) -> None:
+        """Record that the window holds writes back, the oldest of them for this long."""
+        if waited_us >= self.reply_timeout_us // 4 or self.is_saturated:
+            self._saturated_at = self._turn.now
+
     def on_rejected(self, command_count: int, limit: StartLimit) -> None:
         """Record that these commands were not executed because they were older than `limit`."""
         limit.start_shedding()
@@ -220,6 +226,11 @@ class OverloadControl:
     def is_overloaded(self) -> bool:
         """True if requests have recently waited long, or were rejected, because of a backlog."""
         return self._turn.now - self._overloaded_at < _OVERLOADED_FOR_US
+
+    @property
+    def is_saturated(self) -> bool:
+        """True from when slow writes have queued for a second until that queue has ended."""
+        return self.is_busy and self._turn.now - self._saturated_at < self.reply_timeout_us // 2
 
     @property
     def may_shed_load(self) -> bool:

@@ -39,13 +39,14 @@ class WriteWindow:
     Attributes:
         size: The most writes of those kinds in one batch.
         is_active: False if there are no such kinds.
+        is_limiting: True if the last batch has left slow writes behind.
         applying_count: The number of this node's slow writes in the entry that is being applied.
         kind_of: Returns the kind of a request. A frontend may replace it.
     """
 
     def __init__(self, turn: Turn) -> None:
         self.size = NO_WINDOW
-        self.is_active = False
+        self.is_active = self.is_limiting = False
         self.applying_count = 0
         self.kind_of: Callable[[Request], str] = _only_kind
         self._turn = turn
@@ -65,8 +66,8 @@ class WriteWindow:
         kinds = self._slow_kinds.get(request[0])
         return kinds is not None and self.kind_of(request) in kinds
 
-    def fit(self, queued: Sequence[PendingReply]) -> tuple[int, int]:
-        """Return how many of the queued writes fit into a batch, and how many of those are slow."""
+    def fit(self, queued: Sequence[PendingReply]) -> int:
+        """Return how many of the queued writes fit into a batch."""
         if self._turn.now - self._last_slow_at > _REMEMBERED_FOR_US:
             self.size, self.is_active, self._slow_kinds = NO_WINDOW, False, {}
             self._target_us = ENTRY_TARGET_US
@@ -76,10 +77,12 @@ class WriteWindow:
                 for request in pending.requests:
                     if request[0] in self._slow_kinds and self.is_slow(request):
                         if slow_count == self.size:
-                            return count, slow_count
+                            self.is_limiting = True
+                            return count
                         slow_count += 1
                     count += 1
-        return NO_WINDOW, slow_count
+        self.is_limiting = False
+        return NO_WINDOW
 
     def on_batch_committed(self, slow_count: int, sent_at: Micros) -> None:
         """Record that the current entry has slow writes of this node, and set its target.

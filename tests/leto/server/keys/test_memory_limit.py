@@ -78,7 +78,9 @@ def test_the_limit_shrinks_to_zero_while_the_process_grows_and_its_data_does_not
     assert limits[0] == limits[1] > limits[2] > limits[3] > limits[4] > 1_000 > limits[5]
     assert client.execute("SET a b").message.startswith("OOM")
     assert 1 == len(machine.messages("memory is fragmented: the automatic maxmemory is lowered"))
+    assert b"restart the nodes" in client.execute("INFO health")
     measure(machine, 200 * MIB)
+    assert b"restart the nodes" not in client.execute("INFO health")
     assert OK == client.execute("SET a b")
 
 

@@ -327,6 +327,22 @@ def test_a_pipeline_that_is_split_over_entries_keeps_its_order(world):
     assert 2 < len(slow.nodes[0].applied) - entry_count < 12  # the window doubles
 
 
+def test_a_saturated_node_leaves_further_pipelines_in_their_sockets(world):
+    slow = Slow(world, 1)
+    (machine,), clients = slow.nodes, slow.clients(10)
+    slow.keep_busy([slow.admin], [SCAN_LIST] * 6, SECOND // 10)
+    slow.send(slow.admin, *[SCAN_LIST] * 40)
+    slow.run(3 * SECOND // 2)
+
+    for client in clients:
+        slow.send(client, *[(b"INCR", b"n")] * 1_000)
+    slow.run(SECOND // 10)
+
+    assert machine.log.batches.open_batch.command_count < 5_000
+    world.run(1_000)
+    assert b"10000" == world.client(machine).execute("GET n")
+
+
 def test_a_slow_transaction_does_not_limit_other_commands(world):
     slow = Slow(world, 2)
     (client,) = slow.clients(1, node=1)

@@ -2,7 +2,9 @@
 
 import pytest
 
+from leto.server import Limits
 from leto.server.host.turn import Turn
+from leto.server.log.batches import WriteBatcher
 from leto.server.log.pending import InternalRequester, PendingWrite
 from leto.server.log.window import NO_WINDOW, WriteWindow
 
@@ -25,7 +27,7 @@ def test_only_a_recent_entry_that_has_missed_its_target_limits_a_batch(count, id
     apply_slow_writes(window, turn, count)
     turn.now += idle_s * 1_000 * MS
 
-    assert size == window.fit(QUEUE)[0]
+    assert size == window.fit(QUEUE)
 
 
 @pytest.mark.parametrize("commit_ms,size", [(2, 4), (50, 8), (1_200, 16)])
@@ -34,9 +36,21 @@ def test_slow_commits_lead_to_longer_entries(commit_ms, size):
     apply_slow_writes(window, turn, 20)
 
     for _ in range(5):
-        count, sent_at = window.fit(QUEUE)[1], turn.now
+        count, sent_at = window.fit(QUEUE), turn.now
         turn.now += commit_ms * MS
         window.on_batch_committed(count, sent_at)
         apply_slow_writes(window, turn, count)
 
     assert size == window.size
+
+
+def test_slow_writes_that_a_full_batch_leaves_behind_do_not_count_as_fast():
+    batches = WriteBatcher(turn := Turn(), Limits(batch_bytes_max=10), 1)
+    apply_slow_writes(batches.window, turn, 20)
+    batches.submit([(b"SET", b"a", b"b")])
+    batches.submit([(b"LREM",)] * 4)
+
+    batches.take_committed(batches.seal(1).batch_id)
+    batches.window.on_entry_applied(0)
+
+    assert 4 == batches.window.size
