@@ -4,6 +4,7 @@ import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from itertools import islice
+from traceback import format_exception
 from types import FrameType, GeneratorType
 from typing import Any, Final, TypeAlias
 
@@ -28,12 +29,22 @@ _ITEMS_MAX: Final = 10_000  # of a generator, which may be endless
 Function: TypeAlias = Callable[[Any], Any]
 
 
+class RaisedInSimulation(Exception):
+    """The traceback of an error as text. Its frames would keep the object alive after the run."""
+
+    def __init__(self, error: BaseException) -> None:
+        with outside():
+            super().__init__("".join(["\n", *format_exception(error, limit=-_FRAMES_MAX)]).rstrip())
+        self.is_assertion = isinstance(error, AssertionError)
+        self.is_mistake = isinstance(error, AttributeError | ImportError | NameError | TypeError)
+
+
 @attrs.frozen
 class Result:
     """How a call has ended. Exceptions are compared by their type alone."""
 
     text: str
-    error: BaseException | None = attrs.field(default=None, eq=False)
+    error: RaisedInSimulation | None = attrs.field(default=None, eq=False)
 
     @classmethod
     def of(cls, value: object) -> "Result":
@@ -41,7 +52,7 @@ class Result:
 
     @classmethod
     def raised(cls, error: BaseException) -> "Result":
-        return cls(f"raises {type(error).__name__}", error)
+        return cls(f"raises {type(error).__name__}", RaisedInSimulation(error))
 
 
 NEVER_RETURNS: Final = Result("never returns")
@@ -89,8 +100,8 @@ class Subject:
 
     def on_uninterrupted(self, name: str, result: Result) -> None:
         """Note how a call ends if nothing interrupts it. A failed assertion is raised."""
-        if isinstance(result.error, AssertionError):
-            raise result.error
+        if result.error is not None and result.error.is_assertion:
+            raise AssertionError(f"{name} fails even without an interruption") from result.error
         if result.error is None and result != NEVER_RETURNS:
             self.failures[name] = None
         else:
@@ -180,7 +191,7 @@ def outcome_or_failure(run: Callable[[], Outcome]) -> Outcome:
         raise
     except TookTooLong as error:
         text = "deadlocks" if isinstance(error, Deadlock) else "hangs"
-        return (("the process", Result(text, error)),)
+        return (("the process", Result(text, RaisedInSimulation(error))),)
     except Exception as error:  # noqa: BLE001 - the uninterrupted runs had none
         return (("the process", Result.raised(error)),)
 

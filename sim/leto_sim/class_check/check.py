@@ -26,7 +26,6 @@ _VARIABLE: Final = "LETO_POINT"
 _LABEL_COLUMNS: Final = 13
 _COLUMNS: Final = 100
 _VALUE_COLUMNS_MAX: Final = 300
-_MISTAKES: Final = (AttributeError, ImportError, NameError, TypeError)
 
 
 class _Kind(NamedTuple):
@@ -181,7 +180,7 @@ class _Check:
             if result is None:
                 continue
             text = f"{name} {result.text} even without an interruption, so it is hardly tested"
-            if name == STATE or isinstance(result.error, _MISTAKES):
+            if name == STATE or (result.error is not None and result.error.is_mistake):
                 raise ValueError(text) from result.error
             subject.notices[name] = text
         if subject.failures and not subject.trial_count:

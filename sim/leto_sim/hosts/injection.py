@@ -24,7 +24,7 @@ from leto_sim.world.randomness import Draws
 from leto_sim.world.time import MS, SECOND
 
 _POINT_PROBABILITY: Final = 2 / 3
-_SEND_PROBABILITY: Final = 1 / 2  # that a waiting partition begins at a send which it affects
+_SEND_PROBABILITY: Final = 1 / 3  # that a waiting partition begins at a send which it affects
 _SHORT_WRITE_PROBABILITY: Final = 0.5
 _SYSTEM: Final = "simulated hosts"
 
@@ -129,7 +129,9 @@ class _Injection(FaultInterpreter):
         if waits and isinstance(fault, faults.Kill | faults.CutPower | faults.Pause):
             hosts, is_due = [self._victim_of(fault)], partial(_follows_rule, at_random_call(rng))
         elif (
-            waits and isinstance(fault, faults.CutLinks) and injector.kernel.stalls.has_long_delays
+            can_wait
+            and isinstance(fault, faults.CutLinks)
+            and injector.kernel.stalls.has_long_delays
         ):
             self._cut_one_by_one(fault, rng, timeout_us)
             return
@@ -156,7 +158,8 @@ class _Injection(FaultInterpreter):
                 self._on_begun(True)  # noqa: FBT003
 
         for link in links:
-            is_due = partial(self._is_due_at_send, [link], rng)
+            sender, receiver = link if fault.one_way else rng.sample(link, 2)
+            is_due = partial(_is_send, sender, self._links.addresses[receiver])
             begin = injector.unless_healed(partial(cut, link))
             wait_for_effect(injector.kernel, injector.hosts, is_due, begin, timeout_us)
         if not links:
@@ -298,3 +301,7 @@ class _Injection(FaultInterpreter):
 
 def _follows_rule(rule: Callable[[str, float], bool], point: Point) -> bool:
     return rule(point.name, point.rarity)
+
+
+def _is_send(sender: str, receiver_address: str, point: Point) -> bool:
+    return (point.thread.process.name, point.peer) == (sender, receiver_address)

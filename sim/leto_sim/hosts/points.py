@@ -6,7 +6,7 @@ delay (`stalls`), or a signal's handler (`signals`).
 """
 
 import io
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from itertools import chain, filterfalse
 from random import Random
@@ -22,6 +22,7 @@ from leto_sim.hosts.threads import PointKind, SimulatedThread
 
 SEND: Final = "send"
 _PROBABILITIES: Final = (1 / 3, 1 / 8, 1 / 24)  # at a call site that is reached as often as others
+_RECENT_SENDS: Final = 16
 _PROBABILITY_MAX: Final = 0.5
 _COMPILABLE_PACKAGES: Final = ("leto.", "leto_adapters.network.", "leto_adapters.runtime.")
 _RAW_FILE_METHODS: Final = {"close", "read", "readall", "readinto", "seek", "truncate", "write"}
@@ -129,8 +130,14 @@ class Points:
     def __init__(self) -> None:
         self.pending: list[Interruption] = []
         self.crashed_at: list[str] = []
+        self._recent_sends_us = deque[int](maxlen=_RECENT_SENDS)
         self._visits = Counter[tuple[object, ...]]()  # by call site
         self._visit_count = 0
+
+    @property
+    def send_activity(self) -> tuple[int, ...]:
+        """A value that is highest for the host which has lately sent most often."""
+        return len(self._recent_sends_us), *self._recent_sends_us
 
     def on_point(self, point: Point) -> None:
         """Let the interruptions happen that are due. After a crash, this does not return."""
@@ -149,6 +156,8 @@ class Points:
                 self.pending.remove(interruption)
 
     def _count_visit(self, point: Point) -> None:
+        if point.name == SEND:
+            self._recent_sends_us.append(point.thread.process.scheduler.now)
         caller, frame = point.call_site()
         site = point.name, caller.f_lineno, frame.f_code.co_filename, frame.f_lineno
         self._visits[site] += 1

@@ -70,8 +70,9 @@ _DATA_MODULES: Final = frozenset(
 # Those whose calls depend on what an earlier run has cached, or that keep state in C meanwhile.
 _UNREPEATABLE_PACKAGES: Final = frozenset(
     {
-        *("_strptime", "encodings", "functools", "gettext", "importlib", "inspect", "linecache"),
-        *("logging", "mimetypes", "platform", "re", "ssl", "sysconfig", "typing", "zoneinfo"),
+        *("_strptime", "abc", "encodings", "enum", "functools", "gettext", "importlib", "inspect"),
+        *("linecache", "logging", "mimetypes", "platform", "re", "ssl", "sysconfig", "typing"),
+        *("warnings", "zoneinfo"),
     }
 )
 
@@ -118,7 +119,7 @@ class StallPlan:
 
     Attributes:
         sites: The lines at which threads may stall, as `module:number`; None for all.
-        pauses_process: Whether the other threads of the process wait too during each stall.
+        pauses_process: Whether the other threads of the host wait too during each stall.
         delays: Stalls of an earlier run, which now delay the start of their time slices.
     """
 
@@ -354,17 +355,19 @@ class Stalls:
             self._record(
                 process.name, f"{thread.label} stalls for {duration_us / MS:.2f} ms {place}"
             )
-        if self._plan.pauses_process:
-            process.only_thread = thread
+        others = self._budgets.values() if self._plan.pauses_process else ()
+        paused = [other.process for other in others if other.process.name == process.name]
+        for other in paused:
+            other.only_thread = thread
         if duration_us > self._lengths.burst_us:
             self._long_stalled.append(thread)
             thread.stall(duration_us, is_over=lambda: self.is_healed)
             self._long_stalled.remove(thread)
         else:
             thread.stall(duration_us)
-        if self._plan.pauses_process:
-            process.only_thread = None
-            process.wake_threads()
+        for other in paused:
+            other.only_thread = None
+            other.wake_threads()
 
 
 def pending_timers_us(processes: Iterable[BaseProcess], longest_us: Micros) -> list[Micros]:

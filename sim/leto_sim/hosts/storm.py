@@ -33,7 +33,7 @@ _ONE_WAY_PROBABILITY: Final = 0.25
 _RESET_PROBABILITY: Final = 0.5  # that packet loss also resets a host's connections
 _TIMER_MULTIPLE_MAX: Final = 4  # a lease that only a clock measures lasts a few of its renewals
 _TIMER_MAX_US: Final = 300_000 * MS  # a longer sleep only keeps a program alive
-_OVERLAP_PROBABILITY: Final = 1 / 3  # that a storm does not let programs recover between bursts
+_OVERLAP_PROBABILITY: Final = 1 / 4  # that a storm does not let programs recover between bursts
 _BURST_PROBABILITY: Final = 0.4  # that another fault follows at once
 _BURST_GAP_MAX_US: Final = 300 * MS
 
@@ -46,12 +46,16 @@ class _Choices:
         victims: The positions of the hosts that the storm may hit.
         host_count: The number of hosts in the world.
         timers_us: With long delays, the programs' pending timers, and all earlier timeouts.
+        remaining_us: The time until the storm ends.
+        busiest: The victim that sends most often, which is usually a leader or a primary.
     """
 
     rng: Random
     victims: Sequence[int]
     host_count: int
     timers_us: Sequence[Micros]
+    remaining_us: Micros
+    busiest: int
 
     def victim(self) -> int:
         return self.rng.choice(self.victims)
@@ -62,13 +66,20 @@ class _Choices:
         return self.duration_us(_DOWNTIME_MAX_US)
 
     def duration_us(self, usual_max_us: Micros = DURATION_MAX_US) -> Micros:
-        if self.timers_us and self.rng.randrange(2):
-            return int(self.rng.choice(self.timers_us) * _TIMER_MULTIPLE_MAX ** self.rng.random())
-        return self.rng.randrange(usual_max_us)
+        duration_us = self.rng.randrange(usual_max_us)
+        if not self.timers_us:
+            return duration_us
+        timer_us = self.rng.choice(self.timers_us)
+        multiple_us = int(timer_us * self.rng.uniform(1, _TIMER_MULTIPLE_MAX))
+        # What a fault has broken often shows only afterwards, while the clients still run.
+        limit_us = max(timer_us + timer_us // 8, self.remaining_us // 3)
+        return max(duration_us, min(multiple_us, limit_us))
 
     def partition(self) -> faults.CutLinks:
         """Cut up to half of the victims off from all other hosts, sometimes in one direction."""
         side = self.rng.sample(self.victims, self.rng.randint(1, max(1, len(self.victims) // 2)))
+        if self.timers_us and self.busiest not in side and self.rng.randrange(2):
+            side[0] = self.busiest
         masks = [sum(1 << victim for victim in side)]
         masks.append((1 << self.host_count) - 1 - masks[0])
         one_way = self.rng.random() < _ONE_WAY_PROBABILITY
@@ -224,7 +235,7 @@ class Storms:
             self._planned_count += len(burst)
             if selected:
                 self._injector.schedule(delay_us, partial(inject, selected, victims, end_us))
-            delay_us += rng.randint(1, 2 * every_us)
+            delay_us += rng.randint(1, 2 * every_us if overlaps else every_us)  # many are skipped
         self._injector.schedule(for_us, self._end_storm)
 
     def end_all(self) -> None:
@@ -258,7 +269,12 @@ class Storms:
         ]
         self.longest_timer_us = max([self.longest_timer_us, *timers_us, *timeouts_us])
         timers_us = sorted({*timers_us, *timeouts_us}) if kernel.stalls.has_long_delays else []
-        first, *others = kind.draw(_Choices(rng, victims, len(self._injector.hosts), timers_us))
+        remaining_us = max(0, end_us - kernel.scheduler.now)
+        hosts = self._injector.hosts
+        busiest = max(victims, key=lambda victim: hosts[victim].points.send_activity)
+        first, *others = kind.draw(
+            _Choices(rng, victims, len(hosts), timers_us, remaining_us, busiest)
+        )
 
         def on_begun(has_effect: bool) -> None:  # noqa: FBT001
             self.counts.update([kind.name] * has_effect)
@@ -267,8 +283,7 @@ class Storms:
                 self._injector.schedule(gap_us, partial(self._inject, burst[1:], victims, end_us))
 
         is_simultaneous = kind.fault is faults.CutAllPower  # so none waits for a point
-        wait_max_us = max(0, end_us - kernel.scheduler.now) // 2
-        self._injector.inject(first, None if is_simultaneous else rng, on_begun, wait_max_us)
+        self._injector.inject(first, None if is_simultaneous else rng, on_begun, remaining_us // 2)
         for fault in others:
             self._injector.inject(fault)
 

@@ -1,6 +1,7 @@
 """`check_class` finds races, crash bugs and bugs of cancellation, and passes correct classes."""
 
 import asyncio
+import gc
 import os
 import queue
 import re
@@ -8,6 +9,7 @@ import shlex
 import sqlite3
 import threading
 import uuid
+import weakref
 from pathlib import Path
 
 import pytest
@@ -189,6 +191,25 @@ def test_a_lock_that_a_cancelled_task_keeps_is_found():
 )
 def test_the_classes_of_asyncio_survive_cancellations(create, calls):
     assert check_class(create, calls, against="cancel")["cancel"] > 10
+
+
+@pytest.mark.parametrize("against", ["threads", "kill", "cancel"])
+def test_no_object_is_left_to_be_finalized_in_the_real_directory(against, monkeypatch):
+    monkeypatch.setattr(os, "objects", weakref.WeakSet(), raising=False)  # all processes share `os`
+
+    def use(setting):
+        os.objects.add(setting)
+        setting.itself = setting
+        os.mkdir("once")  # noqa: PTH102 - it has fewer points
+        return asyncio.sleep(1) if against == "cancel" else setting
+
+    gc.disable()
+    try:
+        check_class(Setting, [use], bool, against=against)
+    finally:
+        gc.enable()
+
+    assert 0 == len(os.objects)
 
 
 # --- Checks that could not fail ---

@@ -17,12 +17,14 @@ from copy import copy
 from functools import cache
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from pathlib import Path
 from traceback import walk_tb
-from types import BuiltinMethodType, FunctionType, ModuleType
+from types import BuiltinMethodType, CodeType, FunctionType, ModuleType
 from typing import Any, Final, Self
 
 import attrs
 
+from leto_sim.hosts.current import outside
 from leto_sim.hosts.isolation.marshalling import (
     C_EXTENSION_SUFFIXES,
     SCALAR_TYPES,
@@ -39,6 +41,7 @@ from leto_sim.hosts.isolation.settings import Settings
 from leto_sim.hosts.isolation.variables import TRACKED_TYPES, MirroredVariable, Owner
 
 _MOCK_MODULE: Final = "unittest.mock"
+_PYTEST_REWRITER: Final = "_pytest.assertion.rewrite"
 _CODE_TYPES: Final = (FunctionType, BuiltinMethodType, type)
 _MISSING: Final = object()
 
@@ -259,8 +262,8 @@ class _Loader(Loader):
         # The module may wait while it loads, and another program then imports its own copy.
         vars(sys.modules["_frozen_importlib"])["_module_locks"].pop(module.__name__, None)
         try:
-            if type(self._loader) is SourceFileLoader and not is_user_module(name):
-                exec(_code_of(name, self._loader.path), vars(module))  # noqa: S102 - as importlib does
+            if code := _find_code(name, self._loader, module.__spec__.origin):
+                exec(code, vars(module))  # noqa: S102 - as importlib does
             else:
                 self._loader.exec_module(module)
         except Exception as error:
@@ -273,10 +276,25 @@ class _Loader(Loader):
         self._isolated.on_imported(name, module)
 
 
+def _find_code(module_name: str, loader: Any, path: str | None) -> CodeType | None:  # noqa: ANN401
+    """Return the code of a module if its loader is a known one.
+
+    Every incarnation executes it again, and without bytecode files would also compile it again.
+    """
+    is_rewritten = type(loader).__module__ == _PYTEST_REWRITER
+    if path is None or not (is_rewritten or type(loader) is SourceFileLoader):
+        return None
+    with outside():
+        source = Path(path).read_bytes() if is_user_module(module_name) else b""
+        return _compile(module_name, path, source, loader.config if is_rewritten else None)
+
+
 @cache
-def _code_of(module_name: str, path: str) -> Any:  # noqa: ANN401 - a code object
-    """Return the code of an installed module, which every incarnation executes again."""
-    return SourceFileLoader(module_name, path).get_code(module_name)
+def _compile(module_name: str, path: str, _source: bytes, pytest_config: object) -> CodeType | None:
+    if pytest_config is None:
+        return SourceFileLoader(module_name, path).get_code(module_name)
+    rewrite = getattr(sys.modules[_PYTEST_REWRITER], "_rewrite_test", None)
+    return None if rewrite is None else rewrite(Path(path), pytest_config)[1]
 
 
 def _package_that_raised(error: Exception, module: ModuleType) -> str | None:
