@@ -29,7 +29,6 @@ from leto_sim.hosts import Host
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.points import Interruption, Point
 from leto_sim.hosts.storage.power_loss import Loss, PowerLoss
-from leto_sim.hosts.threads import PointKind
 
 # At each point, the power is cut once for each of these. True loses all that was not synced, or
 # returns to an earlier state; False loses a random part. A kill, which loses nothing, comes first.
@@ -162,7 +161,7 @@ class _Run:
             self.place = [f"before the system call {point.name}", *describe_place(point.callers())]
             self._crash(host)
 
-        process, interruption = _Process(self._case), Interruption(PointKind.EFFECT, is_due, crash)
+        process, interruption = _Process(self._case), Interruption(is_due, crash)
         host.points.pending.append(interruption)
         try:
             process.call(process.functions.calls[0])

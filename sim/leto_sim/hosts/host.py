@@ -19,7 +19,6 @@ from leto_sim.hosts.storage.disk import Disk, DiskState
 from leto_sim.hosts.supervisor import HostProcess
 from leto_sim.hosts.threads import (
     TURN_US,
-    PointKind,
     injecting_fault,
 )
 from leto_sim.world.randomness import stream
@@ -364,7 +363,7 @@ class Host:
 
         if self._pending_crash is not None:
             self._pending_crash.is_pending = False
-        self._pending_crash = Interruption(PointKind.EFFECT, is_due, record_and_act)
+        self._pending_crash = Interruption(is_due, record_and_act)
         self.points.pending.append(self._pending_crash)
         return self._pending_crash
 

@@ -125,25 +125,29 @@ class _Injection(FaultInterpreter):
         timeout_us = POINT_TIMEOUT_US if is_crash else min(wait_max_us, POINT_TIMEOUT_US)
         can_wait = injector.uses_points and timeout_us and all(h.disk for h in injector.hosts)
         waits = can_wait and rng.random() < _POINT_PROBABILITY
-        begin = injector.unless_healed(self._begin)
-        if waits and isinstance(fault, faults.Kill | faults.CutPower | faults.Pause):
-            hosts, is_due = [self._victim_of(fault)], partial(_follows_rule, at_random_call(rng))
-        elif (
-            can_wait
-            and isinstance(fault, faults.CutLinks)
-            and injector.kernel.stalls.has_long_delays
-        ):
-            self._cut_one_by_one(fault, rng, timeout_us)
-            return
-        elif waits and isinstance(fault, faults.OnLinks):
-            hosts, is_due = (
-                [*injector.hosts],
-                partial(self._is_due_at_send, self._links_between(fault.left, fault.right), rng),
-            )
-        else:
+        is_long = can_wait and injector.kernel.stalls.has_long_delays
+        hosts, is_due = injector.hosts, None
+        match fault:
+            case faults.CutLinks() if is_long:
+                self._cut_one_by_one(fault, rng, timeout_us)
+                return
+            case faults.Pause() if is_long and len(hosts) > 1 and rng.randrange(3):
+                # It will wake up to a message that is long out of date.
+                victim = self._victim_of(fault)
+                sender = rng.choice([host for host in hosts if host is not victim])
+                is_due = partial(_is_send, sender.name, victim.address)
+            case faults.Kill() | faults.CutPower() | faults.Pause() if waits:
+                hosts, is_due = (
+                    [self._victim_of(fault)],
+                    partial(_follows_rule, at_random_call(rng)),
+                )
+            case faults.OnLinks(left, right) if waits:
+                is_due = partial(self._is_due_at_send, self._links_between(left, right), rng)
+        if is_due is None:
             self._begin(None)
-            return
-        wait_for_effect(injector.kernel, hosts, is_due, begin, timeout_us)
+        else:
+            begin = injector.unless_healed(self._begin)
+            wait_for_effect(injector.kernel, hosts, is_due, begin, timeout_us)
 
     def _cut_one_by_one(self, fault: faults.CutLinks, rng: Random, timeout_us: Micros) -> None:
         """Cut each link at a send of its own, so that each delivers an old message afterwards."""
@@ -179,12 +183,9 @@ class _Injection(FaultInterpreter):
         fault, journal = self._fault, self._injector.journal
         self._record_point(point)
         if self._rng is not None and isinstance(fault, faults.Kill | faults.Pause):
-            candidates = [
-                process
-                for process in self._victim_of(fault).processes
-                if process.is_running and (not point or process.incarnation is point.thread.process)
-            ]
-            self._process = self._rng.choice(candidates) if candidates else None
+            running = [one for one in self._victim_of(fault).processes if one.is_running]
+            at_point = [one for one in running if point and one.incarnation is point.thread.process]
+            self._process = self._rng.choice(at_point or running) if running else None
         entry_count = len(journal.entries)
         if isinstance(fault, faults.DegradeNetwork):
             self._links.degrade(fault.loss, fault.duplication, fault.delay_tail_us)

@@ -11,12 +11,12 @@ from _thread import allocate_lock
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from leto_sim.hosts.current import outside
 from leto_sim.hosts.dispatcher import acquire_real_lock
 from leto_sim.hosts.hangs import waiting_for
 from leto_sim.hosts.threads import PointKind, SimulatedThread, WaitQueue, current_thread, wake_all
 
 _OUTSIDE_HOLDER_WAIT_S: Final = 0.05
+_ALLOCATE_REAL: Final = (allocate_lock,)  # in a tuple, where no fake replaces it
 _REAL_RLOCK: Final = _thread.RLock
 _REAL_ACQUIRE: Final[tuple[Callable[..., bool], ...]] = (acquire_real_lock, _REAL_RLOCK.acquire)
 
@@ -36,8 +36,7 @@ class Lock:
     """
 
     def __init__(self) -> None:
-        with outside():
-            self._real = allocate_lock()
+        self._real = _ALLOCATE_REAL[0]()
         self.is_reentrant = False
         self._waiters: WaitQueue = []
         self._holder: SimulatedThread | None = None
@@ -47,7 +46,7 @@ class Lock:
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:  # noqa: FBT001, FBT002
         """Acquire the lock like `threading.Lock`. A simulated thread waits in simulated time."""
         thread = current_thread()
-        if thread is not None:
+        if thread is not None and not self._real.locked():  # or the others will run anyway
             thread.process.reach(PointKind.LOCK, "acquire")
         if self._try_acquire(thread):
             return True
@@ -65,7 +64,8 @@ class Lock:
     def release(self) -> None:
         self._real.release()
         self._holder, self._is_in_with_block = None, False
-        wake_all(self._waiters)
+        if self._waiters:
+            wake_all(self._waiters)
 
     def locked(self) -> bool:
         return self._real.locked()

@@ -2,7 +2,8 @@
 
 Every system call, lock, iteration of an event loop and traced piece of code reports its point to
 `Process.reach`. Any interruption can happen there: a fault that has waited for it (`Points`), a
-delay (`stalls`), or a signal's handler (`signals`).
+delay (`stalls`), or a signal's handler (`signals`). Faults wait only for effects, because no other
+process could tell two points between the same effects apart.
 """
 
 import io
@@ -92,14 +93,13 @@ def is_called_by_c(frame: FrameType) -> bool:
 
 @attrs.define(eq=False)
 class Interruption:
-    """Something that happens once, at the first point of a kind for which it `is_due`.
+    """Something that happens once, at the first effect for which it `is_due`.
 
     Attributes:
         action: Runs with the real system calls. It may pause or end the process.
         is_pending: False once it has happened, or has been cancelled.
     """
 
-    kind: PointKind
     is_due: Callable[[Point], bool]
     action: Callable[[Point], None]
     is_pending: bool = True
@@ -141,11 +141,9 @@ class Points:
 
     def on_point(self, point: Point) -> None:
         """Let the interruptions happen that are due. After a crash, this does not return."""
-        if point.kind is PointKind.EFFECT:
-            self._count_visit(point)
+        self._count_visit(point)
         for interruption in self.pending[:]:
-            is_possible = interruption.is_pending and interruption.kind is point.kind
-            if is_possible and interruption.is_due(point):
+            if interruption.is_pending and interruption.is_due(point):
                 interruption.is_pending = False
                 with outside():  # or the thread would be suspended before the action has finished
                     interruption.action(point)

@@ -301,12 +301,12 @@ class Process(BaseProcess):
     def reach(
         self, kind: PointKind, name: str, frame: FrameType | None = None, peer: str = ""
     ) -> None:
-        points, may_stall = self._points, self._stalls.is_watching(self, kind)
-        has_faults = points is not None and (kind is PointKind.EFFECT or points.pending)
-        if not (has_faults or may_stall or self.signals.pending):
+        thread = CURRENT.thread
+        if thread is None or CURRENT.ident != get_ident() or thread.process.has_ended:
             return
-        thread = current_thread()
-        if thread is None or thread.process.has_ended:
+        may_stall = self._stalls.is_watching(thread, kind, name)
+        points = self._points if kind is PointKind.EFFECT else None
+        if not (points or may_stall or self.signals.pending):
             return
         point = Point(kind, name, thread, frame or sys._getframe(1), peer)  # noqa: SLF001
         if points is not None:
@@ -314,7 +314,8 @@ class Process(BaseProcess):
         if thread.process is self and not thread.is_done:  # a socket may be another process's
             if may_stall:
                 self._stalls.on_point(point)
-            self.signals.on_point(point)
+            if self.signals.pending:
+                self.signals.on_point(point)
 
     def on_timeout_unused(self, seconds: float) -> None:
         if 0 < seconds < threading.TIMEOUT_MAX and not self.has_ended:

@@ -64,7 +64,7 @@ class Signals:
 
     def on_point(self, point: Point) -> None:
         """Run the pending handlers at a system call of the main thread; for an effect, after it."""
-        if not self.pending or point.thread.number or point.kind not in _SYSTEM_CALLS:
+        if point.thread.number or point.kind not in _SYSTEM_CALLS:
             return
         if point.kind is PointKind.CALL and not point.is_inside_c:
             self.run_handlers()

@@ -31,6 +31,7 @@ from leto_sim.hosts.points import Point
 from leto_sim.hosts.threads import (
     BaseProcess,
     PointKind,
+    SimulatedThread,
     WaitQueue,
     current_thread,
     wake_all,
@@ -42,6 +43,9 @@ from leto_sim.world.time import MS
 _LINE_SHARES: Final = (0, 0, 1 / 16, 1 / 4, 1 / 2, 1)
 _SHORTEST_US: Final = 50
 _SHARES_WITHIN_LINES: Final = (0, 1 / 2, 1)
+# After this many points within lines, a process looks at them only in a sample of its time slices.
+_POINTS_WITHIN_LINES: Final = 100
+_SAMPLE_INTERVAL: Final = 31
 _LONG_STALL_SHARES: Final = (0, 1 / 8, 1 / 2)
 _LONG_STALLS_MAX: Final = 3  # of a process
 _LATENESS_MAX_US: Final = 20 * MS  # a loop is often this late, without using up its long stalls
@@ -64,7 +68,7 @@ _DATA_MODULES: Final = frozenset(
             "copy",
         ),
         *("csv", "dataclasses", "dbm.dumb", "heapq", "http.cookiejar", "json.encoder", "pprint"),
-        *("queue", "random", "sched", "shelve", "statistics", "weakref"),
+        *("sched", "shelve", "statistics", "weakref"),
     }
 )
 # Those whose calls depend on what an earlier run has cached, or that keep state in C meanwhile.
@@ -141,6 +145,7 @@ class _Budget:
     shares_host: bool = False
     recharged_at_us: float = 0
     long_stalls: int = 0
+    points_within_lines: int = 0
 
 
 class Stalls:
@@ -222,22 +227,28 @@ class Stalls:
 
     def watch_current_thread(self, process: BaseProcess) -> None:
         """Observe the lines that the calling thread executes, if its process can stall there."""
-        if self._line_share and self.is_watching(process, PointKind.CODE):
+        budget = self._budgets.get(process.pid)
+        if self._line_share and budget is not None and budget.has_threads:
             self.tracer.watch_current_thread()
 
-    def is_watching(self, process: BaseProcess, kind: PointKind) -> bool:
-        """Return whether a process can stall at this kind of point."""
-        budget = self._budgets.get(process.pid)
-        if budget is None:
+    def is_watching(self, thread: SimulatedThread, kind: PointKind, name: str) -> bool:
+        """Return whether a thread may stall at a point. This is quick, unlike `on_point`."""
+        budget = self._budgets.get(thread.process.pid)
+        if budget is None or thread.import_depth:
             return False
-        if kind is PointKind.CODE:
+        if not name:
             return budget.has_threads
-        return bool(self._long_share if kind is PointKind.STEP else self._share_within_lines)
+        if kind is PointKind.STEP:
+            return self._long_share > 0
+        return self._share_within_lines > 0 and (
+            budget.points_within_lines < _POINTS_WITHIN_LINES
+            or thread.slice_count % _SAMPLE_INTERVAL == 1
+        )
 
     def _select_lines(self, frame: FrameType) -> Collection[int] | None:
         """Choose the lines of a frame's code at which threads may stall; see `LineTracer`."""
         code, module, package = frame.f_code, frame.f_globals.get("__name__"), package_of(frame)
-        if module in _DATA_MODULES and self._share_within_lines:
+        if module in _DATA_MODULES and self._share_within_lines == 1:
             # Only the start of a function: these modules rely on where CPython switches threads.
             lines = (line for _, line in dis.findlinestarts(code) if line)
             return [
@@ -264,16 +275,15 @@ class Stalls:
     # --- Choosing stalls ---
 
     def on_point(self, point: Point) -> None:
-        """Stall at a point of a kind that `is_watching`, if the seed chooses it."""
+        """Stall at a point that it `is_watching`, if the seed chooses it."""
         budget = self._budgets[point.thread.process.pid]
-        if point.thread.import_depth:
-            return
         if point.kind is PointKind.STEP:
             if self._is_allowed(_EVENT_LOOP):
                 self._visit(budget, point, _EVENT_LOOP, None)
         elif not point.name:
             self._visit(budget, point, _site_of(point.frame), point.frame)
         elif frame := self._program_frame(point):
+            budget.points_within_lines += 1
             site = _site_of(frame)
             if self._is_chosen_within(site, point.name):
                 self._visit(budget, point, site, frame)
@@ -297,14 +307,14 @@ class Stalls:
         visit = self._visits[pid, name] = self._visits[pid, name] + 1
         key, duration_us = f"{name} {pid} {visit}", 0
         draw = self._draw(key) * (visit + 2) / 2
-        if draw < 1 and not point.is_inside_c:
+        if draw < 1:
             duration_us = self._long_stall_us(budget, key)
             if not duration_us and frame is not None and (budget.has_threads or budget.shares_host):
                 short_us = int(_SHORTEST_US * (self._longest_us / _SHORTEST_US) ** draw)
                 duration_us = self._charge(budget, short_us)
         if not duration_us and frame is None:
             duration_us = self._lateness_us(budget, key)
-        if duration_us:
+        if duration_us and not point.is_inside_c:
             self._stall(point, site, frame, duration_us)
 
     def _long_stall_us(self, budget: _Budget, key: str) -> Micros:

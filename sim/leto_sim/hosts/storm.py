@@ -60,6 +60,9 @@ class _Choices:
     def victim(self) -> int:
         return self.rng.choice(self.victims)
 
+    def hits_busiest(self) -> bool:
+        return bool(self.timers_us and self.rng.randrange(2))
+
     def downtime_us(self) -> Micros:
         if self.timers_us and self.rng.randrange(2):  # before any peer has noticed
             return self.rng.randrange(min(self.timers_us[0], _DOWNTIME_MAX_US))
@@ -78,7 +81,7 @@ class _Choices:
     def partition(self) -> faults.CutLinks:
         """Cut up to half of the victims off from all other hosts, sometimes in one direction."""
         side = self.rng.sample(self.victims, self.rng.randint(1, max(1, len(self.victims) // 2)))
-        if self.timers_us and self.busiest not in side and self.rng.randrange(2):
+        if self.busiest not in side and self.hits_busiest():
             side[0] = self.busiest
         masks = [sum(1 << victim for victim in side)]
         masks.append((1 << self.host_count) - 1 - masks[0])
@@ -140,7 +143,11 @@ _KINDS: Final = (
         faults.CutAllPower,
         lambda c: [faults.CutPower(victim, c.downtime_us()) for victim in c.victims],
     ),
-    _Kind("pause", faults.Pause, lambda c: [faults.Pause(c.victim(), c.duration_us())]),
+    _Kind(
+        "pause",
+        faults.Pause,
+        lambda c: [faults.Pause(c.busiest if c.hits_busiest() else c.victim(), c.duration_us())],
+    ),
     _Kind("partition", faults.CutLinks, lambda c: [c.partition()]),
     _Kind("packet_loss", faults.DegradeNetwork, _Choices.packet_loss),
     _disk_fault("full_disk", faults.FillDisk),
@@ -289,11 +296,11 @@ class Storms:
 
 
 def _emphasize(kinds: Sequence[_Kind], rng: Random) -> list[_Kind]:
-    """Choose two kinds of faults for the links, and two others, to use in one storm.
+    """Choose the kinds of faults for one storm: all that delay, and one other.
 
-    This is swarm testing: with all kinds at once, a service would be down most of the time. Half of
-    the faults hit links, because only those let two running programs disagree.
+    This is swarm testing: with all kinds at once, a service would be down most of the time. The
+    delays get the most weight, because only they let two running programs disagree.
     """
-    on_links = [kind for kind in kinds if issubclass(kind.fault, faults.OnLinks)]
-    others = [kind for kind in kinds if kind not in on_links]
-    return [rng.choice(group) for group in (on_links, others) * 2 if group]
+    delaying = [kind for kind in kinds if issubclass(kind.fault, faults.DelayingFault)]
+    others = [kind for kind in kinds if kind not in delaying]
+    return delaying + rng.sample(others, min(1, len(others)))

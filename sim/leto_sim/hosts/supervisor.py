@@ -14,7 +14,7 @@ from leto_sim.hosts.journal import HostJournal
 from leto_sim.hosts.points import Interruption, Point, Points
 from leto_sim.hosts.process import Kernel, Process
 from leto_sim.hosts.storage.disk import Disk
-from leto_sim.hosts.threads import PointKind, WaitQueue, current_thread, injecting_fault, wake_all
+from leto_sim.hosts.threads import WaitQueue, current_thread, injecting_fault, wake_all
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND
 
@@ -237,7 +237,7 @@ def wait_for_effect(
     timeout_us: int = POINT_TIMEOUT_US,
 ) -> None:
     """Call `action` before the first effect on these hosts that `is_due`, or after the timeout."""
-    interruption = Interruption(PointKind.EFFECT, is_due, action)
+    interruption = Interruption(is_due, action)
 
     def time_out() -> None:
         if interruption.is_pending:
