@@ -542,7 +542,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         state.trace(EntriesRejected, sender, prev, conflict.hint)
         _send_append_response(state, sender, role, message.round, conflict)
         return
-    if not (state.has_disk_space or (message.frees_space and state.has_disk_reserve)):
+    if state.disk_full_since is not None and not (message.frees_space and state.has_disk_reserve):
         entries = _entries_before_new_command(state, message)
     last_new_index = prev.index + len(entries)
     appended = bool(entries) and _append_missing(state, entries)
@@ -601,7 +601,7 @@ def _send_append_response(
     """Send the leader this follower's durable match index, and any conflict or full disk."""
     role.acked_round = max(role.acked_round, message_round)
     role.acked_index = match_index = _match_index(state, role)
-    if conflict is None and not state.has_disk_space:
+    if conflict is None and state.disk_full_since is not None:
         conflict = NO_SPACE
     state.send(
         leader,

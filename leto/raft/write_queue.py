@@ -149,10 +149,11 @@ class WriteQueue:
                 f"Written({seq}) matches no pending write: the writes up to {self.issued_seq} were"
                 f" issued, and those up to {self.written_seq} are already complete"
             )
+        outstanding = self._outstanding
         self.previous_write_us = self.last_write_us
-        self.last_write_us = now - self._outstanding[0].issued_at
-        while self._outstanding and self._outstanding[0].seq <= seq:
-            self.durable_index = self._outstanding.popleft().last_index
+        self.last_write_us = now - outstanding[0].issued_at
+        while outstanding and outstanding[0].seq <= seq:
+            self.durable_index = outstanding.popleft().last_index
         self.written_seq = seq
         sendable_messages: list[Action] = []
         while self._delayed_messages and self._delayed_messages[0][0] <= seq:
