@@ -10,6 +10,8 @@ it has after a restore.
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from itertools import compress, starmap
+from operator import is_not
 from typing import TYPE_CHECKING, Any, Protocol
 
 import attrs
@@ -56,7 +58,7 @@ class ValueAlias:
             raise changed_after_storing(self._source)
 
     def _has_changed(self, running: "WorkingCopies") -> bool:
-        if self._source == self._stored or is_identical(self._source, self._stored):
+        if _has_same_content(self._source, self._stored):
             return False
         return not _shares_stored_data(self._source, running)
 
@@ -107,6 +109,18 @@ def content_of(source: Any) -> object:
     if isinstance(source, set | frozenset):
         return frozenset(source)
     return list(source.items() if hasattr(source, "items") else source)
+
+
+def _has_same_content(source: Any, stored: Any) -> bool:
+    """Compare without `==`, which may ignore fields. Shared parts are skipped in C."""
+    if isinstance(source, dict) and isinstance(stored, dict):
+        parts, stored_parts = [*source, *source.values()], [*stored, *stored.values()]
+    elif isinstance(stored, str | int) or not (stored_parts := parts_of(stored)):
+        return is_identical(source, stored)
+    else:
+        parts = parts_of(source)
+    pairs = compress(zip(parts, stored_parts, strict=False), map(is_not, parts, stored_parts))
+    return len(parts) == len(stored_parts) and all(starmap(_has_same_content, pairs))
 
 
 def _shares_stored_data(source: object, running: "WorkingCopies") -> bool:

@@ -17,10 +17,12 @@ from itertools import repeat
 from operator import gt, lt
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from leto.levels import EXACT_EFFECTS_LEVEL
 from leto.replicated.contents import SharedList
 from leto.replicated.side_effects import unwrap_function, walk_code_objects
+from leto.replicated.value_types import ValueType
 from leto.replicated.working_copies import RUNNING_COMMAND, is_command_below
 
 # ruff: noqa: ANN401 - a heap holds values of any type
@@ -28,6 +30,7 @@ from leto.replicated.working_copies import RUNNING_COMMAND, is_command_below
 _LIBRARY_PACKAGES: Final = sys.stdlib_module_names | {"leto", "leto_sim", "leto_adapters"}
 _OPERATIONS: Final = ("heapify", "heappush", "heappop", "heapreplace", "heappushpop")
 _UPDATED_MODULES: Final[dict[str, object]] = {}
+_MODULE_COUNTS: Final = WeakKeyDictionary[type, int]()  # at the last update for each class
 
 
 class _HeapFunction:
@@ -51,7 +54,7 @@ class _HeapFunction:
         self._original(heap)
 
     def _heappush(self, heap: SharedList[Any], item: object) -> None:
-        element = heap.to_element(item)
+        element = _to_element(heap, item)
         leaf = len(heap) + 1
         _record(heap, [(leaf >> height) - 1 for height in range(1, leaf.bit_length())])
         self._original(heap, element)
@@ -62,7 +65,7 @@ class _HeapFunction:
         return _note_removed(self._original(heap))
 
     def _heapreplace(self, heap: SharedList[Any], item: object) -> object:
-        element = heap.to_element(item)
+        element = _to_element(heap, item)
         if heap:
             self._prepare_removal(heap, len(heap))
         return _note_removed(self._original(heap, element))
@@ -81,6 +84,14 @@ class _HeapFunction:
             path.append(child)
             child = 2 * child + 1
         _record(heap, path)
+
+
+def _to_element(heap: SharedList[Any], item: object) -> object:
+    """Normalize an item. Unlike `append`, a heap without a type has always taken mutable ones."""
+    element_type = heap.stored_type.element
+    if isinstance(element_type, ValueType) and element_type.codec.kind is Any:
+        return element_type.to_stored_untyped(item)
+    return heap.to_element(item)
 
 
 def _record(heap: SharedList[Any], positions: list[int]) -> None:
@@ -113,6 +124,9 @@ vars(_TRACKING_MODULE).update(vars(heapq) | _FUNCTIONS)
 
 def track_heaps(machine_class: type) -> None:
     """Replace `heapq` and its functions in the modules of the program that defines a class."""
+    if _MODULE_COUNTS.get(machine_class) == len(sys.modules):
+        return  # a simulation creates thousands of machines
+    _MODULE_COUNTS[machine_class] = len(sys.modules)
     classes = [cls for cls in machine_class.__mro__ if not _is_library(cls.__module__)]
     namespaces: dict[int, dict[str, Any]] = {}
     for cls in classes:

@@ -59,6 +59,16 @@ class ValueType:
 
     to_element = to_stored
 
+    def to_stored_untyped(self, value: object) -> object:
+        """Return a value of `Any` in normalized form, even if it is mutable."""
+        stored = self._copy_checked(value)
+        if stored is not value and (running := RUNNING_COMMAND.get()):
+            running.aliases[id(stored)] = ValueAlias(value, stored, self._copy_checked)
+        return stored
+
+    def _copy_checked(self, value: object) -> object:
+        return self.codec.decode(from_bytes(to_bytes(self.codec.encode(value))))
+
     # --- values with mutable parts ---
 
     def read(
@@ -98,7 +108,7 @@ class ValueType:
                 return self._copier.normalize(working_copy, original)
         normalized = self._encode_and_decode(working_copy)
         if self._level >= EXACT_EFFECTS_LEVEL and normalized != working_copy:
-            return self.codec.normalize(working_copy)  # raises unless the difference is harmless
+            self.codec.encode(working_copy)  # raises unless the difference is harmless
         return normalized
 
     def _encode_and_decode(self, value: object) -> object:

@@ -2,7 +2,9 @@
 
 import asyncio
 
-from leto_adapters.replicated import Counter, lifecycle, replicate
+import pytest
+
+from leto_adapters.replicated import Counter, Machine, NodeStopped, lifecycle, replicate
 from tests.support.real_nodes import free_ports
 
 
@@ -26,3 +28,20 @@ def test_a_host_without_a_majority_has_not_caught_up(tmp_path, monkeypatch, capl
     asyncio.run(asyncio.wait_for(run(), 60))
 
     assert "the program starts with old data" in caplog.text
+
+
+def test_the_block_does_not_begin_if_the_replay_stops_the_node(tmp_path):
+    first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
+    a = {"name": "a", "directory": tmp_path / "a", "address": first}
+    b = {"name": "b", "directory": tmp_path / "b", "address": second, "join": first}
+
+    async def run():
+        async with replicate(Counter(), **a) as counter:
+            async with replicate(Counter(), **b) as other:
+                await other.node.snapshot()
+                await counter.add()
+            with pytest.raises(NodeStopped, match="'add'"):
+                async with replicate(Machine(), **b):
+                    pytest.fail("the block has begun")
+
+    asyncio.run(asyncio.wait_for(run(), 60))

@@ -98,6 +98,8 @@ async def run_node(
             catching_up = node.start_catching_up()
             if caller is not None:
                 await _catch_up(node, caller, catching_up)
+            if run_task.done():  # the replay has failed, so the program must not see its data
+                raise stopped_error(run_task)
             _warn_if_not_imported(server_machine, options.initial)
             async with _run_background_work(machine, server_machine), cancel_when_stopped(run_task):
                 yield machine if isinstance(machine, ReplicatedObject) else node

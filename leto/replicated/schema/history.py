@@ -27,6 +27,7 @@ class SchemaHistory:
         self._schemas = {own.id: own}
         self._parents: dict[str, str] = {}  # empty for the first schema
         self._newest_id = ""  # the parent of a schema that is not in the log yet
+        self.is_own_pending = True  # this program may yet be logged with another parent
         self._translators: dict[str, Translator] = {}
 
     def __contains__(self, schema_id: str) -> bool:
@@ -38,8 +39,22 @@ class SchemaHistory:
     def add(self, schema: Schema, parent_id: str | None = None) -> None:
         """Add a schema, with its parent if the log has that."""
         schema = self._schemas.setdefault(schema.id, schema)
-        if parent_id is not None and self._parents.setdefault(schema.id, parent_id) == "":
-            self.first = self.first or schema
+        if parent_id is not None:
+            self._parents[schema.id] = parent_id
+            if not parent_id:
+                self.first = self.first or schema
+
+    def own_parent_after(self, newest_id: str) -> str:
+        """Return the parent that this program's schema gets if it is deployed after `newest_id`.
+
+        A rollback keeps its place. But a version that was abandoned, and is now deployed again,
+        follows the versions in between.
+        """
+        if self.own.id in self._parents and self.own.id in self._ancestors(
+            newest_id, self._parents
+        ):
+            return self._parents[self.own.id]
+        return newest_id
 
     def set_newest(self, schema_id: str) -> None:
         """Record which schema was deployed last, and update the routes.
@@ -75,17 +90,22 @@ class SchemaHistory:
 
     def between(self, writer_id: str, reader_id: str) -> Translator:
         """Return a new translator between two known schemas."""
-        up, down = self._ancestors(writer_id), self._ancestors(reader_id)
+        parents = self._parents
+        if self.is_own_pending:
+            parents = parents | {self.own.id: self.own_parent_after(self._newest_id)}
+        up, down = self._ancestors(writer_id, parents), self._ancestors(reader_id, parents)
         route = [writer_id, reader_id]
         if common := next((schema_id for schema_id in up if schema_id in down), None):
             route = up[: up.index(common)] + down[down.index(common) :: -1]
-        return Translator([self._schemas[schema_id] for schema_id in route])
+        return Translator(
+            [self._schemas[schema_id] for schema_id in route], has_classes=reader_id == self.own.id
+        )
 
-    def _ancestors(self, schema_id: str) -> list[str]:
+    def _ancestors(self, schema_id: str, parents: dict[str, str]) -> list[str]:
         ancestors: list[str] = []
         while schema_id in self._schemas and schema_id not in ancestors:
             ancestors.append(schema_id)
-            schema_id = self._parents.get(schema_id, self._newest_id)
+            schema_id = parents.get(schema_id, self._newest_id)
         return ancestors
 
     def notices(self) -> Iterator[str]:
@@ -93,7 +113,9 @@ class SchemaHistory:
         for translator in self._translators.values():
             for place, name in translator.renamed.items():
                 yield f"{place} was renamed to {name}"
+            for place in translator.returned:
+                yield f"{place} was removed and added again, and has its old values"
             for place in translator.dropped:
-                yield f"{place} was removed, so its values are dropped"
+                yield f"{place} was removed, although it has values"
         if self.untranslated is not None:
             yield f"data of an earlier release of Leto may have changed: {self.untranslated}"

@@ -39,11 +39,13 @@ class Match:
         targets: The reader's member for each name of the writer that has one.
         added: For each other name of the reader, the member as it was first defined.
         unclear: For a name without a target, a new name that is not a rename but resembles one.
+        returned: The names that one deploy has removed, and a later one has put back unchanged.
     """
 
     targets: dict[str, Member]
     added: dict[str, tuple[Schema, Member]]
     unclear: dict[str, str]
+    returned: list[str]
 
     def has_same_effect(self, other: "Match") -> bool:
         """Return whether two matches of the same writer and reader give the same data."""
@@ -58,6 +60,7 @@ def match_members(versions: Sequence[Version]) -> Match:
     sources = {name: name for name in written}  # the writer's name, by the current one
     added: dict[str, tuple[Schema, Member]] = {}
     unclear: dict[str, str] = {}
+    returned: list[str] = []
     for old, new in pairwise(versions):
         links = _link(old, new)
         fresh = [member for member in new.definition.members if member.name not in links.values()]
@@ -67,11 +70,22 @@ def match_members(versions: Sequence[Version]) -> Match:
         sources = {links[name]: source for name, source in sources.items() if name in links}
         added = {links[name]: origin for name, origin in added.items() if name in links}
         for member in fresh:
-            if member.name in written and member.name not in sources.values():
-                sources[member.name] = member.name  # a deploy has removed it by mistake
+            if member.name not in sources.values() and _has_returned(versions[0], new, member):
+                sources[member.name] = member.name
+                returned.append(member.name)
             else:
                 added[member.name] = new.schema, member
-    return Match({source: read[name] for name, source in sources.items()}, added, unclear)
+    return Match({source: read[name] for name, source in sources.items()}, added, unclear, returned)
+
+
+def _has_returned(writer: Version, new: Version, member: Member) -> bool:
+    """Return whether a new member is one of the writer's, which a deploy has removed by mistake."""
+    original = writer.definition.by_name.get(member.name)
+    if original is None or new.definition.kind in ENUMS:
+        return original is not None
+    return original.value == member.value and _is_same_type(
+        writer.schema, original, new.schema, member
+    )
 
 
 def _link(old: Version, new: Version) -> dict[str, str]:

@@ -89,15 +89,23 @@ class Member:
 
 
 BARE: Final = "bare"
+KEEPS: Final = "keeps"
+CONVERTS: Final = "converts"
 
 
 @attrs.frozen
 class Definition:
-    """A type with named members. A class also has the `tag` that its values get in `Any`."""
+    """A type with named members.
+
+    Attributes:
+        tag: For a class, the tag that its values get in `Any`.
+        extra: What a pydantic model does with unknown fields: `KEEPS`, `CONVERTS` or nothing.
+    """
 
     kind: Kind
     members: tuple[Member, ...]
     tag: str = ""
+    extra: str = ""
 
     @cached_property
     def by_name(self) -> Mapping[str, Member]:
@@ -125,6 +133,7 @@ class Schema:
                 name,
                 item.kind.value,
                 item.tag,
+                item.extra,
                 [attrs.astuple(member, recurse=False) for member in item.members],
             ]
             for name, item in definitions.items()
@@ -139,8 +148,8 @@ class Schema:
         """Rebuild a schema from its stored form."""
         version, rows, results = plain
         definitions = {
-            name: Definition(Kind(kind), tuple(map(_read_member, members)), tag)
-            for name, kind, tag, members in rows
+            name: Definition(Kind(kind), tuple(map(_read_member, members)), tag, extra)
+            for name, kind, tag, extra, members in rows
         }
         return cls(
             version, definitions, {name: _to_shape(shape) for name, shape in results.items()}

@@ -33,7 +33,9 @@ from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.schema.model import (
     ANY,
     BARE,
+    CONVERTS,
     FIELDS,
+    KEEPS,
     NONE,
     Definition,
     Kind,
@@ -197,7 +199,12 @@ class _Describer:
             )
             self._definitions[name] = Definition(kind, ())  # reserves the name
             tag = "" if self._is_in_model or arguments else f"{cls.__module__}:{cls.__qualname__}"
-            self._definitions[name] = Definition(kind, self._members(annotation, kind), tag)
+            self._definitions[name] = Definition(
+                kind,
+                self._members(annotation, kind),
+                tag,
+                _extra_of(cls) if kind is Kind.MODEL else "",
+            )
             if kind in (Kind.RECORD, Kind.MODEL) and not self._is_in_model:
                 self._define_subclasses(cls, name)
         return "ref", self._names[cls, arguments]
@@ -265,6 +272,17 @@ def _kind_of(cls: Type) -> Kind | None:
     if attrs.has(cls) or dataclasses.is_dataclass(cls) or hasattr(cls, "__required_keys__"):
         return Kind.RECORD
     return Kind.NAMED_TUPLE if issubclass(cls, tuple) and hasattr(cls, "_fields") else None
+
+
+def _extra_of(model: Type) -> str:
+    """Return whether a model may convert fields that it lacks, or else whether it keeps them."""
+    decorators = model.__pydantic_decorators__
+    validators = [*decorators.model_validators.values(), *decorators.root_validators.values()]
+    if any(validator.info.mode != "after" for validator in validators) or any(
+        hasattr(field.validation_alias, "choices") for field in model.model_fields.values()
+    ):
+        return CONVERTS
+    return KEEPS if model.model_config.get("extra") == "allow" else ""
 
 
 def _defaults_of(cls: Type) -> dict[str, object]:

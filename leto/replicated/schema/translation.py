@@ -13,11 +13,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from leto.replicated.converters import TEXT_TYPES_BY_NAME
+from leto.replicated.encoding import to_bytes
 from leto.replicated.pydantic_support import UNSET
 from leto.replicated.schema.matching import Match, Version, match_members
 from leto.replicated.schema.model import (
     ANY,
     CONTAINERS,
+    CONVERTS,
     ENUMS,
     FIELDS,
     RECORDS,
@@ -46,13 +49,18 @@ class Translator:
     Attributes:
         dropped: The removed fields that have had another value than their default.
         renamed: The new name of each member that was taken to be renamed.
+        returned: The members that were removed and added again.
     """
 
-    def __init__(self, route: Sequence[Schema]) -> None:
+    def __init__(self, route: Sequence[Schema], *, has_classes: bool = False) -> None:
+        """If the caller `has_classes` of the reader, pydantic may convert what does not fit."""
+        self._has_classes = has_classes
+        self.returned: list[str] = []
         self.route, self.writer, self.reader = route, route[0], route[-1]
         self.dropped: dict[str, None] = {}
         self.renamed: dict[str, str] = {}
         self._matches: dict[tuple[Shape, Shape], Match] = {}
+        self._unchanged: dict[tuple[Shape, Shape], bool] = {}
         self._union_matches: dict[tuple[Shape, Shape], Match] = {}
         self._from_later: dict[str, Translator] = {}  # by the id of a schema on the route
 
@@ -70,6 +78,7 @@ class Translator:
             last = Version(self.reader, self.reader.definitions[read[1]])
             match = match_members([first, *self._versions_between(written, read), last])
             self._matches[written, read] = match
+            self.returned += [_place(written, name) for name in match.returned]
             for name, target in match.targets.items():
                 if name != target.name:
                     self.renamed[_place(written, name)] = target.name
@@ -145,7 +154,9 @@ class Translator:
             if schema.id not in self._from_later:
                 self._from_later[schema.id] = Translator(self.route[self.route.index(schema) :])
             return self._from_later[schema.id].default(first, target, _place(read, name))
-        if target.is_required:
+        if target.is_required and not (
+            self._has_classes and self.reader.definitions[read[1]].extra
+        ):
             raise Incompatible(f"{_place(read, name)} has no default, and the data lacks it")
         return {}
 
@@ -163,8 +174,18 @@ class Translator:
                 f"{place}: {_cannot_become(plain, written.shape, read.shape)}"
             ) from error
 
+    def _is_unchanged(self, written: Shape, read: Shape) -> bool:
+        """Return whether no deploy on the route has edited a type."""
+        if (written, read) not in self._unchanged:
+            fingerprints = {self.reader.fingerprint(read)}
+            for schema in self.route[:-1]:
+                with suppress(KeyError):  # it has another name there
+                    fingerprints.add(schema.fingerprint(written))
+            self._unchanged[written, read] = len(fingerprints) == 1
+        return self._unchanged[written, read]
+
     def _value(self, plain: Plain, written: Shape, read: Shape) -> Plain:
-        if self.writer.fingerprint(written) == self.reader.fingerprint(read):
+        if self._is_unchanged(written, read):
             return plain
         old, new = self.writer.kind_of(written), self.reader.kind_of(read)
         convert: Callable[[Plain, Shape, Shape], Plain]
@@ -263,7 +284,10 @@ class Translator:
         if written[0] in _MAPPINGS:
             return {"dict": self._value(plain, written, ("dict", ANY, ANY))}
         if written[0] in CONTAINERS:
-            return self._value(plain, written, ("list", ANY))
+            elements = self._value(plain, written, ("list", ANY))
+            return {"tuple": elements} if written[0] == "tuple" else elements
+        if written[0] == "scalar" and (cls := TEXT_TYPES_BY_NAME.get(written[1])):
+            return {f"{cls.__module__}:{cls.__name__}": plain}
         if written[0] == "literal" or written[1] in BUILTIN_TYPES:
             return plain
         if written[0] != "ref" or not (tag := self.writer.definitions[written[1]].tag):
@@ -283,7 +307,7 @@ class Translator:
             plain = [[self._parse_key(key, written[1]), value] for key, value in plain.items()]
         pairs = [list(map(self._value, pair, written[1:], read[1:])) for pair in plain]
         if read[0] == "dict":
-            return pairs
+            return _with_unique_keys(pairs)
         return {key if type(key) is str else json.dumps(key): value for key, value in pairs}
 
     def _parse_key(self, key: str, shape: Shape) -> Plain:
@@ -303,7 +327,8 @@ class Translator:
             old = _element_shapes(self.writer, written, len(plain))
             new = _element_shapes(self.reader, read, len(plain))
             if old is not None and new is not None and len(old) == len(new):
-                return list(map(self._value, plain, old, new))
+                elements = list(map(self._value, plain, old, new))
+                return _with_unique_keys(elements) if read[0] == "dict" else elements
         raise _cannot_become(plain, written, read)
 
     def _record(self, plain: Plain, written: Shape, read: Shape) -> Plain:
@@ -314,19 +339,8 @@ class Translator:
         old, new = self.writer.definitions[written[1]], self.reader.definitions[read[1]]
         if old.kind is Kind.NAMED_TUPLE:
             plain = dict(zip(old.by_name, plain, strict=True))
-        match, fields = self.match(written, read), {}
-        for name, value in plain.items():
-            if (target := match.targets.get(name)) is not None:
-                fields[target.name] = self.member(
-                    value, old.by_name[name], target, _place(read, target.name)
-                )
-            elif name in old.by_name:
-                _check_clear(match, written, name)
-                if not old.by_name[name].has_value(value):
-                    self.dropped[_place(written, name)] = None
-            elif name != UNSET:
-                fields[name] = value  # an extra field of a pydantic model
-        fields = self._added_members(match, read) | fields
+        match = self.match(written, read)
+        fields = self._added_members(match, read) | self._fields(plain, written, read)
         if new.kind is Kind.MODEL:
             unset = [
                 match.targets[name].name for name in plain.get(UNSET, ()) if name in match.targets
@@ -334,6 +348,35 @@ class Translator:
             unset += match.added.keys() & fields.keys() - plain.keys()
             return fields | {UNSET: sorted(unset)} if unset else fields
         return _as_named_tuple(fields, new) if new.kind is Kind.NAMED_TUPLE else fields
+
+    def _fields(self, plain: Plain, written: Shape, read: Shape) -> dict[str, Plain]:
+        old, new = self.writer.definitions[written[1]], self.reader.definitions[read[1]]
+        match, fields = self.match(written, read), {}
+        for name, value in plain.items():
+            member, target = old.by_name.get(name), match.targets.get(name)
+            if member is None:
+                if name != UNSET:
+                    fields[name] = value  # an extra field of a pydantic model
+                continue
+            if name not in new.by_name and new.extra and (target is None or new.extra == CONVERTS):
+                fields[name] = value
+            if target is not None:
+                fields[target.name] = self._field(value, member, target, read)
+                continue
+            if not new.extra:
+                _check_clear(match, written, name)
+            if not member.has_value(value):
+                self.dropped[_place(written, name)] = None
+        return fields
+
+    def _field(self, plain: Plain, written: Member, read: Member, record: Shape) -> Plain:
+        try:
+            return self.member(plain, written, read, _place(record, read.name))
+        except Incompatible:
+            is_model = self._has_classes and self.reader.kind_of(record) == Kind.MODEL
+            if is_model and _is_self_explanatory(self.writer, written.shape):
+                return plain
+            raise
 
     def _is_subclass(self, written: Shape, read: Shape) -> bool:
         """Return whether the reader has the writer's class as a subclass of `read`."""
@@ -356,6 +399,23 @@ class Translator:
                 self.reader.definitions[target.name].tag: self._value(content, shape, target.shape)
             }
         raise Incompatible(f"{format_shape(read)} has no subclass {format_shape(shape)}")
+
+
+def _is_self_explanatory(schema: Schema, shape: Shape) -> bool:
+    """Return whether data means the same without its schema, unlike the value of an enum."""
+    if schema.kind_of(shape) == Kind.UNTAGGED_UNION:
+        parts = [member.shape for member in schema.alternatives(shape).members]
+    elif shape[0] in ("list", "tuple", "object"):
+        parts = list(shape[1:])
+    else:
+        return shape[0] in ("scalar", "literal")
+    return all(_is_self_explanatory(schema, part) for part in parts)
+
+
+def _with_unique_keys(pairs: list[Plain]) -> list[Plain]:
+    if len({to_bytes(key) for key, _ in pairs}) < len(pairs):
+        raise Incompatible("several entries would get the same key")
+    return pairs
 
 
 def _as_named_tuple(fields: dict[str, Plain], definition: Definition) -> list[Plain]:

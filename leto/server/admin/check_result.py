@@ -66,8 +66,8 @@ class CheckResult:
         """What happens about a difference, or what the operator should do."""
         if self.is_rewritten:
             return (
-                "a command was edited, or is not deterministic. Start the previous version of the"
-                " program to get the data back, or send SNAPSHOT to keep the new data"
+                "a command or a default was edited, or is not deterministic. Start the previous"
+                " version to get the data back, or send SNAPSHOT to keep the new data"
             )
         if self.has_majority and not self.fields:
             return "the differing data is being replaced with a copy from the majority"

@@ -61,7 +61,9 @@ def _divergence_error(compared_to: str, reference_nodes: str, calls: str = "") -
         f"commands returned different results on this node than {compared_to}. If the nodes run"
         " different versions of the program, start this node with the program that"
         f" {reference_nodes}. If they run the same version, look for a command that uses a clock"
-        " (instead of self.now_ms), random numbers, or something else that differs between nodes"
+        " (instead of self.now_ms), random numbers, or something else that differs between nodes."
+        " To change a result or an exception on purpose, first take snapshots with the version that"
+        " has executed those calls"
     )
 
 
@@ -80,6 +82,7 @@ class ResultChecksum:
         # Called when there are new results to compare.
         self.on_check_needed: Callable[[], None] = _do_nothing
         self.on_loaded: Callable[[], None] = _do_nothing
+        self.is_withheld = False  # true while this node's results must not bind a later replay
         self.uses_voting = False  # true once the log has a check with a quorum
         self.has_unresolved_mismatch = False  # true until a vote shows who is wrong
         self.on_mismatch: MismatchCallback = _raise_divergence
@@ -195,7 +198,11 @@ class ResultChecksum:
 
         A `quorum` of 0 disables voting, so that the leader's checksum is authoritative.
         """
-        last_sum = b"" if self._previous_checksum is None else b"%d" % self._previous_checksum
+        last_sum = (
+            b""
+            if self._previous_checksum is None or self.is_withheld
+            else b"%d" % self._previous_checksum
+        )
         request = COMPARE, name, self._last_check_name, last_sum
         return (*request, b"%d" % quorum) if quorum else request
 

@@ -8,6 +8,8 @@ The result is shown like that of the server's check (`leto.server.admin.check_re
 
 The digests are in the log. So a node that replays it repeats its last comparison, and notices if
 the calls now have another effect. It reports that until a snapshot makes the new data permanent.
+Meanwhile it publishes no checksums of results, because they would stop the previous program from
+replaying the log, unless another node with an intact past can still outvote it.
 
 Invariants:
     1. A difference stops no node and replaces no data, because the minority may be right.
@@ -162,7 +164,7 @@ class DataComparison:
             return
         steps = digest_fields(machine.machine, machine.commands.schemas.own)
         if name == self._past_name:
-            self._past_steps = steps
+            self._past_steps, machine.result_checksum.is_withheld = steps, True
         else:
             if self._evaluation_timer.deadline is not None:
                 self._evaluate()
@@ -189,6 +191,7 @@ class DataComparison:
         if current is None or steps is self._past_steps:
             self._past_steps = None
             self._rewritten_fields = differing_fields(self._past_digests, digests)
+            self._machine.result_checksum.is_withheld = bool(self._rewritten_fields)
         else:
             self._report(current, digests)
 
@@ -206,6 +209,7 @@ class DataComparison:
         if (current := self._round) is None:
             return
         current.is_evaluated = True
+        self._machine.result_checksum.is_withheld = all(current.rewritten.values())
         previous, result = self._status.last_check_result, self._result_of(current)
         self._status.last_check_result = result
         if result.diverged_nodes and str(result) != str(previous):

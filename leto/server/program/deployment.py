@@ -3,8 +3,8 @@
     DESCRIBE schema parent [host member ...]
 
 This request adds a schema to the log, so that calls can name it. `parent` is the id of the schema
-that was announced last. A node also names itself as `host`, and lists all members. A worker that
-shares another process's node does not.
+that was deployed before it. A node also names itself as `host`, and lists all members. A worker
+that shares another process's node does not.
 
 The *agreed* schema is the last one that all hosts had. It tells an added field from a removed one:
 a host may drop the value of a field only if the agreed schema has that field.
@@ -45,6 +45,7 @@ class Deployment:
         self._commands = commands
         self._schemas = commands.schemas
         self._previewed_id = ""  # the last announcement in the log that is being replayed
+        self._previewed_ids: set[str] = set()
         self._previewed_index = -1  # the end of that log
         self.clear()
 
@@ -75,36 +76,42 @@ class Deployment:
         return (
             DESCRIBE,
             to_bytes(self._schemas.own.plain),
-            *map(str.encode, [self._newest_id, *names]),
+            *map(str.encode, [self._schemas.own_parent_after(self._newest_id), *names]),
         )
 
     def preview(self, requests: Iterable[Request], last_index: Index) -> None:
         """Learn the schemas in a log before replaying it, to translate its calls through them."""
         self._previewed_id, self._previewed_index = "", last_index
+        self._previewed_ids.clear()
         for request in requests:
-            self._previewed_id = self._learn(request)
+            schema = Schema.from_plain(from_bytes(request[1]))
+            self._schemas.add(schema, request[2].decode())
+            self._previewed_id = schema.id
+            self._previewed_ids.add(schema.id)
         self._schemas.forget_translations()
         self._schemas.set_newest(self._previewed_id)
 
-    def _learn(self, request: Request) -> str:
-        schema = Schema.from_plain(from_bytes(request[1]))
-        self._schemas.add(schema, request[2].decode())
-        return schema.id
+    def _add(self, schema: Schema, parent_id: str) -> None:
+        self._parents[schema.id] = parent_id
+        if schema.id not in self._previewed_ids:  # otherwise a later parent may be known
+            self._schemas.add(schema, parent_id)
 
     def apply(self, request: Request, index: Index) -> None:
         """Apply a DESCRIBE request; raise `Incompatible` if it shows that data was misread."""
-        self._newest_id = schema_id = self._learn(request)
+        schema = Schema.from_plain(from_bytes(request[1]))
+        self._newest_id = schema_id = schema.id
         parent_id, *names = map(bytes.decode, request[2:])
-        self._parents.setdefault(schema_id, parent_id)
+        if index > self._previewed_index:
+            self._previewed_ids.clear()
+            self._previewed_id, self._schemas.is_own_pending = "", False
+        self._add(schema, parent_id)
         self._agreed_id = self._agreed_id or schema_id
         if names:
             self.hosts = {name: self.hosts.get(name, self._agreed_id) for name in names[1:]}
             self.hosts[names[0]] = schema_id
             if set(self.hosts.values()) == {schema_id}:
                 self._agreed_id = schema_id
-        if index > self._previewed_index:
-            self._previewed_id = ""
-            self._schemas.set_newest(schema_id)
+        self._schemas.set_newest(self._previewed_id or schema_id)
 
     def find_rejection(self, call: Call) -> str | None:
         """Return why some host could not execute a call, or None if all can."""
@@ -154,9 +161,7 @@ class Deployment:
         """Restore one of the records of `snapshot`."""
         record = from_bytes(encoded)
         if isinstance(record, list):
-            schema = Schema.from_plain(record[0])
-            self._parents[schema.id] = record[1]
-            self._schemas.add(schema, record[1])
+            self._add(Schema.from_plain(record[0]), record[1])
         else:
             self.hosts = dict(record["hosts"])
             self._agreed_id, self._newest_id = record["agreed"], record["newest"]

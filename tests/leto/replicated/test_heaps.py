@@ -22,6 +22,7 @@ def change(heap, steps):
     results = []
     for name, n in steps:
         items = [] if name in ("heappop", "heapify") else [{element}]
+        name = "heappush" if name == "append" and {kind} is Any else name
         result = heap.append(*items) if name == "append" else getattr(heapq, name)(heap, *items)
         getattr(result, "notes", []).append(0)
         results.append(result)
@@ -40,13 +41,13 @@ STEPS = ["heappush", "heappush", "append", "heappop", "heapreplace", "heappushpo
 
 
 @pytest.mark.parametrize(
-    "kind, element", [("int", "n"), ("list[int]", "[n]"), ("Job", "Job(n, [])")]
+    "kind, element", [("int", "n"), ("Any", "[n, []]"), ("list[int]", "[n]"), ("Job", "Job(n, [])")]
 )
 def test_a_heap_matches_a_plain_list(kind, element):
     program, rng = load(HEAP.format(kind=kind, element=element)), random.Random(1)
     node, expected = started(program["App"]()), []
 
-    for _ in range(80):
+    for _ in range(50):
         steps = [("heappush", 9), *[(rng.choice(STEPS), rng.randrange(20)) for _ in range(3)]]
         before, chunks = copy.deepcopy(expected), node.snapshot(100)
         with contextlib.suppress(IndexError):

@@ -24,6 +24,9 @@ class User(BaseModel, frozen=True):
 class Job:
     log: list[int] = field(default_factory=list, init=False)
 @record
+class Tagged:
+    tags: list[int] = field(compare=False)
+@record
 class Recent:
     last: deque[int]
 @record
@@ -69,6 +72,13 @@ def app_with(field, body):
             "x[0].model_dump(exclude_unset=True)",
             {"name": "", "places": {"a": [{"town": "b", "street": ""}]}},
             {"places": {"a": [{"town": "b"}]}},
+        ),
+        (
+            "list[Tagged]",
+            "t = Tagged([]); heapq.heappush(self.x, t); t.tags.append(1)",
+            "x[0].tags",
+            [1],
+            [1],
         ),
         ("Job = Job()", "self.x.log.append(1)", "x.log", [], [1]),
         (

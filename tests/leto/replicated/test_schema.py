@@ -75,6 +75,7 @@ def test_an_enum_is_read_by_name_in_every_place(annotation, value):
         ("list[int]", "[]", "list[int] = [1]", "[]"),
         ("list[tuple[str, E]]", "[('a', E.A)]", "dict[str, E]", "{'a': E.A}"),
         ("str", "'a'", "Word | None", "Word.A"),
+        ("dict[tuple[int, int], date]", "{(1, 2): date.min}", "dict", "{(1, 2): date.min}"),
         ("Word", "Word.A", "str", "'a'"),
         ("Literal['a']", "'a'", "Literal['b', 'a'] = 'b'", "'a'"),
         ("int | None", "1", "str | float | None", "1.0"),
@@ -95,6 +96,7 @@ def test_a_value_fits_a_new_type(old, value, new, expected):
 @pytest.mark.parametrize(
     "old, value, new, message",
     [
+        ("list[tuple[int, int]]", "[(1, 2), (1, 3)]", "dict[int, int]", "the same key"),
         ("float", "1.5", "int", "the float 1.5 cannot be read as int"),
         ("str", "'a'", "UUID | None", "does not include str"),
         ("str", "'b'", "Word = Word.A", "cannot be read as Word"),

@@ -1,5 +1,7 @@
 """Nodes report fields that differ from each other's, or from their own past."""
 
+import pytest
+
 from tests.support.program_edits import EDITS
 
 from .hosts import cluster
@@ -69,3 +71,22 @@ def test_a_field_whose_type_has_changed_is_compared_again_after_the_deploy(world
     world.run(3_000)
 
     assert "field money" in b.difference
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_results_from_a_rewritten_past_do_not_prevent_the_rollback(world, count):
+    getter = "    @command\n    def get(self) -> int: return self.money['ann']"
+    old, new = EDITS["command: change the body"]
+    hosts = cluster(world, old.source + getter, count)
+    hosts[0].run(*old.calls)
+    world.run(3_000)
+    results = []
+
+    for version in new, old:
+        for host in hosts:
+            host.restart(version.source + getter)
+        world.run(1_000)
+        results += hosts[0].run("m.get()")
+        world.run(2_000)
+
+    assert ([-8, -7], "") == (results, hosts[0].difference)

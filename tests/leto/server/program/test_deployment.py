@@ -20,6 +20,8 @@ ITEMS = "[vars(user) for user in m.items]"
     "second, third, expected",
     [
         ([], ["score: int = 0"], {"score": 0}),
+        ([], ["age: int = 1"], {"age": 1}),
+        ([], ["age: str = ''"], {"age": ""}),
         (["years: int = 0"], ["age: int = 1", "years: int = 0"], {"age": 1, "years": 3}),
         (["vip: bool = False"], ["vip: bool = True"], {"vip": False}),
         (["vip: bool = False"], ["vip: bool"], {"vip": False}),
@@ -37,6 +39,46 @@ def test_old_data_follows_each_deploy_since(world, second, third, expected, has_
     host.restart(users(*third), crashes=True)
 
     assert repr([{"name": "ann", **expected}]) == host.view(ITEMS)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_two_deploys_work_after_a_single_one_was_rolled_back(world, count):
+    hosts = cluster(world, users("age: int = 0"), count)
+    hosts[0].run("m.put(User('ann', 3))")
+    scores = []
+
+    for field in "score: int = 0", "age: int = 0", "", "score: int = 0", "score: int = 0":
+        for host in hosts:
+            host.restart(users(field), crashes=True)
+        scores.append({host.view("getattr(m.items[0], 'score', None)") for host in hosts})
+
+    assert [{"3"}, {"None"}, {"None"}, {"0"}, {"0"}] == scores
+
+
+MIGRATION = """tags: tuple[str, ...]
+    @model_validator(mode="before")
+    def migrate(cls, data): return {"tags": [data["tag"]]} if "tag" in data else data"""
+
+
+@pytest.mark.parametrize(
+    "body, expected",
+    [
+        (MIGRATION, {"tags": ("12",)}),
+        ("model_config = {'extra': 'allow'}", {"tag": "12"}),
+        ("tag: int", {"tag": 12}),
+    ],
+    ids=["validator", "extra", "coercion"],
+)
+def test_a_pydantic_model_converts_old_data_itself(world, body, expected):
+    header = "from pydantic import model_validator\nclass Note(BaseModel, frozen=True):\n    "
+    [host] = cluster(world, box("Note", header + "tag: str"), 1)
+    host.run("m.put(Note(tag='12'))")
+    host.snapshot()
+    host.run("m.put(Note(tag='12'))")
+
+    host.restart(box("Note", header + body))
+
+    assert repr([expected] * 2) == host.view("[note.model_dump() for note in m.items]")
 
 
 def test_a_field_keeps_the_default_with_which_it_was_added(world):

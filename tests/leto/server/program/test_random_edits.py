@@ -180,6 +180,8 @@ def meaning(value, ignored):
         return number_of(type(value).__name__), {
             number: fields[number] for number in fields.keys() - ignored
         }
+    if isinstance(value, bytes):
+        return value.decode()  # pydantic converts between the two
     if isinstance(value, dict):
         return {key: meaning(item, ignored) for key, item in value.items()}
     return [meaning(item, ignored) for item in value] if isinstance(value, list | tuple) else value
