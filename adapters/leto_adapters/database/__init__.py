@@ -10,8 +10,10 @@ Modules, in reading order:
 - `connection`: the subclasses of `sqlite3`'s connection and cursor
 - `blob`: a proxy for its blobs
 - `statements`: guesses whether a statement writes
+- `callbacks`: keeps uncommitted rows from the application's SQL functions
 - `vfs`: the callbacks through which SQLite uses the file
 - `file`: turns SQLite's locks, reads and commits into requests to the node
+- `group`: a transaction's side of group commit
 - `overlay`: the pages that a transaction has written
 - `forks`: keeps all this safe when a process forks
 - `node`: the node that the processes of a host share

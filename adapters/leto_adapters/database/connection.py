@@ -21,11 +21,12 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import cache, wraps
 from typing import Any, Final, Self, TypeVar, cast
 
 from leto_adapters.database.blob import Blob
+from leto_adapters.database.callbacks import guard, shows_rows_to_application
 from leto_adapters.database.errors import Conflict
 from leto_adapters.database.file import DatabaseFile, Intent
 from leto_adapters.database.forks import MAY_FORK_UNNOTICED, notice_fork
@@ -52,6 +53,14 @@ _LOCKED_METHODS: Final = (
     *("set_authorizer", "set_progress_handler", "set_trace_callback"),
     *("getconfig", "setconfig", "getlimit", "setlimit"),
 )
+# After these, SQLite may call code of the application that no `guard` covers.
+_HOOK_METHODS: Final = frozenset(
+    {"create_collation", "load_extension", "enable_load_extension"}
+    | {"set_authorizer", "set_progress_handler", "set_trace_callback"}
+)
+_FUNCTION_METHODS: Final = frozenset(
+    {"create_aggregate", "create_function", "create_window_function"}
+)
 
 
 @cache
@@ -76,6 +85,7 @@ class Connection(sqlite3.Connection):
         self._leto_deferred_closes: list[Callable[[], None]] = []
         self._leto_shares_barrier = False
         self._leto_has_other_databases = False
+        self._leto_has_hooks = False
         super().__init__(*arguments, **keywords)
 
     def share_read_barrier(self, is_shared: bool = True, /) -> None:  # noqa: FBT001, FBT002
@@ -109,9 +119,9 @@ class Connection(sqlite3.Connection):
                 self._run_deferred_closes()
             if (error := calls.error) is not outer_error:
                 calls.error = outer_error
-            if outer_intent is _UNCHECKED:
-                file.end_call()
             file.intent = outer_intent
+            if outer_intent is _UNCHECKED:
+                file.end_call(has_failed=error is not None)
             if error is not None:
                 raise error from None
 
@@ -120,6 +130,19 @@ class Connection(sqlite3.Connection):
         if kind is StatementKind.ADDS_DATABASE:
             self._leto_has_other_databases = True
         return kind is StatementKind.LOCKS or not self._leto_has_other_databases
+
+    def _can_speculate(self) -> bool:
+        """Return whether a change of rows would be its own transaction, with no other effect."""
+        file = self._leto_file
+        is_autocommit = self.isolation_level is None or getattr(self, "autocommit", None) is True
+        if not is_autocommit or self.in_transaction or self._leto_has_hooks:
+            return False
+        if file.is_locked or file.intent is not _UNCHECKED:
+            return False
+        # It could copy uncommitted rows to a temporary or an attached table, even in a trigger.
+        with closing(sqlite3.Cursor(self)) as databases:
+            self._call(Intent.READ, databases.execute, "pragma database_list")
+            return len(databases.fetchall()) == 1
 
     def _close_without_waiting(self, close: Callable[[], None]) -> None:
         """Close a cursor or a blob now, or else when the connection can enter SQLite again."""
@@ -233,6 +256,11 @@ def _locked(method: Callable[..., Any]) -> Callable[..., Any]:
         with self._leto_lock:
             if method.__name__ in {"backup", "serialize"} and not self.in_transaction:
                 self._finish_cursors()
+            elif method.__name__ in _HOOK_METHODS:
+                self._leto_has_hooks = True
+            elif method.__name__ in _FUNCTION_METHODS and not keywords.get("deterministic"):
+                arguments = tuple(guard(each, self._leto_file) for each in arguments)
+                keywords = {name: guard(each, self._leto_file) for name, each in keywords.items()}
             return self._call(Intent.READ, lambda: method(self, *arguments, **keywords))
 
     return call
@@ -258,7 +286,8 @@ class Cursor(sqlite3.Cursor):
             attempts_left = 1 if connection.in_transaction else _ATTEMPTS_MAX
             while True:
                 try:
-                    return self._run(super().execute, sql, parameters)
+                    is_first = attempts_left == _ATTEMPTS_MAX
+                    return self._run(super().execute, sql, parameters, may_speculate=is_first)
                 except Conflict:
                     attempts_left -= 1
                     if not attempts_left or connection.in_transaction:
@@ -277,9 +306,18 @@ class Cursor(sqlite3.Cursor):
             connection._leto_has_other_databases |= may_add_database(script)
         return self
 
-    def _run(self, method: Callable[[str, Any], object], sql: str, parameters: object) -> Self:
+    def _run(
+        self,
+        method: Callable[[str, Any], object],
+        sql: str,
+        parameters: object,
+        *,
+        may_speculate: bool = False,
+    ) -> Self:
         connection = self.connection
         file, is_in_transaction = connection._leto_file, connection.in_transaction
+        if file.is_speculating:  # a callback of such a statement runs this one
+            file.confirm()
         if connection._leto_unfinished:
             self._forget_statement()
             if not is_in_transaction:
@@ -287,7 +325,10 @@ class Cursor(sqlite3.Cursor):
         self._leto_rows = self._leto_error = None
         kind = classify(sql[:START_LENGTH]) if isinstance(sql, str) else _READS  # type: ignore[redundant-expr]  # `sqlite3` reports it
         if kind is not _READS and connection._expects_write(kind):
-            intent = Intent.WRITE
+            speculates = (
+                may_speculate and kind is StatementKind.CHANGES_ROWS and self._can_speculate(sql)
+            )
+            intent = Intent.SPECULATIVE_WRITE if speculates else Intent.WRITE
         elif connection._leto_shares_barrier and kind is _READS and not is_in_transaction:
             intent = Intent.SHARED_BARRIER_READ
         else:
@@ -299,6 +340,11 @@ class Cursor(sqlite3.Cursor):
         elif file.is_locked and self.description is not None:
             connection._leto_unfinished[id(self)] = weakref.ref(self)
         return self
+
+    def _can_speculate(self, sql: str) -> bool:
+        if "returning" in sql.lower() and shows_rows_to_application(self):
+            return False
+        return self.connection._can_speculate()
 
     def _forget_statement(self) -> None:
         """Reset a statement whose rows were not all fetched, without reading them."""

@@ -19,8 +19,8 @@ class Overlay:
         self._file: IO[bytes] | None = None
         self._file_bytes = 0
 
-    def __bool__(self) -> bool:
-        return bool(self._pages)
+    def __len__(self) -> int:
+        return len(self._pages)
 
     def numbers(self) -> list[int]:
         """Return the numbers of the pages in ascending order."""

@@ -18,8 +18,9 @@ _OTHER_DATABASE: Final = re.compile(
     rf"(?:^|;){_SPACE}(?:attach|create\b[^;(]{{0,40}}\btemp(?:orary)?)\b", _FLAGS
 )
 _LOCK: Final = re.compile(rf"{_SPACE}begin\s+(?:immediate|exclusive)\b", _FLAGS)
+_ROW_CHANGE: Final = re.compile(rf"{_SPACE}(?:insert|update|delete|replace)\b", _FLAGS)
 _WRITE: Final = re.compile(
-    rf"{_SPACE}(?:insert|update|delete|replace|create|drop|alter|reindex|analyze"
+    rf"{_SPACE}(?:create|drop|alter|reindex|analyze"
     r"|vacuum(?!.*\binto\b))\b",
     _FLAGS,
 )
@@ -30,6 +31,7 @@ class StatementKind(Enum):
 
     READS = auto()
     WRITES = auto()  # any of the connection's databases
+    CHANGES_ROWS = auto()  # likewise, and certainly begins no transaction
     LOCKS = auto()  # all of them
     ADDS_DATABASE = auto()  # a temporary or an attached one
 
@@ -39,6 +41,8 @@ def classify(start_of_sql: str) -> StatementKind:
     """Guess what a statement does."""
     if may_add_database(start_of_sql):
         return StatementKind.ADDS_DATABASE
+    if _ROW_CHANGE.match(start_of_sql):
+        return StatementKind.CHANGES_ROWS
     if _LOCK.match(start_of_sql):
         return StatementKind.LOCKS
     return StatementKind.WRITES if _WRITE.match(start_of_sql) else StatementKind.READS

@@ -113,6 +113,11 @@ class Program:
         """Queue `work` to run in the node's next turn."""
         self.queued_work.append(lambda _node: work())
 
+    def set_check_interval(self, interval_us: Micros) -> None:
+        """Set the time between two comparisons of the results, while this node leads."""
+        if self._checksum_exchange is not None:
+            self._checksum_exchange.interval_us = interval_us
+
     def call_soon(self, work: Callable[[], None]) -> None:
         """Run `work` in the node's next turn, even if the node has not booted yet."""
         self._timers.call_in(0, work)

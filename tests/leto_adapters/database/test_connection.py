@@ -275,7 +275,7 @@ class Rival:
             if file is db._leto_file and self.wins:
                 self.wins -= 1
                 other.execute("update t set v = v + 1 where id = 1")
-            send(file, new_id, **options)
+            return send(file, new_id, **options)
 
         monkeypatch.setattr(DatabaseFile, "_send_overlay", send_after_rival)
 

@@ -62,12 +62,12 @@ def collect_in_another_thread():
 @pytest.mark.parametrize("kind", GARBAGE)
 @pytest.mark.parametrize("collect", [collect_in_another_thread, lambda: gc.collect(0)])
 def test_a_collection_during_a_commit_waits_for_nothing(cluster, monkeypatch, kind, collect):
-    db, commit = cluster.connect(), Link.commit
+    db, commit = cluster.connect(), Link.try_once
     db.executescript("begin; update t set v = 'text'")
     leave_in_a_cycle(GARBAGE[kind](db))
 
     with monkeypatch.context() as patches:
-        patches.setattr(Link, "commit", lambda *arguments: (collect(), commit(*arguments))[1])
+        patches.setattr(Link, "try_once", lambda *arguments: (collect(), commit(*arguments))[1])
         db.execute("commit")
 
     assert 3 == cluster.connect(1).execute("delete from t where v = 'text'").rowcount

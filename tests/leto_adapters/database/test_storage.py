@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from leto_adapters.database import PageDamaged
-from leto_adapters.database.storage import checkpoints, machine
+from leto_adapters.database.storage import checkpoints
 from leto_adapters.database.storage.commits import CommitPart, Verdict
 from leto_adapters.database.storage.copies import export_database, verify_store
 from leto_adapters.database.storage.machine import PageMachine
@@ -92,7 +92,7 @@ def test_readers_see_whole_transactions_through_staging_truncation_and_copies(re
 
 
 def test_a_repeated_commit_gets_its_first_verdict(replica, monkeypatch):
-    monkeypatch.setattr(machine, "_HISTORY_SLOTS", 2)
+    monkeypatch.setattr("leto_adapters.database.storage.store.HISTORY_SLOTS", 2)
     [winner], [loser] = replica.parts(b"winner", {0: b"won"}), replica.parts(b"loser", {0: b"lost"})
 
     assert [Verdict.COMMITTED, Verdict.CONFLICT] * 2 == replica.apply(winner, loser, winner, loser)

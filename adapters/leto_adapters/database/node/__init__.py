@@ -13,7 +13,8 @@ Modules, in reading order:
 - `protocol`: the requests of a connection to the node
 - `service`: the node's side of those requests
 - `link`: the connection's side
-- `write_lock`: the lock at the leader, for which writers queue
+- `writers`: commits a host's transactions in groups, and `series`: the ids of their versions
+- `write_lock`: the lock at the leader, for which the nodes queue
 - `status`: shows the holder of that lock to operators
 - `proposals`: replicates a commit, and `reserve`: one that frees space on full disks
 - `maintenance`: finds damaged pages, and reclaims disk space

@@ -10,6 +10,8 @@ import time
 from contextlib import suppress
 from typing import Final
 
+import attrs
+
 from leto_adapters.database.errors import Conflict, NotCommitted, OutcomeUnknown, Unavailable
 from leto_adapters.database.node.hosting import Host
 from leto_adapters.database.node.protocol import (
@@ -30,6 +32,15 @@ _RETRY_S: Final = 0.02
 _GRACE_S: Final = 2.0  # for the node's own reply to a request that has timed out
 _LOCK_TIMEOUT_MIN_S: Final = 0.1  # even a free lock needs a message from the leader
 _NO_SIGNAL: Final[int] = getattr(socket, "MSG_NOSIGNAL", 0)
+
+
+@attrs.define
+class Attempts:
+    """What the attempts of one request have in common."""
+
+    deadline: float
+    can_commit: bool
+    may_have_committed: bool = False
 
 
 class Link:
@@ -61,7 +72,7 @@ class Link:
         """
         if request_type is RequestType.LOCK and self._idle_limit_s and not self._node_knows_hints:
             self.request(RequestType.STALE)  # the process may be stopped while it is in the queue
-        state, _ = self._repeat_until_answered(request_type, body, can_commit=False)
+        state = self.repeat(request_type, body, self.begin_attempts(can_commit=False))
         if not self._node_knows_hints and state.verdict == KNOWS_HINTS:
             self._node_knows_hints, self._renew_at = True, 0.0
             self.hint(RequestType.CLIENT, f"process {os.getpid()} on {socket.gethostname()}")
@@ -86,11 +97,10 @@ class Link:
             NotCommitted: The transaction has not committed, and never will.
             OutcomeUnknown: It may have committed, or may still do so.
         """
-        state, was_repeated = self._repeat_until_answered(
-            RequestType.COMMIT, part.encode(), can_commit=part.is_last
-        )
+        attempts = self.begin_attempts(can_commit=part.is_last)
+        state = self.repeat(RequestType.COMMIT, part.encode(), attempts)
         verdict = Verdict(state.verdict)
-        if verdict is Verdict.FORGOTTEN and was_repeated:
+        if verdict is Verdict.FORGOTTEN and attempts.may_have_committed:
             raise OutcomeUnknown("the commit may have taken effect before the connection was lost")
         if verdict is not (Verdict.COMMITTED if part.is_last else Verdict.STAGED):
             raise Conflict("another transaction has committed first: run this one again")
@@ -105,22 +115,40 @@ class Link:
             except OSError:
                 self.close()
 
-    def _repeat_until_answered(
-        self, request_type: RequestType, body: bytes, *, can_commit: bool
-    ) -> tuple[NodeState, bool]:
-        """Return the node's state, and whether an earlier attempt may have committed."""
-        deadline, may_have_committed = time.monotonic() + self._timeout_s, False
-        while True:
-            reply_type, payload = self._attempt(request_type, body, deadline)
-            if reply_type is ReplyType.OK:
-                return NodeState.decode(payload), may_have_committed
-            may_have_committed |= can_commit and reply_type is ReplyType.UNKNOWN
-            is_final = reply_type in {ReplyType.LOCKED, ReplyType.EXPIRED, ReplyType.REJECTED}
-            if is_final or time.monotonic() + _RETRY_S >= deadline:
-                raise _error_for(
-                    reply_type, payload.decode(), may_have_committed=may_have_committed
-                )
+    def begin_attempts(self, *, can_commit: bool = True) -> Attempts:
+        """Start the timeout of a request."""
+        return Attempts(time.monotonic() + self._timeout_s, can_commit)
+
+    def repeat(self, request_type: RequestType, body: bytes, attempts: Attempts) -> NodeState:
+        """Send a request until it succeeds, or until `try_once` raises."""
+        while (state := self.try_once(request_type, body, attempts)) is None:
             time.sleep(_RETRY_S)
+        return state
+
+    def try_once(
+        self, request_type: RequestType, body: bytes, attempts: Attempts
+    ) -> NodeState | None:
+        """Send a request. Return the node's state, or None if another attempt may succeed.
+
+        Raises:
+            NotCommitted: No attempt has had an effect.
+            OutcomeUnknown: One may have.
+        """
+        try:
+            reply_type, payload = self._attempt(request_type, body, attempts.deadline)
+        except Unavailable as error:
+            if not attempts.may_have_committed:
+                raise
+            reply_type, payload = ReplyType.REJECTED, str(error).encode(errors="replace")
+        if reply_type is ReplyType.OK:
+            return NodeState.decode(payload)
+        attempts.may_have_committed |= attempts.can_commit and reply_type is ReplyType.UNKNOWN
+        is_final = reply_type in {ReplyType.LOCKED, ReplyType.EXPIRED, ReplyType.REJECTED}
+        if is_final or time.monotonic() + _RETRY_S >= attempts.deadline:
+            raise _error_for(
+                reply_type, payload.decode(), may_have_committed=attempts.may_have_committed
+            )
+        return None
 
     def _attempt(
         self, request_type: RequestType, body: bytes, deadline: float
@@ -174,7 +202,7 @@ class Link:
 
 def _receive_reply(connection: socket.socket) -> tuple[ReplyType, bytes]:
     received = b""
-    while chunk := connection.recv(4096):
+    while chunk := connection.recv(1 << 16):
         received += chunk
         if len(received) >= FRAME_HEADER.size:
             size, type_byte = FRAME_HEADER.unpack_from(received)

@@ -16,9 +16,23 @@ from typing import Final, NamedTuple
 SOCKET_NAME: Final = "connections"
 FRAME_HEADER: Final = Struct(">Ic")
 TIMEOUTS: Final = Struct(">dd")
+VERSION: Final = Struct(">Q16s")  # its number and its id
+GROUP_PAGES_MAX: Final = 64  # a group takes no further member then, and no larger one
 KNOWS_HINTS: Final = b"+"
 RENEWALS_PER_IDLE_LIMIT: Final = 4
 _STATE: Final = Struct(">QQc")
+
+
+class LockMode(Enum):
+    """What follows the id in `LOCK`. Release 0.4 takes it for a part of the id.
+
+    Unless the mode is `ALONE`, the reply's `details` are the transaction's id in its series, and
+    the group as a `CommitPart`. A reply without them means `ALONE`.
+    """
+
+    ALONE = b""
+    IN_GROUP = b"g"
+    WITHOUT_BARRIER = b"s"  # also in a group; a commit proves the same as a read barrier
 
 
 class RequestType(Enum):
@@ -26,9 +40,11 @@ class RequestType(Enum):
 
     STALE = b"S"  # ask for the state, without a read barrier
     BARRIER = b"B"
-    LOCK = b"L"  # the new version's id: pass a read barrier, and take the write lock
+    LOCK = b"L"  # an id and a `LockMode`: pass a read barrier, and take the write lock
     UNLOCK = b"U"  # closing the socket, or the last part of a commit, has the same effect
     COMMIT = b"C"  # a `CommitPart`
+    JOIN = b"J"  # a whole transaction as a `CommitPart`: commit it with its group
+    FLUSH = b"G"  # commit the group now, and keep the lock
     DAMAGE = b"D"  # the number of a page that seems damaged
     # The hints:
     CLIENT = b"P"  # the process and host, which others see while the connection holds the lock
@@ -55,22 +71,26 @@ class NodeState(NamedTuple):
         version_number: The last version that is visible on this host.
         verdict: The value of the `Verdict` of a commit, or else `KNOWS_HINTS`.
         store_name: The name of the store's file.
+        details: For `LOCK`, see `LockMode`. For `JOIN` and `FLUSH`, a `VERSION` or nothing.
     """
 
     cluster_id: int
     version_number: int
     verdict: bytes
     store_name: str
+    details: bytes = b""
 
     def encode(self) -> bytes:
         """Return the payload of an `OK` reply."""
-        return _STATE.pack(*self[:-1]) + self.store_name.encode()
+        state = _STATE.pack(*self[:3]) + self.store_name.encode()
+        return state + b"\0" + self.details if self.details else state
 
     @classmethod
     def decode(cls, payload: bytes) -> "NodeState":
         """Decode the payload of an `OK` reply."""
         cluster_id, version_number, verdict = _STATE.unpack_from(payload)
-        return cls(cluster_id, version_number, verdict, payload[_STATE.size :].decode())
+        store_name, _, details = payload[_STATE.size :].partition(b"\0")
+        return cls(cluster_id, version_number, verdict, store_name.decode(), details)
 
 
 def encode_frame(frame_type: RequestType | ReplyType, payload: bytes) -> bytes:

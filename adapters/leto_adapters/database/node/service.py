@@ -20,20 +20,25 @@ from leto_adapters.database.node.protocol import (
     RENEWALS_PER_IDLE_LIMIT,
     SOCKET_NAME,
     TIMEOUTS,
+    LockMode,
     NodeState,
     ReplyType,
     RequestType,
     encode_frame,
 )
 from leto_adapters.database.node.status import DatabaseStatus
-from leto_adapters.database.node.write_lock import LockQueue, LockRequest
-from leto_adapters.database.storage.commits import Verdict
+from leto_adapters.database.node.write_lock import LockQueue, ask_for_holder
+from leto_adapters.database.node.writers import Stage, Writer, WriterQueue
+from leto_adapters.database.storage.commits import ID_BYTES, CommitPart, Verdict
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.replicated.disk_adapter import DiskAdapter
 from leto_adapters.replicated.disk_node import DiskNode
 from leto_adapters.replicated.socket_paths import socket_path
 
 _ATTACH_INTERVAL_S: Final = 0.5
+_CHECK_INTERVAL_US: Final = 1_000_000  # each comparison of checksums costs a log entry
+_LAST_GROUP_TIMEOUT_S: Final = 2.0
+_BARRIER_AFTER_S: Final = 0.5  # it tells a lock that is held from a cluster that is unavailable
 
 
 class Service:
@@ -47,6 +52,7 @@ class Service:
         self.adapter = node.caller.machine
         self.server_status = machine.server_status
         self.reserve = reserve.Reserve(node, machine)
+        self.writers = WriterQueue(node, machine)
         self._directory = directory
         self._loop = asyncio.get_running_loop()
         self._lock_queue = LockQueue(
@@ -67,20 +73,27 @@ class Service:
             asyncio.create_task(maintenance.verify_daily(self.machine, self._directory))
         )
         self._tasks.add(asyncio.create_task(maintenance.reclaim_space(self.machine)))
+        self._tasks.add(writing := asyncio.create_task(self.writers.run()))
         try:
             await server.start_serving()
-            while True:
-                await asyncio.sleep(_ATTACH_INTERVAL_S)
+            while not writing.done():
+                await asyncio.wait([writing], timeout=_ATTACH_INTERVAL_S)
                 self._attach()
+            raise writing.exception() or AssertionError("it runs until it is closed")
         finally:
             server.close()
-            for task in self._tasks:
-                task.cancel()
-            await asyncio.wait(self._tasks)
+            self.writers.close()
+            try:
+                await asyncio.wait([writing], timeout=_LAST_GROUP_TIMEOUT_S)
+            finally:
+                for task in self._tasks:
+                    task.cancel()
+                await asyncio.wait(self._tasks)
 
     def _attach(self) -> None:
         """Extend the node's current server, which a repair replaces."""
         self._lock_queue.attach()
+        self.node.program.set_check_interval(_CHECK_INTERVAL_US)
         self.node.program.may_grow = self.reserve.may_grow
         self.server_status().embedder = DatabaseStatus(self._lock_queue)
 
@@ -108,7 +121,7 @@ class _Session:
         self._service = service
         self._node = service.node
         self._client = f"a process of the node {service.node.name}"
-        self._lock_request: LockRequest | None = None
+        self._writer: Writer | None = None
         self._idle_limit_s: float | None = None
         self._was_idle = False  # the current transaction has lost the lock
         self._freeing_bytes: int | None = None  # from `FREES`; 0 once it may use the reserve
@@ -126,7 +139,7 @@ class _Session:
 
     async def _read_request(self, reader: asyncio.StreamReader) -> tuple[RequestType, bytes]:
         timer = None
-        if self._idle_limit_s is not None and self._lock_request is not None:
+        if self._idle_limit_s is not None and self._writer is not None:
             delay_s = self._idle_limit_s * (1 + 1 / RENEWALS_PER_IDLE_LIMIT)
             timer = asyncio.get_running_loop().call_later(delay_s, self._on_idle)
         try:
@@ -144,7 +157,7 @@ class _Session:
     async def _handle(self, request_type: RequestType, payload: bytes) -> bytes:
         """Serve a request, and return the frame of its reply; empty if it has none."""
         (timeout_s, lock_timeout_s), body = TIMEOUTS.unpack_from(payload), payload[TIMEOUTS.size :]
-        verdict = KNOWS_HINTS
+        verdict, details = KNOWS_HINTS, b""
         try:
             match request_type:
                 case RequestType.STALE:
@@ -152,19 +165,25 @@ class _Session:
                 case RequestType.BARRIER:
                     await self._pass_barrier(timeout_s)
                 case RequestType.LOCK:
-                    await self._lock(body, timeout_s, lock_timeout_s)
+                    details = await self._lock(LockMode(body[ID_BYTES:]), timeout_s, lock_timeout_s)
+                case RequestType.JOIN:
+                    details = await self._commit_group(CommitPart.decode(body), timeout_s)
+                    self._unlock()
+                case RequestType.FLUSH:
+                    details = await self._commit_group(None, timeout_s)
                 case RequestType.COMMIT:
                     verdict = await self._commit(body, timeout_s)
                 case RequestType.UNLOCK:
-                    self._unlock()
+                    self._unlock(Stage.ROLLED_BACK)
                     return b""
                 case RequestType.DAMAGE:
                     maintenance.check_page(self._service.machine, int(body))
                     return b""
                 case RequestType.CLIENT:
                     self._client = f"{body.decode(errors='replace')} (node {self._node.name})"
-                    if self._lock_request is not None:
-                        self._lock_request.rename(self._client)
+                    if self._writer is not None:
+                        self._writer.client = self._client
+                        self._service.writers.wake()
                     return b""
                 case RequestType.ACTIVE:
                     self._idle_limit_s = float(body)
@@ -176,7 +195,9 @@ class _Session:
             self._unlock()
             return encode_frame(failure.reply_type, failure.reason.encode(errors="replace"))
         file, head = self._service.machine.visible
-        state = NodeState(self._service.adapter.cluster_id, head.number, verdict, file.name)
+        state = NodeState(
+            self._service.adapter.cluster_id, head.number, verdict, file.name, details
+        )
         return encode_frame(ReplyType.OK, state.encode())
 
     async def _pass_barrier(self, timeout_s: float, policy: ReadPolicy = ReadPolicy.INDEX) -> None:
@@ -186,8 +207,8 @@ class _Session:
             reason = describe_outage(self._service.server_status()) or error
             raise Failure(ReplyType.UNAVAILABLE, reason) from None
 
-    async def _lock(self, owner: bytes, timeout_s: float, lock_timeout_s: float) -> None:
-        """Take the write lock, and wait until this host has the version to build on.
+    async def _lock(self, mode: LockMode, timeout_s: float, lock_timeout_s: float) -> bytes:
+        """Wait until the transaction may write, and return the details of the reply.
 
         The lock cannot replace the read barrier, because a deposed leader may grant it. But the
         barrier takes no extra time, since the request is already in the queue.
@@ -196,23 +217,43 @@ class _Session:
         view = self._service.server_status().cluster_view
         if view is not None and view.identity.other_cluster_id != NO_CLUSTER:
             raise Failure(ReplyType.REJECTED, view.cluster_mismatch.description)
-        self._lock_request = request = LockRequest(self._node, owner, self._client)
-        await self._pass_barrier(timeout_s)
-        if not request.granted.done():
-            await asyncio.wait([request.granted], timeout=lock_timeout_s)
-        if not request.granted.done():
-            raise Failure(ReplyType.LOCKED, await request.describe_holder())
-        if self._service.machine.visible.head.number < request.granted.result():
-            # Without being asked, the leader would announce that commit only after a delay.
+        writers = self._service.writers
+        self._writer = writer = writers.add(self._client, joins_groups=mode is not LockMode.ALONE)
+        if mode is LockMode.WITHOUT_BARRIER:
+            writers.advance(writer, Stage.QUEUED)
+            first_wait_s = min(lock_timeout_s / 2, _BARRIER_AFTER_S)
+            lock_timeout_s -= first_wait_s
+            await asyncio.wait([writer.reply], timeout=first_wait_s)
+            if not writer.reply.done():
+                await self._pass_barrier(timeout_s)
+        else:
             await self._pass_barrier(timeout_s)
+            writers.advance(writer, Stage.QUEUED)
+        if not writer.reply.done():
+            await asyncio.wait([writer.reply], timeout=lock_timeout_s)
+        if not writer.reply.done():
+            self._unlock()
+            raise Failure(ReplyType.LOCKED, await ask_for_holder(self._node))
+        admission = writer.reply.result()
+        assert isinstance(admission, bytes), "an admission cannot fail"
+        return admission
 
-    async def _commit(self, part: bytes, timeout_s: float) -> bytes:
+    async def _commit_group(self, part: CommitPart | None, timeout_s: float) -> bytes:
+        self._check_not_idle()
+        if self._writer is None:
+            raise Failure(ReplyType.UNAVAILABLE, "this host's node has restarted")
+        return await self._service.writers.commit(self._writer, part, timeout_s)
+
+    def _check_not_idle(self) -> None:
         if self._was_idle:
             raise Failure(
                 ReplyType.EXPIRED,
                 "the transaction has lost the write lock, because it was idle for longer than"
                 f" idle_timeout={self._idle_limit_s:g}",
             )
+
+    async def _commit(self, part: bytes, timeout_s: float) -> bytes:
+        self._check_not_idle()
         try:
             verdict = await propose(self._node, part, timeout_s)
         except DiskFull as failure:
@@ -222,9 +263,9 @@ class _Session:
         return verdict
 
     async def _commit_in_reserve(self, part: bytes, timeout_s: float, refusal: DiskFull) -> bytes:
-        if self._freeing_bytes is None or self._lock_request is None:
+        if self._freeing_bytes is None or self._writer is None:
             raise refusal
-        owner = self._lock_request.owner
+        owner = self._writer.lock_owner
         verdict = await self._service.reserve.commit(owner, part, self._freeing_bytes)
         if verdict is None:
             raise refusal
@@ -235,8 +276,8 @@ class _Session:
             raise Failure(ReplyType.UNKNOWN, failure.reason) from None
         return verdict
 
-    def _unlock(self) -> None:
+    def _unlock(self, stage: Stage = Stage.GONE) -> None:
         self._was_idle, self._freeing_bytes = False, None
-        if self._lock_request is not None:
-            self._lock_request.release(self._service.machine.visible.head.number)
-            self._lock_request = None
+        if self._writer is not None:
+            self._service.writers.advance(self._writer, stage)
+            self._writer = None

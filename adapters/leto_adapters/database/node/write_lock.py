@@ -1,4 +1,4 @@
-"""The lock for which the write transactions of all hosts queue.
+"""The lock for which the nodes queue on behalf of their writers.
 
 It is a fair queue in the leader's memory, and costs no log entry. It only avoids conflicts, and
 safety does not depend on it: if two transactions hold it, as they may after a failover, one of them
@@ -11,11 +11,12 @@ fails to commit.
 
 Release 0.4 names no client, and takes any other action for `wait`.
 
-An owner is the id of the version that its transaction will create, so the leader frees the lock as
+An owner is the id of the version that its node will create last, so the leader frees the lock as
 soon as it applies the commit. It also drops an owner whose node has become silent.
 """
 
 import asyncio
+import os
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias
 
@@ -80,7 +81,6 @@ class LockQueue:
             self.drop(owner)
             on_reply(None)
         elif action == _HOLDER:
-            self.drop(owner)  # it has given up, and must not be named itself
             on_reply(self.describe_holder()[0].encode())
         elif action in self._other_actions:
             self._other_actions[action](arguments, on_reply)
@@ -91,7 +91,7 @@ class LockQueue:
         granted_at = None
         if (place := self._places.get(owner)) is not None:
             place.expiry.cancel()
-            granted_at = place.granted_at
+            granted_at = place.granted_at if place.client == client else None
         expiry = self._loop.call_later(_SILENCE_S, self.drop, owner)
         self._places[owner] = _Place(expiry, on_granted, client, granted_at)
         self._grant()
@@ -131,11 +131,22 @@ def ask_leader(node: ReplicatedNode[Any], *request: bytes) -> asyncio.Future[Rep
     return reply
 
 
+async def ask_for_holder(node: ReplicatedNode[Any]) -> str:
+    """Return who holds the lock, as far as the leader tells."""
+    owner = os.urandom(8)
+    reply = ask_leader(node, _HOLDER, owner)
+    ask_leader(node, _DROP, owner, b"0")  # release 0.4 has queued it
+    await asyncio.wait([reply], timeout=_HOLDER_TIMEOUT_S)
+    if reply.done() and isinstance(holder := reply.result(), bytes) and holder:
+        return holder.decode()
+    return "another transaction holds the write lock"
+
+
 class LockRequest:
-    """One transaction's request for the lock, which is repeated until `release`.
+    """A node's request for the lock, which is repeated until `release`.
 
     Attributes:
-        granted: Gets the number of the version that the transaction must read.
+        granted: Gets the number of the version that the next transaction must read.
     """
 
     def __init__(self, node: ReplicatedNode[Any], owner: bytes, client: str) -> None:
@@ -168,16 +179,8 @@ class LockRequest:
 
     def rename(self, client: str) -> None:
         """Describe the client differently, from the next poll on."""
-        self._client, self._repeat_at = client, 0.0
-
-    async def describe_holder(self) -> str:
-        """Stop waiting, and return who holds the lock, as far as the leader tells."""
-        self._timer.cancel()
-        reply = ask_leader(self._node, _HOLDER, self.owner)
-        await asyncio.wait([reply], timeout=_HOLDER_TIMEOUT_S)
-        if reply.done() and isinstance(holder := reply.result(), bytes) and holder:
-            return holder.decode()
-        return "another transaction holds the write lock"
+        if client != self._client:
+            self._client, self._repeat_at = client, 0.0
 
     def release(self, version_number: int) -> None:
         """Give up the lock, or the place in its queue, on a node that has this version."""

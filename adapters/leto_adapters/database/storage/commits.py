@@ -61,7 +61,7 @@ class CommitPart:
     size_bytes: int
     pages: Mapping[int, bytes] = attrs.field(repr=False)
 
-    def encode(self) -> bytes:
+    def encode(self, *, compresses: bool = True) -> bytes:
         """Return the command for the log."""
         header = _HEADER.pack(
             _FORMAT,
@@ -73,7 +73,7 @@ class CommitPart:
             self.size_bytes,
         )
         pages = b"".join(_PAGE.pack(*page) for page in self.pages.items())
-        return header + zlib.compress(pages, _compression_level(pages))
+        return header + zlib.compress(pages, _compression_level(pages) if compresses else 0)
 
     @classmethod
     def decode(cls, command: bytes) -> "CommitPart":

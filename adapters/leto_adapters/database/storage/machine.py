@@ -29,7 +29,9 @@ from leto_adapters.database.storage.store import (
     can_shrink,
     create_store,
     find_store,
+    find_version_id,
     read_head,
+    record_version_id,
     store_number,
 )
 from leto_adapters.database.storage.tree import PageTree, page_count
@@ -38,7 +40,6 @@ from leto_adapters.replicated.hooks import MachineHooks
 from leto_adapters.replicated.sqlite.integrity import is_corruption
 from leto_adapters.runtime.directory import DirectoryUnusable, sync_directory, sync_file
 
-_HISTORY_SLOTS: Final = 1 << 16
 _WAL_BYTES_KEPT: Final = 32 << 20
 _BLOAT_FOR_REWRITE: Final = 3  # more than the two rows of each page can explain
 _INCOMING_NAME: Final = "pages-incoming.partial"
@@ -171,21 +172,15 @@ class PageMachine(MachineHooks):
             return Verdict.STAGED
         number = head.number + 1
         self._head = Head(number, part.new_id, part.size_bytes, root)
-        self._store.execute(
-            "replace into history values (?, ?, ?)", (number % _HISTORY_SLOTS, number, part.new_id)
-        )
+        record_version_id(self._store, number, part.new_id)
         return Verdict.COMMITTED
 
     def _verdict_from_history(self, part: CommitPart) -> Verdict:
         """Return whether a transaction whose base version is no longer current has committed."""
-        number = part.base_number + 1
-        successors = self._store.execute(
-            "select id from history where slot = ? and number = ?",
-            (number % _HISTORY_SLOTS, number),
-        ).fetchall()
-        if not successors:
+        successor = find_version_id(self._store, part.base_number + 1)
+        if successor is None:
             return Verdict.FORGOTTEN
-        return Verdict.COMMITTED if successors == [(part.new_id,)] else Verdict.CONFLICT
+        return Verdict.COMMITTED if successor == part.new_id else Verdict.CONFLICT
 
     def commit(self, notes: Mapping[bytes, bytes | None]) -> None:
         """Commit the applied parts with Leto's notes, which makes them visible."""

@@ -28,6 +28,7 @@ from leto_adapters.replicated.sqlite.integrity import is_corruption
 from leto_adapters.replicated.sqlite.readers import connect_read_only
 
 APPLICATION_ID: Final = 0x4C65746F  # "Leto"
+HISTORY_SLOTS: Final = 1 << 16
 HEAD_KEY: Final = b"pages:head"
 NO_ID: Final = bytes(ID_BYTES)
 
@@ -91,6 +92,21 @@ def _decode_head(stored: bytes) -> Head:
     if stored[_HEAD.size :] != xxh3_64_digest(stored[: _HEAD.size]):
         raise PageDamaged("the root of this host's copy of the database is damaged")
     return Head._make(_HEAD.unpack_from(stored))
+
+
+def find_version_id(store: sqlite3.Connection, number: int) -> bytes | None:
+    """Return the id of a version, or None if the history no longer has it."""
+    rows = store.execute(
+        "select id from history where slot = ? and number = ?", (number % HISTORY_SLOTS, number)
+    ).fetchall()
+    return rows[0][0] if rows else None
+
+
+def record_version_id(store: sqlite3.Connection, number: int, version_id: bytes) -> None:
+    """Add a version to the history, in the open transaction."""
+    store.execute(
+        "replace into history values (?, ?, ?)", (number % HISTORY_SLOTS, number, version_id)
+    )
 
 
 def create_store(file: Path) -> sqlite3.Connection:
