@@ -223,6 +223,8 @@ def test_hosts_are_recycled_reloaded_and_restarted_one_at_a_time(tmp_path, serve
             host.start()
         for host in hosts:
             host.wait_for_workers()
+            if server in {"gunicorn-preload", "uwsgi", "celery"}:  # the node precedes their forks
+                assert host.process.pid in processes_with_file(host.directory)
 
         for number in range(ROUNDS):
             host = hosts[number % 3]

@@ -4,7 +4,7 @@ import json
 import os
 
 SECRET_KEY, ROOT_URLCONF, ALLOWED_HOSTS = "key", "views", ["*"]
-INSTALLED_APPS = ["django.contrib.contenttypes"]
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
 DATABASES = {
     "default": {
         "ENGINE": "leto_adapters.database.django",

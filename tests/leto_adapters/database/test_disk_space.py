@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from leto_adapters.database import NotCommitted
+from leto_adapters.database.node.link import Link
 from leto_adapters.database.storage import store
 from leto_adapters.database.storage.machine import PageMachine
 from tests.leto_adapters.database.conftest import values, wait_for
@@ -84,3 +85,23 @@ def test_only_a_commit_that_frees_pages_and_fits_uses_the_reserve(new_cluster, m
     assert [1] == values(db) == values(cluster.connect(1 - host))
     wait_for(lambda: max(map(size_of, cluster.directories)) < 300_000)
     assert "delete rows" in info_of(cluster.addresses[host])["problem0"]
+
+
+@pytest.mark.usefixtures("in_threads")
+def test_a_transaction_that_fills_the_disk_leaves_no_pages_behind(new_cluster, monkeypatch):
+    def fill_disk_and_commit(link, part):
+        if part.is_last:
+            monkeypatch.setattr(os, "fstatvfs", lambda _descriptor: usage)
+            wait_for(lambda: info_of(cluster.addresses[0])["disk_free_bytes"] == f"{60 << 20}")
+        return commit(link, part)
+
+    cluster, commit = new_cluster(1).start(), Link.commit
+    usage, db = SimpleNamespace(f_bavail=60 << 20, f_frsize=1), cluster.connect()
+    db.execute("create table kept as select 7 v")
+    monkeypatch.setattr(Link, "commit", fill_disk_and_commit)
+
+    with pytest.raises(NotCommitted, match="disk is full"):
+        db.executescript(FILL)
+
+    wait_for(lambda: size_of(cluster.directories[0]) < 300_000)
+    assert [(7,)] == db.execute("select v from kept").fetchall()

@@ -9,6 +9,8 @@ Release 0.4 stops at a command that it does not know, but takes this one for a r
 """
 
 import asyncio
+import os
+from contextlib import suppress
 from typing import Final
 
 from leto.resp import ErrorReply, Reply, Request
@@ -17,6 +19,7 @@ from leto.server.program.session_machine import OPEN
 from leto_adapters.database.node.proposals import Failure, failure_for, propose
 from leto_adapters.database.node.protocol import ReplyType
 from leto_adapters.database.node.write_lock import ReplyCallback, ask_leader
+from leto_adapters.database.storage.commits import ID_BYTES, CommitPart
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.replicated.disk_node import DiskNode
 
@@ -32,7 +35,9 @@ class Reserve:
     def __init__(self, node: DiskNode[PageMachine], machine: PageMachine) -> None:
         assert machine.server_status is not None, "the node has started"
         self._node = node
+        self._machine = machine
         self._server_status = machine.server_status
+        self._empty_part_id = b""
         self._admitted: dict[asyncio.Task[None], bytes] = {}  # the parts that this leader proposes
 
     def may_grow(self, request: Request) -> bool:
@@ -56,6 +61,27 @@ class Reserve:
         if (reply_type := ReplyType(reply[:1])) is not ReplyType.OK:
             raise Failure(reply_type, reply[1:].decode())
         return reply[1:]
+
+    async def drop_staged_parts(self, owner: bytes) -> None:
+        """Replace the parts of a transaction that has filled the disks by an empty one.
+
+        Any commit would drop them too, but full disks may accept none.
+        """
+        head = self._machine.visible.head
+        if not head.staged_part_count or head.staged_id == self._empty_part_id:
+            return
+        self._empty_part_id = os.urandom(ID_BYTES)
+        empty = CommitPart(
+            base_number=head.number,
+            base_id=head.version_id,
+            new_id=self._empty_part_id,
+            part_number=0,
+            is_last=False,
+            size_bytes=head.size_bytes,
+            pages={},
+        )
+        with suppress(Failure):
+            await self.commit(owner, empty.encode(), 0)
 
     def on_request(self, arguments: Request, on_reply: ReplyCallback) -> None:
         """Serve a request at the leader."""

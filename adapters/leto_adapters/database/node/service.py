@@ -263,9 +263,12 @@ class _Session:
         return verdict
 
     async def _commit_in_reserve(self, part: bytes, timeout_s: float, refusal: DiskFull) -> bytes:
-        if self._freeing_bytes is None or self._writer is None:
+        if self._writer is None:
             raise refusal
         owner = self._writer.lock_owner
+        if self._freeing_bytes is None:
+            await self._service.reserve.drop_staged_parts(owner)
+            raise refusal
         verdict = await self._service.reserve.commit(owner, part, self._freeing_bytes)
         if verdict is None:
             raise refusal
