@@ -86,9 +86,10 @@ async def run_node(
         )
         if isinstance(server_machine, DiskAdapter):
             server_machine.run_in_next_turn = partial(_run_in_turn, runner)
-            server_machine.hooks.server_status = lambda: runner.server.status
         run_task = runner.start()  # no `await` may come between this and the `try`
         resources.callback(runner.close)
+        if isinstance(server_machine, DiskAdapter):
+            server_machine.hooks.server_status = lambda: runner.server.status
         try:
             node_class = DiskNode if isinstance(machine, DiskMachine) else ReplicatedNode
             node = node_class(machine, runner.server, runner.runtime, run_task, options.timeout_s)

@@ -17,7 +17,7 @@ from leto.raft import Config
 from leto.server.settings import InvalidSettings
 from leto_adapters.commands import certs, database
 from leto_adapters.database import NotCommitted, connect
-from leto_adapters.database.node import launcher, settings, users
+from leto_adapters.database.node import control, launcher, settings, users
 from leto_adapters.network.certificates import Tls
 from tests.leto_adapters.database.conftest import start_program, values, wait_for
 from tests.support.certificates import files_in
@@ -119,8 +119,11 @@ def test_the_node_is_replaced_once_no_process_has_its_settings_and_release(
 
 def test_an_error_of_the_node_reaches_the_connections_and_the_log(host, caplog):
     with socket.create_server(("127.0.0.1", int(host.address.split(":")[1]))):
+        host.start()
+        for _ in range(40):  # some of them arrive while the start fails
+            control.send(host.directory, control.Request.STATUS).close()
         with pytest.raises(NotCommitted, match=r"cannot run: .* in use"):
-            host.start().connect().execute(CREATE)
+            host.connect().execute(CREATE)
         wait_for(lambda: caplog.records)
 
     record = caplog.records[0]
