@@ -132,6 +132,27 @@ async def test_a_backup_is_restored_with_its_idempotency_keys(options, existing,
     assert [] == [*tmp_path.glob("?/*backup*")]
 
 
+@pytest.mark.plain
+async def test_an_archive_is_replayed_even_if_the_first_start_fails(options, tmp_path, monkeypatch):
+    def fail(*_arguments):
+        raise OSError("the disk has failed")
+
+    archive = tmp_path / "archive"
+    async with replicate(Sqlite(), archive=archive, **options["a"]) as db:
+        await db.execute("create table notes (text)")
+        while not any(archive.glob("*/*.backup")):  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        await db.execute(INSERT, ["only in the log"])
+    assert 0 == restore.main([str(archive), "-id", "b", "-raftdir", str(tmp_path / "b")])
+    with monkeypatch.context() as patch, pytest.raises((NodeStopped, OSError)):  # noqa: PT012
+        patch.setattr("leto_adapters.replicated.disk_adapter.DiskAdapter.commit", fail)
+        async with replicate(Sqlite(), **options["b"]) as db:
+            await db.query("select 1")
+
+    async with replicate(Sqlite(), **options["b"]) as db:
+        assert [("only in the log",)] == await db.query("select text from notes")
+
+
 async def test_a_backup_that_cannot_be_written_stops_no_node(
     options, tmp_path, monkeypatch, capsys
 ):
