@@ -29,6 +29,7 @@ incoming messages.
 
 _SLOWDOWN_MAX = 3  # compared with the last write
 _TIMEOUTS_MAX = 10
+_SLOW_WRITES_MAX = 3  # outstanding at once
 
 
 @attrs.define
@@ -68,13 +69,16 @@ class WriteQueue:
     def has_hung(self, now: Micros, timeout_us: Micros) -> bool:
         """Return whether the oldest write has been pending for longer than `timeout_us`.
 
-        A disk whose last write was slow too gets more time, because it is slow and not broken. A
-        snapshot chunk does not: a leader takes it for lost if the follower keeps responding.
+        A disk whose last write was slow too gets more time, because it is slow and not broken. It
+        does not if writes are piling up, nor for a snapshot chunk, which a leader takes for lost if
+        the follower keeps responding.
         """
         if not self._outstanding or now - self._outstanding[0].issued_at <= timeout_us:
             return False
+        if len(self._outstanding) > _SLOW_WRITES_MAX or self._chunk_seq > self.written_seq:
+            return True
         usual_us = min(_SLOWDOWN_MAX * self.last_write_us, _TIMEOUTS_MAX * timeout_us)
-        return self.pending_us(now) > usual_us or self._chunk_seq > self.written_seq
+        return self.pending_us(now) > usual_us
 
     def record_hard_state(self, hard_state: HardState) -> None:
         """Add a new term or vote to the next write. Later messages wait for that write."""

@@ -50,6 +50,8 @@ from leto.wire import BatchRejected, ForwardedBatch, RejectionCode
 
 _TRANSIENT_REFUSALS: Final = frozenset({Refusal.NOT_LEADER, Refusal.TRANSFER_PENDING})
 _NEVER_MS: Final = 1 << 62
+_SLOW_COMMIT_US: Final = 500_000  # longer than a round trip between continents
+_FOLLOWERS_WAIT_US: Final = 150_000
 _DISK_FULL_REFUSALS: Final = frozenset({Refusal.DISK_FULL, Refusal.DISKS_FULL})
 
 
@@ -129,6 +131,8 @@ class Proposer:
         # rejection of each node's last batch in this term.
         self._last_batch_by_node: dict[NodeId, tuple[int, int, BatchRejected | None]] = {}
         self._proposed_bytes = 0  # the total size of the uncommitted proposals
+        self._was_commit_slow = False  # the last proposal has waited long for its outcome
+        self._followers_timer = Timer(host.timers, lambda: None)  # runs while they may catch up
         # The remaining work of an entry that takes several turns to build.
         self._build_steps: Steps[None] | None = None
         self._step_timer = Timer(host.timers, lambda: None)  # triggers the next turn immediately
@@ -322,17 +326,22 @@ class Proposer:
 
         That holds even if the log's level needs no preparation yet, because the entry may raise it.
         """
-        return self._batches.open_batch.needs_preparation or any(
-            batch.has_scripts for _, batch in self._forwarded_queue
-        )
+        for _, batch in self._forwarded_queue:
+            if batch.has_scripts:
+                return True
+        return self._batches.open_batch.needs_preparation
 
     def _should_propose_now(self) -> bool:
         """Return whether to propose now, instead of letting the batch grow during a disk write.
 
         While the disk is busy, only a full batch is proposed, and only if less than one batch's
-        worth of proposals is uncommitted and the disk has not hung.
+        worth of proposals is uncommitted and the disk has not hung. After a slow commit, the same
+        holds while an entry is uncommitted, because a follower needs one sync for each entry.
         """
-        if self._storage.writes_in_flight < self._limits.writes_in_flight_max:
+        if self._storage.writes_in_flight < self._limits.writes_in_flight_max and not (
+            self._was_commit_slow
+            and (self._proposed_bytes or self._followers_timer.deadline is not None)
+        ):
             return True
         return (
             self._batches.is_full
@@ -529,8 +538,13 @@ class Proposer:
         requeued or rejected here.
         """
         self._proposed_bytes -= size_bytes
+        latency_us = self._turn.now - proposed_at
+        self._was_commit_slow = latency_us > _SLOW_COMMIT_US and not self._overload.is_busy
+        if self._was_commit_slow and draft.forwarded_batches:
+            # Their senders' next batches leave only now, and would just miss the next slow sync.
+            self._followers_timer.set_in(_FOLLOWERS_WAIT_US)
         if isinstance(outcome, Committed):
-            self._commit_latency.record(self._turn.now - proposed_at)
+            self._commit_latency.record(latency_us)
             return
         self._log_clock.on_entry_lost(stamp_ms)
         if isinstance(outcome, Refused):

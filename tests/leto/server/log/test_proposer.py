@@ -3,6 +3,7 @@
 import attrs
 import pytest
 
+from leto.raft import Config
 from leto.raft.entries import Command
 from leto.resp import encode_requests
 from leto.server import Limits, WriteMode
@@ -129,3 +130,21 @@ def test_rejecting_an_earlier_batch_does_not_let_a_later_one_be_proposed_twice(w
         world.run(100)
 
     assert b"1" == world.client(leader).execute("GET n")
+
+
+def test_while_commits_are_slow_writes_share_an_entry_although_the_leaders_disk_is_free(world):
+    leader, follower = world.cluster(2, raft=Config())
+    client = world.client(leader)
+    follower.holds_disk = True
+    client.send("INCR n")
+    world.run(800)
+    follower.release_disk()
+    follower.holds_disk, index = True, leader.raft.last_log.index
+
+    for _ in range(10):
+        client.send("INCR n")
+        world.run(10)
+    follower.release_disk()
+    world.run(10)
+
+    assert (list(range(1, 12)), index + 2) == (client.received(), leader.raft.last_log.index)
