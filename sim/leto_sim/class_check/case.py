@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from itertools import islice
 from traceback import format_exception
-from types import FrameType, GeneratorType
+from types import FrameType
 from typing import Any, Final, TypeAlias
 
 import attrs
@@ -25,6 +25,7 @@ STATE: Final = "state"
 _TIMEOUTS_PER_RUN: Final = 20
 _FRAMES_MAX: Final = 3
 _ITEMS_MAX: Final = 10_000  # of a generator, which may be endless
+_ITERATOR_MODULES: Final = ("_collections", "builtins", "collections", "itertools", "sqlite3")
 
 Function: TypeAlias = Callable[[Any], Any]
 
@@ -208,8 +209,13 @@ def check_repeatable(first: Outcome, second: Outcome) -> None:
 
 
 def consume(value: object) -> object:
-    """Return the items of a generator, whose code has not run yet, or any other value itself."""
-    return list(islice(value, _ITEMS_MAX)) if isinstance(value, GeneratorType) else value
+    """Return the items of a generator, a cursor or the like, and any other value itself."""
+    if isinstance(value, Iterator) and any(
+        cls.__module__ in _ITERATOR_MODULES and "__next__" in vars(cls)
+        for cls in type(value).__mro__
+    ):
+        return list(islice(value, _ITEMS_MAX))
+    return value
 
 
 async def resolve(value: object) -> Any:  # noqa: ANN401 - the user's

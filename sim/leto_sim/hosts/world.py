@@ -403,6 +403,8 @@ class HostWorld:
                 f" ({DURATION_MAX_US / SECOND:g} s): pass long_delays=True to test what follows it,"
                 " or long_delays=False to accept that"
             )
+        if self._recorded is not None and not self.journal.checked_histories:
+            notices["unchecked"] = "the test records operations, but never calls check_history"
         for disk in filter(None, (host.disk for host in self.hosts)):
             disk.find_unsimulated_files()
             for path in sorted(disk.unsimulated, reverse=True):

@@ -1,7 +1,7 @@
 """The parameters of a simulated test: pytest's fixtures, default values, and the world."""
 
 import inspect
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -27,12 +27,15 @@ class BoundTest:
     _main: Callable[..., object]
     _instance: tuple[object, ...]
     _arguments: Mapping[str, object]
+    _generated: Collection[str]
     request: Request
 
     def __call__(self, world: object) -> object:
         """Call the test. Fresh fixtures are set up here, so that their threads are simulated."""
         with ExitStack() as stack:
             arguments = dict(self._arguments)
+            for name in self._generated:
+                arguments[name] = _copy_containers(arguments[name])
             if fresh := [name for name, value in arguments.items() if value is _FRESH]:
                 assert self.request is not None, "only pytest leaves fixtures to the run"
                 stack.callback(_tear_down, self.request, set(_active_fixtures(self.request)))
@@ -82,7 +85,11 @@ def as_pytest_test(
         if request is not None and fresh_fixtures and "tmp_path_factory" in request.fixturenames:
             # During a run, pytest would put it into the world's temporary directory.
             request.getfixturevalue("tmp_path_factory").getbasetemp()
-        search(BoundTest(main, instance, named, request))
+        has_given = request is not None and hasattr(
+            getattr(request, "function", None), "hypothesis"
+        )
+        generated = named.keys() - request.fixturenames if request and has_given else set()
+        search(BoundTest(main, instance, named, generated, request))
 
     def preset_arguments(item: "pytest.Function") -> None:
         """Keep pytest from setting up the fresh fixtures, and those that do not exist."""
@@ -105,6 +112,15 @@ def as_pytest_test(
         leto_preset_arguments=preset_arguments,
     )
     return test
+
+
+def _copy_containers(value: Any) -> object:  # noqa: ANN401
+    """Copy nested built-in containers, so that a run can be repeated after it has changed them."""
+    if type(value) is dict:
+        return {key: _copy_containers(item) for key, item in value.items()}
+    if type(value) in {list, set, tuple}:
+        return type(value)(map(_copy_containers, value))
+    return value
 
 
 async def _await_within(stack: ExitStack, test: Awaitable[object]) -> object:

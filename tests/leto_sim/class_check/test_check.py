@@ -60,6 +60,10 @@ def test_a_lost_update_is_reported_with_its_line_and_the_allowed_outcomes():
     assert "allowed      add() → None; add() → None; state → 2  (in this order)" in report
 
 
+def test_an_iterator_is_compared_by_its_items():
+    assert "state → [0]" in report_of(Stock, ["add"], lambda stock: iter(range(stock.count)))
+
+
 def test_a_deadlock_is_found_unless_its_pair_is_accepted():
     calls = [lambda s: s.add_safely(), lambda s: s.audit()]
 
@@ -156,7 +160,7 @@ def check_sqlite(synchronous):
         return db
 
     calls = [("execute", "insert into t values (1)")]
-    return check_class(create, calls, lambda db: [*db.execute("select * from t")], against="power")
+    return check_class(create, calls, lambda db: db.execute("select * from t"), against="power")
 
 
 def test_sqlite_is_durable_with_synchronous_extra():

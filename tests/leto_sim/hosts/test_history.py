@@ -62,6 +62,14 @@ def test_a_history_without_any_answer_causes_a_notice():
     assert "nothing to check" in check(Counter, (1, TimeoutError))[0]
 
 
+def test_a_history_that_is_never_checked_causes_a_notice():
+    w = HostWorld(1)
+
+    w.simulate(lambda w: add(w, 1, 1))
+
+    assert "never calls check_history" in next(w.totals().notices())
+
+
 def test_overlapping_operations_may_take_effect_in_any_order():
     async def add(amount):
         await asyncio.sleep(amount)

@@ -74,6 +74,13 @@ async def test_assume_works_with_inferred_and_explicit_examples(w, number: int):
     assert not number % 2
 
 
+@few
+@given(st.lists(st.integers(), min_size=1, max_size=1))
+@world.test(hosts=1, seeds=2)
+def test_each_run_gets_its_own_copy_of_a_generated_list(w, numbers):
+    assert isinstance(numbers.pop(), int)
+
+
 def test_a_failure_is_shrunk_by_both_and_repeats_its_draws():
     @settings(few, max_examples=30)
     @given(st.data())
