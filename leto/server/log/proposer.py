@@ -124,7 +124,8 @@ class Proposer:
         self._deadlines = log.deadlines
         self._unticketed_batches = log.applier.unticketed_batches
         self._forwarded_queue: deque[tuple[NodeId, ForwardedBatch]] = deque()
-        self._return_timer = Timer(host.timers, self._return_waiting_batches)
+        self._held_until: Micros | None = None  # when the waiting forwarded batches go back
+        self._return_timer = Timer(host.timers, lambda: None)  # triggers a turn at that time
         self._forwarded_first = False  # true if the last entry could not fit all forwarded batches
         self._is_own_batch_partial = False  # the last entry held only the start of our own batch
         # For detecting duplicates: the sender's process id (incarnation), the batch id and any
@@ -242,13 +243,18 @@ class Proposer:
         )
 
     def _note_waiting_batches(self) -> None:
-        """Limit how long the forwarded batches wait, now that they are being held back."""
-        if self._forwarded_queue and self._return_timer.deadline is None:
-            self._return_timer.set_in(self._overload.hold_max_us)
+        """Limit how long the forwarded batches wait, now that they are being held back.
 
-    def _return_waiting_batches(self) -> None:
-        """Send the waiting batches back, so that their senders know that they are not proposed."""
-        self._return_forwarded_batches(errors.OVERLOADED)
+        Once they are sent back, their senders know that they are not proposed.
+        """
+        if not self._forwarded_queue:
+            self._held_until = None
+        elif self._held_until is None:
+            self._held_until = self._turn.now + self._overload.hold_max_us
+            self._return_timer.set(self._held_until)
+        elif self._turn.now >= self._held_until:
+            self._held_until = None
+            self._return_forwarded_batches(errors.OVERLOADED)
 
     def _return_forwarded_batches(self, error: ErrorReply) -> None:
         """Empty the queue of forwarded batches, and tell their senders to try again later."""
@@ -270,7 +276,7 @@ class Proposer:
 
         They have waited behind other writes, which may have used up the space since their arrival.
         """
-        self._return_timer.set(None)
+        self._held_until = None
         self._deadlines.reject_late_writes()
         if self._batches.open_batch.may_grow and (error := self._admission.check_space()):
             self._batches.reject_unsent_if(partial(_reject_if_growing, error))

@@ -178,6 +178,7 @@ class LoadWalk(Walk):
         nemesis.set_speeds(network, disk)
         self._load.wait_max_us += TOTAL_MAX_US
         MixedLoad(self.system, rng, 2 * one_way_us + disk.sync_least_us + disk.sync_tail_us).run()
+        self.system.run_for(SECOND)  # the steady clients may still wait behind the last burst
         self._load.wait_max_us -= TOTAL_MAX_US
         nemesis.set_speeds(usual_network, usual_disk)
 
