@@ -86,7 +86,30 @@ class Connection(sqlite3.Connection):
         self._leto_shares_barrier = False
         self._leto_has_other_databases = False
         self._leto_has_hooks = False
+        self._leto_last_state = [
+            0,
+            0,
+        ]  # `in_transaction` and `total_changes` as they were last read
         super().__init__(*arguments, **keywords)
+
+    @property
+    def in_transaction(self) -> bool:
+        """True if a transaction is open."""
+        return bool(self._read_state()[0])
+
+    @property
+    def total_changes(self) -> int:
+        """The number of rows that this connection has changed."""
+        return self._read_state()[1]
+
+    def _read_state(self) -> list[int]:
+        """Ask SQLite, unless another thread is in it: recent versions would wait with the GIL."""
+        if self._leto_lock.acquire(blocking=False):
+            try:
+                self._leto_last_state[:] = super().in_transaction, super().total_changes
+            finally:
+                self._leto_lock.release()
+        return self._leto_last_state
 
     def share_read_barrier(self, is_shared: bool = True, /) -> None:  # noqa: FBT001, FBT002
         """Let the following reads outside of transactions share one read barrier, or end that.

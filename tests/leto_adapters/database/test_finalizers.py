@@ -5,6 +5,7 @@ import sqlite3
 import threading
 import time
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 import pytest
@@ -104,3 +105,15 @@ def test_a_blob_works_like_that_of_a_file(cluster):
     assert isinstance(blob, sqlite3.Blob)
     with pytest.raises(sqlite3.ProgrammingError, match="closed blob"):
         blob.read()
+
+
+def test_another_thread_can_read_the_state_of_a_busy_connection(cluster):
+    def ask_another_thread():
+        with ThreadPoolExecutor(1) as thread:
+            return repr(thread.submit(lambda: (db.in_transaction, db.total_changes)).result())
+
+    db = cluster.connect()
+    db.create_function("ask", 0, ask_another_thread)
+    db.executescript("begin; delete from t")
+
+    assert [("(True, 3)",)] == db.execute("select ask()").fetchall()
