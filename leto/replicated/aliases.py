@@ -113,9 +113,11 @@ def content_of(source: Any) -> object:
 
 def _has_same_content(source: Any, stored: Any) -> bool:
     """Compare without `==`, which may ignore fields. Shared parts are skipped in C."""
+    if type(stored) in (str, int):
+        return bool(source == stored)
     if isinstance(source, dict) and isinstance(stored, dict):
         parts, stored_parts = [*source, *source.values()], [*stored, *stored.values()]
-    elif isinstance(stored, str | int) or not (stored_parts := parts_of(stored)):
+    elif not (stored_parts := parts_of(stored)):
         return is_identical(source, stored)
     else:
         parts = parts_of(source)

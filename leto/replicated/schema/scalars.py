@@ -38,7 +38,9 @@ def convert_scalar(plain: Plain, written: Shape, read: Shape) -> Plain:
         cls = BUILTIN_TYPES.get(name, type(plain))  # an unknown type validates the data itself
         if type(plain) is cls:
             return plain
-        if {type(plain), cls} == {int, float} and (cls is float or cls(plain) == plain):
+        if {type(plain), cls} == {int, float} and (
+            cls is float or repr(float(int(plain))) == repr(plain)
+        ):
             return cls(plain)
     return NO_VALUE
 

@@ -97,6 +97,7 @@ def test_a_value_fits_a_new_type(old, value, new, expected):
     "old, value, new, message",
     [
         ("list[tuple[int, int]]", "[(1, 2), (1, 3)]", "dict[int, int]", "the same key"),
+        ("float", "-0.0", "int", "cannot be read as int"),
         ("float", "1.5", "int", "the float 1.5 cannot be read as int"),
         ("str", "'a'", "UUID | None", "does not include str"),
         ("str", "'b'", "Word = Word.A", "cannot be read as Word"),
