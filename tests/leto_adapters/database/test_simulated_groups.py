@@ -87,9 +87,11 @@ def wait_for_burst():
 
 def write(history, number):
     with open_database() as db:
+        is_contending = False
         while history.phase != "over":
-            if history.phase != "contention":
+            if not is_contending:  # all begin at one burst, so that none runs while others sleep
                 wait_for_burst()
+                is_contending = history.phase == "contention"
             if history.phase != "setup":
                 kind = random.choice(["statement"] * 3 + ["no change", "commit", "rollback"])
                 if run_transaction(db, history, kind):
