@@ -38,6 +38,7 @@ class ValueType:
         self._has_aliases = self.may_have_mutable_part and level >= EXACT_EFFECTS_LEVEL
         self.is_encoding_independent = is_encoding_independent(annotation)
         self._copier = copier_of(annotation, level) if level >= PARTIAL_COPIES_LEVEL else None
+        self._needs_only_codec = self._copier is None and not self._has_aliases
 
     def to_stored(self, value: object, _undo_log: UndoLog, old: object = MISSING) -> Any:  # noqa: ANN401 - any value
         """Return a value in normalized form, to replace the stored value `old`.
@@ -45,6 +46,8 @@ class ValueType:
         Raises:
             NotPlain: The value does not have this type.
         """
+        if self._needs_only_codec:
+            return self.codec.normalize(value)
         stored = MISSING
         if self._copier is not None and old is not MISSING:
             running = RUNNING_COMMAND.get()
