@@ -26,7 +26,8 @@ transaction_command(
     "WATCH key ...",
     "noscript loading stale fast allow_busy; RO; 2.2.0",
     "Abort the next transaction if any of these keys changes",
-    differs="A key that is changed and then set back to its old value and expiry counts as unchanged.",
+    differs="A key that is changed and then set back to its old value and expiry counts as unchanged."
+    " After a `WATCH` has failed, the next `EXEC` replies null.",
     may_overtake=True,
 )
 transaction_command(
