@@ -30,7 +30,7 @@ def test_a_recording_shows_dials_and_messages_between_servers_and_changes_nothin
     digests = []
     for is_recorded in (False, True):
         run = level_named("server").create_run(
-            draw_server_scenario(3, nodes=3, events_max=2_000), traced=True
+            draw_server_scenario(2, nodes=3, events_max=2_000), traced=True
         )
         run.journal.halt_at = 1_800
         if is_recorded:
