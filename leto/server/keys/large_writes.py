@@ -8,6 +8,7 @@ elements. Once such a dump was in the log, every node would have to build the va
 restart. So this node measures the unpacked size of any dump that may be too large.
 """
 
+from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
@@ -19,7 +20,9 @@ from leto.kv.storage.meter import NEEDS_TOO_MUCH_MEMORY
 from leto.resp import ErrorReply, Request, encode_request_in_steps
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
+from leto.server.host.turn import Turn
 from leto.server.log import errors
+from leto.server.log.batches import WriteBatcher
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import PendingWrite
 from leto.steps import ELEMENTS_AT_ONCE, Steps
@@ -35,6 +38,33 @@ _NEW_KEY_BYTES_MAX: Final = 1_500
 _SIZE_CHECK_TIMEOUT_US: Final = 3_000_000  # shorter than the reply deadline, which gives UNKNOWN
 
 
+class ReservedMemory:
+    """An upper bound on the data that the unapplied dumps and large writes will add.
+
+    A reservation lasts while a batch holds a request that had arrived when it was made. So it does
+    not matter how the batches are split, requeued or rejected.
+    """
+
+    def __init__(self, turn: Turn, batches: WriteBatcher) -> None:
+        self._turn = turn
+        self._batches = batches
+        self._reservations: deque[tuple[int, int]] = deque()  # time and size, oldest first
+        self._size_bytes = 0
+        self._released_in_turn = turn.number
+
+    def try_reserve(self, size_bytes: int, total_bytes_max: int) -> bool:
+        """Reserve memory for a write that joins a batch in this turn; return whether it fits."""
+        if self._released_in_turn != self._turn.number:
+            self._released_in_turn, oldest_at = self._turn.number, self._batches.oldest_received_at
+            while self._reservations and self._reservations[0][0] < oldest_at:
+                self._size_bytes -= self._reservations.popleft()[1]
+        if self._size_bytes + size_bytes > total_bytes_max:
+            return False
+        self._reservations.append((self._turn.now, size_bytes))
+        self._size_bytes += size_bytes
+        return True
+
+
 class LargeWrites:
     """Background jobs that prepare large writes, and then add them to the next batch."""
 
@@ -44,6 +74,7 @@ class LargeWrites:
         self._turn = host.turn
         self._background = host.background
         self._batches = log.batches
+        self._reserved = ReservedMemory(host.turn, log.batches)
         self._admission = log.admission
         self._deadlines = log.deadlines
 
@@ -71,19 +102,14 @@ class LargeWrites:
         """Return whether these requests' RESTORE dumps need a size check; if not, reserve memory.
 
         They need one if their worst-case unpacked size, plus the memory reserved for writes in
-        flight (`unpacked_bytes_max`), exceeds the limit. Otherwise that size is reserved in the
-        batch that is being collected.
+        flight, exceeds the limit.
         """
         dumps = [dump for request in requests if (dump := restore_payload_of(request)) is not None]
         if not dumps:
             return False
         growth_bytes = _EXPANSION_FACTOR_MAX * sum(map(len, dumps))
-        if growth_bytes + self._batches.unpacked_bytes_max > min(
-            map(self._unpacked_limit_bytes, dumps)
-        ):
-            return True
-        self._batches.open_batch.unpacked_bytes_max += growth_bytes  # they join this batch
-        return False
+        bytes_max = min(map(self._unpacked_limit_bytes, dumps))
+        return not self._reserved.try_reserve(growth_bytes, bytes_max)
 
     def may_outgrow_memory(self, requests: Sequence[Request]) -> bool:
         """Return whether a transaction's commands, at their worst, add more data than fits.
@@ -96,17 +122,16 @@ class LargeWrites:
         return growth_bytes > self._machine.memory_headroom().growth_bytes
 
     def _reserve_elements(self, request: Request, body_bytes: int) -> ErrorReply | None:
-        """Reserve memory for a large write's elements in the next batch, or return an error.
+        """Reserve memory for a large write's elements, or return an error.
 
         `body_bytes` is the size of the encoded request, and each argument is assumed to become one
-        element. `unpacked_bytes_max` is the memory that writes in flight have reserved so far.
+        element.
         """
         growth_bytes = body_bytes + _ARGUMENT_BYTES_MIN * len(request)
-        bytes_left = self._machine.memory_headroom().growth_bytes - self._batches.unpacked_bytes_max
-        if growth_bytes > bytes_left:
-            return NEEDS_TOO_MUCH_MEMORY
-        self._batches.open_batch.unpacked_bytes_max += growth_bytes
-        return None
+        fits = self._reserved.try_reserve(
+            growth_bytes, self._machine.memory_headroom().growth_bytes
+        )
+        return None if fits else NEEDS_TOO_MUCH_MEMORY
 
     def _queue_exclusive_reply(self, connection: ClientConnection, write: PendingWrite) -> None:
         """Queue the write's pending reply, which later requests wait for, with its deadline."""

@@ -127,7 +127,6 @@ class Batch:
         "size_bytes",
         "slow_count",
         "term",
-        "unpacked_bytes_max",
     )
 
     def __init__(self) -> None:
@@ -140,8 +139,6 @@ class Batch:
         self.may_grow = False  # some command may increase the size of the data
         self.needs_preparation = False  # the leader must first run scripts or check memory use
         self.closed_loop_count = 0  # the runs whose clients write again as soon as they get a reply
-        # An upper bound on the data that its dumps and large writes add.
-        self.unpacked_bytes_max = 0
         # `WriteBatcher.seal` sets the next five attributes.
         self.slow_count = 0  # the writes that the window counts
         self.append_timeout_ms = 0  # the time after sealing within which it may enter the log
@@ -215,7 +212,6 @@ class Batch:
         replies, so that group needs no encoded bytes there.
         """
         first_part, remainder = Batch(), Batch()
-        remainder.unpacked_bytes_max = self.unpacked_bytes_max
         for pending, body in zip(self.pending_replies, self.bodies, strict=True):
             missing_count = command_count - first_part.command_count
             if not missing_count:
@@ -280,10 +276,17 @@ class WriteBatcher:
         return any(map(_is_urgent, self.open_batch.pending_replies))
 
     @property
-    def unpacked_bytes_max(self) -> int:
-        """An upper bound on the data that the DUMP payloads in all unapplied batches will add."""
-        in_flight_bytes = sum([batch.unpacked_bytes_max for batch in self._in_flight.values()])
-        return self.open_batch.unpacked_bytes_max + in_flight_bytes
+    def oldest_received_at(self) -> Micros:
+        """The arrival time of the oldest request in any batch; `FAR_FUTURE_US` without one."""
+        batches = [*self._in_flight.values(), self.open_batch]
+        times = [pending.received_at for batch in batches for pending in batch.pending_replies]
+        return min(times, default=FAR_FUTURE_US)
+
+    @property
+    def in_flight_us(self) -> Micros:
+        """The time since the oldest batch in flight was sent; 0 if there is none."""
+        oldest = next(iter(self._in_flight.values()), None)
+        return 0 if oldest is None else self._turn.now - oldest.sent_at
 
     @property
     def is_full(self) -> bool:
@@ -432,7 +435,7 @@ class WriteBatcher:
     def seal_urgent(self, term: Term) -> Batch:
         """Do what `seal` does, but only with the writes that were submitted with `first`."""
         queued, others = self.open_batch, Batch()
-        self.open_batch, others.unpacked_bytes_max = Batch(), queued.unpacked_bytes_max
+        self.open_batch = Batch()
         for pending, body in zip(queued.pending_replies, queued.bodies, strict=True):
             (self.open_batch if _is_urgent(pending) else others).append(pending, body)
         batch = self.seal(term)
@@ -564,7 +567,6 @@ class WriteBatcher:
                     rebuilt.append(pending, body)
             check = _accept_all
         self._unbatch_trailing_reads()
-        self.open_batch.unpacked_bytes_max = sum([batch.unpacked_bytes_max for batch in batches])
 
     def _unbatch_trailing_reads(self) -> None:
         """Return the reads in the open batch to their connections if no write follows them.

@@ -9,6 +9,7 @@ from leto.raft.entries import Command
 from leto.resp import OK, ErrorReply, encode_requests
 from leto.server import Limits
 from leto.server.host.turn import Turn
+from leto.server.keys.large_writes import ReservedMemory
 from leto.server.log import errors
 from leto.server.log.batches import FAR_FUTURE_US, WriteBatcher
 from leto.server.log.entries import HEADER
@@ -138,16 +139,27 @@ def test_what_makes_room_is_not_held_for_a_write_that_was_refused(connection):
     assert not batches.seal(1).may_grow
 
 
-def test_dumps_are_on_their_way_until_the_log_has_them(connection):
-    batches = WriteBatcher(Turn(), Limits(), 1)
-    batches.open_batch.unpacked_bytes_max += 5
+@pytest.mark.parametrize("is_rejected", [False, True])
+def test_a_dump_keeps_its_memory_reserved_while_it_is_in_any_batch(connection, is_rejected):
+    turn = Turn()
+    batches = WriteBatcher(turn, Limits(batch_bytes_max=10), 1)
+    reserved = ReservedMemory(turn, batches)
+    batches.add(PendingWrite(connection, [(b"SET", b"a", b"b")], received_at=0), bytes(10))
+    assert reserved.try_reserve(5, 9)
     batches.add(PendingWrite(connection, [(b"RESTORE", b"a", b"0", b"")], received_at=0), b"x")
 
+    batches.take_committed(batches.seal(1).batch_id)  # the dump did not fit into this batch
     batches.requeue(batches.seal(1))
-    assert 5 == batches.unpacked_bytes_max
+    batch = batches.seal(2)
+    turn.begin(1, 0)
+    assert not reserved.try_reserve(5, 9)
 
-    batches.take_committed(batches.seal(2).batch_id)
-    assert 0 == batches.unpacked_bytes_max
+    if is_rejected:
+        batches.reject(batch, errors.DISK_FULL)
+    else:
+        batches.take_committed(batch.batch_id)
+    turn.begin(2, 0)
+    assert reserved.try_reserve(9, 9)
 
 
 def test_reads_of_a_client_that_has_left_wait_for_nothing(connection):
