@@ -506,6 +506,24 @@ async def test_output_that_cannot_leave_is_told_until_it_has_left(tmp_path):
     assert before[0] + 10 == before[1]
 
 
+@pytest.mark.plain
+async def test_a_reset_is_reported_although_reading_is_paused(tmp_path, monkeypatch):
+    def answer(event):
+        return [PauseReading(event.connection)] if isinstance(event, BytesReceived) else []
+
+    monkeypatch.setattr("leto_adapters.network.connection._RESET_POLL_AFTER_S", 0.1)
+    script = Script(answer)
+    async with running(script, tmp_path) as node, node.client() as (_, writer):
+        writer.write(b"x")
+        received = await script.next(BytesReceived)
+        no_linger = struct.pack("ii", 1, 0)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_linger)
+
+        writer.transport.abort()
+
+        assert received.connection == (await script.next(ConnectionClosed)).connection
+
+
 async def test_the_backlog_is_reported_again_when_a_client_has_read_a_part(tmp_path):
     def answer(event):
         is_new = isinstance(event, ConnectionAccepted)

@@ -48,6 +48,8 @@ _CORK: Final = getattr(socket, "TCP_CORK", None)  # Linux only
 _TCP_INFO: Final = getattr(socket, "TCP_INFO", None) if sys.platform == "linux" else None
 _BYTES_ACKED: Final = slice(120, 128)  # the field `tcpi_bytes_acked` of Linux's `struct tcp_info`
 _OUTPUT_POLL_S: Final = 0.25
+_RESET_POLL_AFTER_S: Final = 4.0  # until their deadline, the writes of a departed client still run
+_RESET_POLL_S: Final = 1.0
 
 SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
 
@@ -81,6 +83,7 @@ class Connection(asyncio.Protocol):
         "_on_opened",
         "_pending_output",
         "_post_event",
+        "_reset_poll",
         "id",
         "read_bytes_max",
         "transport",
@@ -115,6 +118,7 @@ class Connection(asyncio.Protocol):
         self._is_lingering = False
         self._is_paused = False  # whether the server has paused reading
         self._is_watching_output = False
+        self._reset_poll: asyncio.TimerHandle | None = None
         self.read_bytes_max = _READ_BYTES_MIN  # see `ReadLimiter`
         self._pending_output: deque[memoryview] = deque()  # unsent chunks of large output
 
@@ -225,13 +229,32 @@ class Connection(asyncio.Protocol):
                 self._is_paused = True
                 self.read_bytes_max = _READ_BYTES_MIN
                 self.transport.pause_reading()
+                if self._is_client:
+                    self._poll_for_reset_in(_RESET_POLL_AFTER_S)
             case ResumeReading():
                 self._is_paused = False
+                if self._reset_poll is not None:
+                    self._reset_poll.cancel()
                 self._resume_reading()
             case Close(abort=abort):
                 self.close(abort=abort)
             case _:
                 pass  # a closing connection needs no pause
+
+    def _poll_for_reset_in(self, delay_s: float) -> None:
+        self._reset_poll = asyncio.get_running_loop().call_later(delay_s, self._poll_for_reset)
+
+    def _poll_for_reset(self) -> None:
+        """Abort a paused connection that its client has reset, which the event loop does not see.
+
+        With `overload-policy wait`, the node would otherwise execute that client's whole backlog.
+        """
+        if self._is_open:
+            sock: socket.socket = self.transport.get_extra_info("socket")
+            if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                self.transport.abort()
+            else:
+                self._poll_for_reset_in(_RESET_POLL_S)
 
     def close(self, *, abort: bool) -> None:
         """Close the connection. `abort` discards pending output instead of sending it first."""
