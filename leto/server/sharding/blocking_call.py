@@ -156,9 +156,9 @@ class BlockingCall(ShardCall):
         fail_on_timeout = partial(connection.fail, "no answer in time")
         self._routes.host.timers.call_in(self._routes.retry_timeout_us, fail_on_timeout)
 
-    def _retry_or_fail(self, error: bytes) -> None:
+    def _retry_or_fail(self, error: bytes, margin_us: Micros = 0) -> None:
         """Retry as usual, or finish with the fallback reply after `interrupt`."""
         if self._fallback_reply is None:
-            super()._retry_or_fail(error)
+            super()._retry_or_fail(error, margin_us)
         else:
             self._complete([self._fallback_reply])

@@ -11,7 +11,7 @@ Invariants:
     3. A transaction runs only on the connection that watched its keys. If that connection is gone,
        or a rejected attempt has already used up the watches, EXEC replies null.
 
-With `overload-policy wait`, a client's call has no deadline while its shard reports a backlog.
+With `overload-policy wait`, a client's call has no deadline while its shard reports being busy.
 """
 
 from collections.abc import Callable, Sequence
@@ -262,7 +262,20 @@ class ShardCall:
             self._complete(replies)
         else:
             self._replies += map(_strip_script_error_prefix, replies[:final_count])
-            self._retry_or_fail(replies[final_count])
+            error = replies[final_count]
+            margin_us = self._overload_margin_us(in_flight) if error == _OVERLOADED else 0
+            self._retry_or_fail(error, margin_us)
+
+    def _overload_margin_us(self, rejected: InFlight) -> Micros:
+        """Return the time that must be left to repeat what an overloaded node has rejected.
+
+        That node takes a repeated write for a new one, and might start it too late. So no time is
+        enough, unless it runs an old release, which rejects early and relies on the retry.
+        """
+        timeout_us = self._routes.retry_timeout_us
+        if self._routes.lets_writes_wait(rejected.route):
+            return timeout_us
+        return max(timeout_us // 4, 2 * (self._turn.now - rejected.sent_at))
 
     def _retry_as_default_user(self, in_flight: InFlight, failure: ConnectionFailure) -> bool:
         """Repeat the requests as the default user if the shard does not know the client's user.
@@ -282,11 +295,9 @@ class ShardCall:
             self.send()
         return True
 
-    def _retry_or_fail(self, error: bytes) -> None:
+    def _retry_or_fail(self, error: bytes, margin_us: Micros = 0) -> None:
         """Retry shortly, or answer all remaining requests with `error` if time has run out."""
-        # An overloaded node would take a repeated write for a new one, and might start it too late.
-        has_time = error != _OVERLOADED and self._turn.now + self._retry_us < self._deadline
-        if has_time or self._may_wait():
+        if self._turn.now + self._retry_us + margin_us < self._deadline or self._may_wait():
             self._timer.set_in(self._retry_us)
             self._retry_us = min(2 * self._retry_us, _RETRY_MAX_US)
         else:

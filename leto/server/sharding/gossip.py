@@ -20,13 +20,14 @@ from typing import Final
 
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.shard_map import Shard, ShardMap, ShardNode, encode_shards
+from leto.levels import COMMAND_LEVEL
 from leto.raft.types import Micros
 from leto.resp import ErrorReply, Request
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.timers import Timer
 from leto.server.log.cluster_view import ClusterView
-from leto.server.log.overload import OverloadControl
+from leto.server.log.log import ReplicatedLog
 from leto.server.sharding.connection import ConnectionFailure, ShardConnection, parse_reply
 from leto.server.sharding.foreign_nodes import ForeignNodes
 from leto.server.sharding.gossip_report import GossipReport, parse_report
@@ -307,10 +308,11 @@ class ShardGossip:
         self,
         host: Host,
         machine: KeyValueMachine,
-        overload: OverloadControl,
+        log: ReplicatedLog,
         on_change: Callable[[], None],
     ) -> None:
-        self.overload = overload
+        self.overload = log.overload
+        self._log = log
         self.shard_map: ShardMap | None = None
         self.remote_shards: dict[int, RemoteShard] = {}
         self._on_change = on_change
@@ -413,5 +415,14 @@ class ShardGossip:
             digests=self._machine.shared_digests(),
             store_id=self._machine.stored_shard_map.store_id,
             pending_split_slot=self._machine.stored_shard_map.pending_split_slot or 0,
-            is_busy=self.overload.is_busy and self.overload.has_leader(),
+            is_busy=self._is_busy(),
+            command_level=COMMAND_LEVEL,
+        )
+
+    def _is_busy(self) -> bool:
+        """Return whether requests wait for other work, a replay, or a commit that has not hung."""
+        overload, timeout_us = self.overload, self.overload.reply_timeout_us
+        is_commit_slow = timeout_us // 8 < self._log.batches.in_flight_us < timeout_us
+        return overload.has_leader() and (
+            overload.is_busy or is_commit_slow or self._log.admission.is_replaying()
         )

@@ -27,7 +27,8 @@ class GossipReport:
     # Releases below command level 7 do not send the following fields.
     store_id: int = 0  # 0 if the shard has none yet
     pending_split_slot: int = 0  # the first slot of a new shard that has not served yet, or 0
-    is_busy: bool = False  # it has a leader and a backlog; releases below level 8 do not send this
+    is_busy: bool = False  # it has a leader, but requests wait; not sent below level 8
+    command_level: int = 0  # the highest that the node supports; not sent below level 9
 
     @property
     def shard_id(self) -> int:
@@ -45,6 +46,7 @@ class GossipReport:
             _encode_hex_list(self.digests),
             _encode_hex_list([self.store_id, self.pending_split_slot]),
             int(self.is_busy),
+            self.command_level,
         )
 
 
@@ -79,7 +81,8 @@ def parse_report(reply: Reply) -> GossipReport | None:
                     digests=_decode_hex_list(digests),
                     store_id=store_id,
                     pending_split_slot=pending_split_slot,
-                    is_busy=len(newer_fields) > 1 and newer_fields[1] == 1,
+                    is_busy=_optional_integer(newer_fields, 1) == 1,
+                    command_level=_optional_integer(newer_fields, 2),
                 )
             except ValueError:
                 return None
@@ -89,6 +92,12 @@ def parse_report(reply: Reply) -> GossipReport | None:
 def _decode_optional_pair(fields: Sequence[Reply]) -> tuple[int, ...]:
     """Decode the two hex numbers in `fields[0]`; return zeros if an older release omits it."""
     return _decode_hex_list(fields[0]) if fields and isinstance(fields[0], bytes) else (0, 0)
+
+
+def _optional_integer(fields: Sequence[Reply], position: int) -> int:
+    """Return the integer at this position, or 0 if an older release omits it."""
+    field = fields[position] if position < len(fields) else 0
+    return field if isinstance(field, int) else 0
 
 
 def _encode_hex_list(values: Iterable[int]) -> bytes:

@@ -101,7 +101,7 @@ class ShardManager:
         self._host = host
         self._log = log
         self._machine = machine
-        self.gossip = ShardGossip(host, machine, log.overload, self._on_shard_map_change)
+        self.gossip = ShardGossip(host, machine, log, self._on_shard_map_change)
         self.fence = Fence(host, self.gossip, self._on_fence_change)
         self._replaced_shard_notifier = ReplacedShardNotifier(host, log, machine, self.gossip)
         self.redirector = Redirector(host.turn, self.gossip, self.fence)

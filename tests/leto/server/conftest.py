@@ -285,6 +285,12 @@ class Machine:
             self._do(job)
         self.world.settle()
 
+    def finish_disk_job(self):
+        """Do the oldest job that is held, if there is one."""
+        if self.jobs:
+            self._do(self.jobs.pop(0))
+        self.world.settle()
+
     def fail_disk(self, reason="input/output error"):
         """The oldest job that is held fails."""
         job = self.jobs[0]

@@ -7,12 +7,14 @@ from collections import Counter
 
 import pytest
 
+from leto.levels import COMMAND_LEVEL
 from leto.raft import Config
 from leto.resp import OK, ErrorReply, encode_requests
 from leto.server import Limits, OverloadPolicy, WriteMode
 from leto.server.admin.health import find_conditions
 from leto.server.log import errors
 from leto.server.log.latency_histogram import LatencyHistogram
+from leto.server.sharding import gossip
 from leto.server.world import DiskSpaceMeasured, InputEnded, StopRequested
 from leto_adapters.http.metrics import render_metrics
 
@@ -203,6 +205,37 @@ def test_a_pop_behind_a_slow_transaction_of_another_shard_loses_no_job(world, se
     assert [reply] == worker.received()
     world.run(10_000)
     assert left == slow.admin.execute("LLEN jobs")
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("level,reply", [(0, b"job"), (COMMAND_LEVEL, errors.OVERLOADED)])
+def test_a_proxy_repeats_a_write_that_an_old_shard_sends_back(world, monkeypatch, level, reply):
+    monkeypatch.setattr(gossip, "COMMAND_LEVEL", level)
+    slow = Slow(world, 1)
+    (worker,) = slow.clients(1, slow.add_shard())
+    slow.start_transaction(2 * SECOND)
+    slow.send(worker, POP)
+    slow.run(SECOND * 4 // 5)
+
+    slow.nodes[0].log.batches.reject_unsent(errors.OVERLOADED)  # as 0.4 does after a second
+    slow.run(3 * SECOND)
+
+    assert [reply] == worker.received()
+
+
+@pytest.mark.parametrize("sync_ms,reply", [(3_000, b"job"), (9_000, errors.UNKNOWN)])
+def test_with_the_policy_wait_a_proxied_write_waits_for_slow_syncs(world, sync_ms, reply):
+    slow = Slow(world, 1, OverloadPolicy.WAIT)
+    (worker,), leader = slow.clients(1, slow.add_shard()), slow.nodes[0]
+    leader.holds_disk = True
+    slow.admin.send("SET a b")
+
+    worker.send("LPOP jobs")
+    for _ in range(2):
+        world.run(sync_ms)
+        leader.finish_disk_job()
+
+    assert [reply] == worker.received()
 
 
 def test_proxied_writes_for_an_overloaded_shard_get_no_unknown(world):
