@@ -5,11 +5,14 @@ because a restore may have been a trial. Otherwise the operator chooses.
 
 Invariants:
     1. Entries that a recorded recovery has discarded are chosen only by their history's name.
-    2. A later time is never a reason to choose. Times can only cast doubt on what the records and
-       the entries say, and then the operator is asked.
+    2. Only records, entries and node names make a history a possible successor. If they leave any
+       doubt, the times must agree too, or else the operator is asked.
+    3. `find_passed_over` does not depend on any clock. The commands name the writes of those
+       histories, so wrong clocks cannot make them lose a write, or bring one back, in silence.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from enum import Enum, auto
 
 import attrs
 
@@ -23,6 +26,14 @@ class Undecided:
     """The histories among which the operator must choose. There are none if nothing fits."""
 
     candidates: tuple[History, ...]
+
+
+class _Succession(Enum):
+    """What the files say about whether one history has taken the place of another."""
+
+    NO = auto()
+    DOUBTFUL = auto()  # only the times speak against it
+    YES = auto()
 
 
 def choose_history(
@@ -51,38 +62,56 @@ def choose_history(
         fitting = named
     elif cluster_ids:
         fitting = _with_successors(fitting, cluster_ids)
-    copies = [copy for history in histories for copy in history.copies]
 
     def supersedes(later: History, earlier: History) -> bool:
-        if later.history_id == earlier.history_id:
-            return _follows_unrecorded_recovery(later, earlier)
         if later.cluster_id != earlier.cluster_id:
             has_index = before_index is not None and earlier.last_index + 1 >= before_index
             is_elsewhere = later.node_names.isdisjoint(
                 node_names
             ) and not earlier.node_names.isdisjoint(node_names)
-            if (
-                has_index
-                or is_elsewhere
-                or (earlier.slots and not overlap(later.slots, earlier.slots))
-            ):
+            if has_index or is_elsewhere:
                 return False
-        if records := find_replacements(earlier, [later], slots):
-            return any(accounts_for(branch, earlier) for branch in records)
-        is_related = later.cluster_id in find_related_ids(copies, [earlier.cluster_id])
-        return is_related and _continues(later, earlier)
+        return _judge(later, earlier, histories, slots) is _Succession.YES
 
     remaining = [
         each for each in fitting if not any(supersedes(o, each) for o in fitting if o is not each)
     ]
     if len(remaining) != 1:
         return Undecided(tuple(remaining or fitting))
+    # Two histories that supersede each other must not leave the choice to a third.
+    superseded = _find_reachable(remaining[0], fitting, supersedes)
+    if len(superseded) + 1 < len(fitting):
+        return Undecided(tuple([each for each in fitting if each not in superseded]))
     # Its successor may have left nothing but a record, in the files of another shard.
     is_discarded = any(
-        has_discarded_writes(branch, remaining[0])
+        _has_discarded_writes(branch, remaining[0])
         for branch in find_replacements(remaining[0], histories, slots)
     )
     return Undecided(tuple(remaining)) if is_discarded and not named else remaining[0]
+
+
+def find_passed_over(
+    chosen: History, histories: Sequence[History], slots: range | None = None
+) -> list[History]:
+    """Return the histories that the chosen one supersedes, or would with other times."""
+    return _find_reachable(
+        chosen,
+        [each for each in histories if overlap(each.slots, slots)],
+        lambda later, earlier: _judge(later, earlier, histories, slots) is not _Succession.NO,
+    )
+
+
+def _find_reachable(
+    start: History, histories: Sequence[History], leads_to: Callable[[History, History], bool]
+) -> list[History]:
+    """Return the other histories to which a chain of `leads_to` connects `start`."""
+    found, pending = [start], [start]
+    while pending:
+        last = pending.pop()
+        more = [each for each in histories if each not in found and leads_to(last, each)]
+        found += more
+        pending += more
+    return found[1:]
 
 
 def find_replacements(
@@ -98,25 +127,12 @@ def find_replacements(
     ]
 
 
-def has_discarded_writes(branch: Branch, history: History) -> bool:
+def _has_discarded_writes(branch: Branch, history: History) -> bool:
     """Return whether a history has writes that a branch has not kept."""
     if branch.parent_id != history.history_id:
         return True
     kept_index = min([copy.last_index_before(branch) for copy in history.copies])
     return history.last_write.entry_index > kept_index
-
-
-def accounts_for(branch: Branch, replaced: History) -> bool:
-    """Return whether the operator of a recovery has given up all writes of a replaced history.
-
-    A forced recovery cannot see the lost nodes, and gives up whatever they had. That does not cover
-    the writes that they have accepted afterwards.
-    """
-    last_write = replaced.last_write
-    if last_write.entry_index <= dict(branch.replaced)[replaced.history_id]:
-        return True
-    is_parent = branch.is_forced and branch.parent_id == replaced.history_id
-    return is_parent and 0 < last_write.unix_ms < branch.unix_ms
 
 
 def _with_successors(histories: Sequence[History], cluster_ids: Collection[int]) -> list[History]:
@@ -151,57 +167,113 @@ def _has_taken_nodes(later: History, earlier: History) -> bool:
     )
 
 
-def _follows_unrecorded_recovery(later: History, earlier: History) -> bool:
-    """Return whether all evidence says that a forced recovery has ended `earlier`."""
-    if earlier.forced_ids - later.forced_ids or any(copy.is_reverted for copy in later.copies):
-        return False
-    last_write = earlier.last_write
-    if later.forced_ids - earlier.forced_ids and (
-        last_write in later.samples or not last_write.entry_index
+def _judge(
+    later: History, earlier: History, histories: Sequence[History], slots: range | None
+) -> _Succession:
+    """Return whether `later` has taken the place of `earlier` in these slots."""
+    if later.history_id == earlier.history_id:
+        return _judge_unrecorded_recovery(later, earlier)
+    is_same_cluster = later.cluster_id == earlier.cluster_id
+    if not is_same_cluster and earlier.slots and not overlap(later.slots, earlier.slots):
+        return _Succession.NO
+    if records := find_replacements(earlier, [later], slots):
+        return _judge_replacement(records, earlier)
+    copies = [copy for history in histories for copy in history.copies]
+    if (
+        is_same_cluster
+        or earlier.has_medium(Medium.NODE)
+        or later.cluster_id not in find_related_ids(copies, [earlier.cluster_id])
+        or _is_ancestor(later, earlier, histories)
     ):
-        return True  # nothing was discarded
-    last_term = max([each.term for each in earlier.samples], default=0)
-    later_stamps = [
-        each.stamp_ms for each in later.samples if each.term > last_term and each.stamp_ms
-    ]
-    return not earlier.has_medium(Medium.NODE) and 0 < last_write.stamp_ms < min(
-        later_stamps, default=0
+        return _Succession.NO
+    for branch in later.lineage:
+        if branch.parent_id == earlier.history_id:
+            return _judge_plain_restore(later, earlier, branch)
+    return _judge_unrecorded_cluster(later, earlier)
+
+
+def _confirm(*, do_times_agree: bool) -> _Succession:
+    return _Succession.YES if do_times_agree else _Succession.DOUBTFUL
+
+
+def _is_ancestor(history: History, other: History, histories: Sequence[History]) -> bool:
+    """Return whether `other` descends from a history.
+
+    Two shards that have exchanged data directories name each other, which shows nothing.
+    """
+
+    def names_as_ancestor(child: History, parent: History) -> bool:
+        return any(parent.cluster_id in copy.ancestor_ids for copy in child.copies)
+
+    return any(branch.parent_id == history.history_id for branch in other.lineage) or (
+        history in _find_reachable(other, histories, names_as_ancestor)
+        and other not in _find_reachable(history, histories, names_as_ancestor)
     )
 
 
-def _continues(later: History, earlier: History) -> bool:
-    """Return whether a split or a plain restore has continued a related history that had ended."""
-    is_ancestor = any(branch.parent_id == later.history_id for branch in earlier.lineage)
-    if is_ancestor or later.cluster_id == earlier.cluster_id or earlier.has_medium(Medium.NODE):
-        return False
-    has_ended = (
+def _has_ended_before(earlier: History, later: History) -> bool:
+    return (
         bool(later.lifetime_ms and earlier.lifetime_ms)
         and earlier.lifetime_ms[-1] < later.lifetime_ms[0]
     )
-    has_same_nodes = not later.node_names.isdisjoint(earlier.node_names)
-    for branch in later.lineage:
-        if branch.parent_id == earlier.history_id:
-            is_known = earlier.last_write.entry_index <= branch.parent_last_index
-            is_rollback = is_known and has_same_nodes
-            return has_ended and (is_rollback or not has_discarded_writes(branch, earlier))
-    return _continues_without_record(later, earlier, has_ended=has_ended)
 
 
-def _continues_without_record(later: History, earlier: History, *, has_ended: bool) -> bool:
+def _judge_replacement(records: Sequence[Branch], replaced: History) -> _Succession:
+    """Return whether the operator of a recovery has given up all writes of a replaced history.
+
+    A forced recovery cannot see the lost nodes, and gives up whatever they had. That does not cover
+    the writes that they have accepted afterwards.
+    """
+    write = replaced.last_write
+    if any(write.entry_index <= dict(each.replaced)[replaced.history_id] for each in records):
+        return _Succession.YES
+    forced = [each for each in records if each.is_forced and each.parent_id == replaced.history_id]
+    if not forced:
+        return _Succession.NO
+    return _confirm(do_times_agree=any(0 < write.unix_ms < each.unix_ms for each in forced))
+
+
+def _judge_unrecorded_recovery(later: History, earlier: History) -> _Succession:
+    """Return whether the entries show that a forced recovery has ended `earlier`."""
+    if earlier.forced_ids - later.forced_ids or any(copy.is_reverted for copy in later.copies):
+        return _Succession.NO
+    write = earlier.last_write
+    if later.forced_ids - earlier.forced_ids and (write in later.samples or not write.entry_index):
+        return _Succession.YES  # nothing was discarded
+    last_term = max([each.term for each in earlier.samples], default=0)
+    stamps_ms = [each.stamp_ms for each in later.samples if each.term > last_term and each.stamp_ms]
+    if earlier.has_medium(Medium.NODE) or not stamps_ms:
+        return _Succession.NO
+    return _confirm(do_times_agree=0 < write.stamp_ms < min(stamps_ms))
+
+
+def _judge_plain_restore(later: History, parent: History, branch: Branch) -> _Succession:
+    """Return whether a restore that replaces nothing has continued its parent, and is no trial."""
+    is_known = parent.last_write.entry_index <= branch.parent_last_index
+    is_rollback = is_known and not later.node_names.isdisjoint(parent.node_names)
+    if _has_discarded_writes(branch, parent) and not is_rollback:
+        return _Succession.NO
+    return _confirm(do_times_agree=_has_ended_before(parent, later))
+
+
+def _judge_unrecorded_cluster(later: History, earlier: History) -> _Succession:
     """Return whether the entries show a split, or a restore at an older command level."""
-    samples = later.samples
+    samples, has_ended = later.samples, _has_ended_before(earlier, later)
     if not samples:
-        return False
-    has_kept_all = earlier.last_write.entry_index <= samples[0].entry_index
-    if later.slots and earlier.slots and len(later.slots) < len(earlier.slots):
-        # If the parent has the slots at a later entry, the split was cancelled.
-        slots_index = max([copy.slots_index for copy in earlier.copies])
-        return has_kept_all and (has_ended or slots_index < samples[0].entry_index)
-    # An empty cluster in the same directories begins at entry 1, with none of the old entries.
-    first_stamp_ms = next((each.stamp_ms for each in samples if each.stamp_ms), None)
-    is_bootstrapped = samples[0].entry_index == 1 and (
-        first_stamp_ms is None or first_stamp_ms > earlier.last_write.stamp_ms
-    )
+        return _Succession.NO
+    first_index, write = samples[0].entry_index, earlier.last_write
+    has_kept_all = write.entry_index <= first_index
+    if later.has_fewer_slots_than(earlier):
+        if not has_kept_all:
+            return _Succession.NO
+        # If the parent has the slots at a later entry, the split may have been cancelled.
+        if max([copy.slots_index for copy in earlier.copies]) < first_index:
+            return _Succession.YES
+        return _confirm(do_times_agree=has_ended)
     is_recorded = any(branch.history_id == later.cluster_id for branch in later.lineage)
-    has_same_nodes = not later.node_names.isdisjoint(earlier.node_names)
-    return has_ended and not (is_bootstrapped or is_recorded) and (has_kept_all or has_same_nodes)
+    if is_recorded or (later.node_names.isdisjoint(earlier.node_names) and not has_kept_all):
+        return _Succession.NO
+    # An empty cluster in the same directories begins at entry 1, with none of the old entries.
+    stamps_ms = [each.stamp_ms for each in samples if each.stamp_ms]
+    is_bootstrapped = first_index == 1 and all(each > write.stamp_ms for each in stamps_ms)
+    return _confirm(do_times_agree=has_ended and not is_bootstrapped)

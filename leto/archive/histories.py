@@ -174,6 +174,10 @@ class History:
         """Return whether it has such a copy."""
         return any(copy.medium in media for copy in self.copies)
 
+    def has_fewer_slots_than(self, other: "History") -> bool:
+        """Return whether its shard is known to be the smaller one, as after a split."""
+        return bool(self.slots and other.slots and len(self.slots) < len(other.slots))
+
     def contains(self, copy: LogCopy) -> bool:
         """Return whether a copy is of this cluster, and has no entry that this history has left."""
         shared_index = self.last_shared_index(copy)

@@ -11,6 +11,9 @@ from leto.archive.replay import replay
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.changes import merge_rows_command
 from leto.kv.sharding.shard_map import Shard
+from leto.raft.configuration import Configuration, Member
+from leto.raft.entries import Entry
+from leto.raft.types import EntryId
 from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.commands import check, inspect, restore
@@ -331,3 +334,14 @@ def test_a_node_whose_snapshot_is_too_new_needs_an_older_backup(tmp_path, restor
     assert "also pass an older backup file" in capsys.readouterr().err
     assert restored_counter(backup, "--before=2026-01-31T14:05Z") is None
     assert 3 == restored_counter(old, backup, "--before=2026-01-31T14:05Z")
+
+
+def test_an_old_backup_that_may_precede_a_forced_recovery_is_pointed_out(
+    archive, tmp_path, restored_counter, capsys
+):
+    survivor, _ = fill(archive, backups=[1], missing=[3, 4, 5, 6])
+    forced = Configuration((Member(node_id=1, name="a", address="a:1"),), is_forced=True)
+    LogWriter(survivor).append([Batch((Entry(EntryId(2, 3), forced),), 0)])
+
+    assert 100 == restored_counter(archive, back_up(survivor, 6, tmp_path / "nightly"))
+    assert "its entries 3 to 6 are discarded ones" in capsys.readouterr().out

@@ -179,7 +179,9 @@ class Story:
             site.world.run_until(lambda: len(site.world.leader().members) == 3)
             assert OK == site.execute(site.world.leader(), "SET {b}foreign 1")
             site.archive_all()
-        self.recover()
+            self.recover(*self.answer(site.plan()))  # it only lists the histories
+        else:
+            self.recover()
 
     def damage_disks(self):
         site, shard = self.site, self.rng.choice(self.site.shards)
@@ -214,7 +216,7 @@ class Story:
         }
 
     def answer(self, result):
-        if "--before-index" in result["needs"][0]:
+        if "--before-index" in str(result["needs"]):
             return tuple(f"--before-index={index}" for index in self.rollback_indexes)
         return tuple(
             f"--history={history['id']}"

@@ -278,6 +278,8 @@ def _conclude(outcome: Outcome, runner: Runner) -> list[str]:
     if outcome is Outcome.STUCK:
         reasons = [runner.last_error] if runner.last_error else plan.problems
         return [f"This takes too long: {'; '.join(reasons)}. Repeat the command to continue"]
+    if outcome is Outcome.HEALTHY and plan.candidates:
+        return ["Nothing needs recovery, if the running history above is the one with your data."]
     conclusions = {
         Outcome.HEALTHY: "Nothing needs recovery: each shard has a leader and all its nodes.",
         Outcome.RECOVERED: "The cluster has recovered. Check your data, and take a backup.",

@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from leto.archive.choice import Undecided, choose_history, find_replacements
+from leto.archive.choice import Undecided, choose_history, find_passed_over, find_replacements
 from leto.archive.histories import (
     EVERY_INDEX,
     History,
@@ -31,14 +31,19 @@ from leto_adapters.restoring.point_in_time import (
     find_state,
 )
 from leto_adapters.restoring.reports import (
+    describe_entries_after,
     describe_history,
-    describe_left_out,
     describe_passed_over,
     find_kept_index,
 )
 from leto_adapters.restoring.sources import Source, share_backups
 
 _CLOCK_SKEW_MS: Final = 5_000
+_HOW_TO_CHOOSE: Final = "pass the id of the history with your data to --history"
+_LOST_DISKS: Final = (
+    "the nodes may have lost their disks and started an empty cluster, since another cluster had"
+    " nodes with their names"
+)
 
 
 class ChoiceNeeded(Exception):
@@ -49,11 +54,12 @@ class ChoiceNeeded(Exception):
     ) -> None:
         super().__init__(reason)
         self.plan = Plan(
-            needs=(f"{reason}: pass the id of the history with your data to --history",),
-            candidates=tuple(
-                [Candidate(each, describe_history(each, others)) for each in candidates]
-            ),
+            needs=(f"{reason}: {_HOW_TO_CHOOSE}",), candidates=_list(candidates, others)
         )
+
+
+def _list(candidates: Sequence[History], others: Sequence[History]) -> tuple[Candidate, ...]:
+    return tuple([Candidate(each, describe_history(each, others)) for each in candidates])
 
 
 class ShardHistories:
@@ -167,14 +173,18 @@ class ShardHistories:
                 [history],
                 self._histories,
             )
-        if history is not None and (rivals := self._find_lost_clusters(history)):
-            raise ChoiceNeeded(
-                "the nodes may have lost their disks and started an empty cluster, since another"
-                " cluster had nodes with their names",
-                [history, *rivals],
-                self._histories,
-            )
+        if history is not None and not self._runs_with_data(history):
+            namesakes = self._find_namesakes(history)
+            if not all(self._runs_beside(each, history) for each in namesakes):
+                raise ChoiceNeeded(_LOST_DISKS, [history, *namesakes], self._histories)
         return history
+
+    def _runs_with_data(self, history: History) -> bool:
+        """Return whether the nodes run with a history that is not empty, or did until a plan."""
+        reports = [node.report for node in self._shard.nodes if node.report]
+        # A rollback may well be for a cluster that has lost all its keys.
+        is_empty = self._request.before_ms is None and any(each.key_count == 0 for each in reports)
+        return bool(reports and history.last_write.entry_index) and not is_empty
 
     def _find_claimants(self) -> set[int]:
         """Return the shard's id, and those of the clusters that its nodes may have had instead."""
@@ -198,8 +208,8 @@ class ShardHistories:
             return not serving.forced_ids - other.forced_ids
         return bool(find_replacements(serving, [other], self._slots))
 
-    def _find_lost_clusters(self, history: History) -> list[History]:
-        """Return the earlier clusters of these nodes, if they have bootstrapped the present one."""
+    def _find_namesakes(self, history: History) -> list[History]:
+        """Return the other clusters with these node names, if the present one was bootstrapped."""
         has_origin = any(not branch.is_forced for branch in history.lineage) or any(
             copy.store_id for copy in history.copies
         )
@@ -213,7 +223,6 @@ class ShardHistories:
             and each.lifetime_ms
             and each.last_write.entry_index
             and self._shares_nodes(each)
-            and not self._runs_beside(each, history)
         ]
         choice = choose_history([history, *earlier], slots=self._slots)
         return (
@@ -351,16 +360,21 @@ class ShardHistories:
         ):
             if any(each.cluster_id in ids for each in histories):
                 history = self._decide(self._choose([*histories, *records], self._names, ids))
-                return None if history is None else find_state(history, usable, cutoff)
+                if history is None or (state := find_state(history, usable, cutoff)) is None:
+                    return None
+                notes = describe_passed_over(history, histories, self._slots)
+                return attrs.evolve(state, warnings=(*state.warnings, *notes))
         return None
 
     # --- what is given up --------------------------------------------------------------------
 
+    def _is_related(self, history: History) -> bool:
+        ids = [self._shard.shard_id, *([self.present.cluster_id] if self.present else [])]
+        return history.cluster_id in find_related_ids(self._copies, ids)
+
     @property
     def _replaced(self) -> list[History]:
         """The histories that this shard's nodes have had. Equal names alone do not prove that."""
-        ids = [self._shard.shard_id, *([self.present.cluster_id] if self.present else [])]
-        related_ids = find_related_ids(self._copies, ids)
         return [
             each
             for each in self._histories
@@ -368,7 +382,7 @@ class ShardHistories:
             or (
                 overlap(each.slots, self._slots)
                 and self._shares_nodes(each)
-                and (each.cluster_id in related_ids or each.has_medium(Medium.DIRECTORY))
+                and (self._is_related(each) or each.has_medium(Medium.DIRECTORY))
             )
         ]
 
@@ -394,7 +408,13 @@ class ShardHistories:
         if kept is None:
             return []
         losses: list[str] = []
-        for other in self._replaced:
+        related_ids = find_related_ids(self._copies, [kept.cluster_id])
+        passed_over = (
+            find_passed_over(self.present, self._histories, self._slots)
+            if self.present and (state is not None or not self.present.has_medium(Medium.NODE))
+            else []
+        )
+        for other in dict.fromkeys([*self._replaced, *passed_over]):
             if state is None:
                 index = EVERY_INDEX if other is kept else find_kept_index(kept, other)
             elif any(copy.location == state.source.location for copy in other.copies):
@@ -406,12 +426,23 @@ class ShardHistories:
             records = find_replacements(other, [self.present or kept, kept], self._slots)
             known_index = max([index, *[dict(each.replaced)[other.history_id] for each in records]])
             if other.last_write.entry_index > known_index:
-                losses.append(f"{describe_left_out(other, index)} are lost")
+                is_certain = index or other.cluster_id not in related_ids
+                verdict = (
+                    "are lost" if is_certain else "may be lost; no record shows which are kept"
+                )
+                losses.append(f"{describe_entries_after(other, index)} {verdict}")
         return losses
 
-    def describe_alternatives(self) -> list[str]:
-        """Return a note about each history of the shard with writes that nobody has given up."""
-        return describe_passed_over(self.present, self._histories) if self.present else []
+    def describe_alternatives(self) -> Plan:
+        """Return a plan without steps, with the other histories that the operator may mean."""
+        present, histories = self.present, self._histories
+        if present is None or not self._names.isdisjoint(present.names):
+            return Plan()
+        plan = Plan(notes=tuple(describe_passed_over(present, histories, self._slots)))
+        if namesakes := self._find_namesakes(present):
+            note = f"{_LOST_DISKS}. If so, {_HOW_TO_CHOOSE}"
+            plan += Plan(notes=(note,), candidates=_list([present, *namesakes], histories))
+        return plan
 
     def describe_returning_entries(self, state: State) -> list[str]:
         """Return a note if a state has entries that an earlier recovery has discarded."""

@@ -189,7 +189,7 @@ class Plan:
         losses: What the steps lose or may lose. If it is empty, every acknowledged write is kept.
         notes: What could not be found out, and what would lose less.
         needs: What the operator must provide before a plan can be made for some shard.
-        candidates: The histories among which the operator must choose.
+        candidates: The histories among which the operator may choose, or must if `needs` says so.
         previews: What the restores contain, once they have been staged.
         excluded_names: The nodes that do not answer, and must stay stopped if the plan is followed.
         shards: The shards to remember if the plan is followed.
@@ -222,7 +222,7 @@ class Plan:
             problems=self.problems + other.problems,
             steps=tuple(sorted(steps, key=lambda step: step.phase)),
             losses=self.losses + other.losses,
-            notes=self.notes + other.notes,
+            notes=tuple(dict.fromkeys(self.notes + other.notes)),
             needs=self.needs + other.needs,
             candidates=tuple(dict.fromkeys(self.candidates + other.candidates)),
             previews=self.previews + other.previews,

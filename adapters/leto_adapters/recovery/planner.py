@@ -109,18 +109,19 @@ def _plan_shard(
             (s for s in find_shards(observations)[0] if s.shard_id == shard.shard_id), shard
         )
     remedies = Remedies(shard, shards, observations, request, histories)
-    if request.before_ms is not None and not shard.is_rolled_back:
-        return remedies.plan_rollback()
-    if histories.needs_other_files:
-        return remedies.plan_other_history()
     leader = observations.leader_of(shard.shard_id)
-    if leader is None:
-        return remedies.plan_without_leader()
-    serving.append((shard, leader))
-    plan = _plan_members(shard, leader, observations)
-    if any(isinstance(step, SetAside) for step in plan.steps):
-        return plan + Plan(losses=tuple(histories.describe_losses()))
-    return plan + Plan(notes=tuple(histories.describe_alternatives()))
+    if request.before_ms is not None and not shard.is_rolled_back:
+        plan = remedies.plan_rollback()
+    elif histories.needs_other_files:
+        plan = remedies.plan_other_history()
+    elif leader is None:
+        plan = remedies.plan_without_leader()
+    else:
+        serving.append((shard, leader))
+        plan = _plan_members(shard, leader, observations)
+        if any(isinstance(step, SetAside) for step in plan.steps):
+            plan += Plan(losses=tuple(histories.describe_losses()))
+    return plan + histories.describe_alternatives()
 
 
 def _check_history_names(observations: Observations, request: Request) -> None:

@@ -156,7 +156,24 @@ def find_state(history: History, sources: Sequence[Source], cutoff: Cutoff) -> S
         ),
         default=None,
     )
-    return best and attrs.evolve(best, warnings=tuple(dict.fromkeys(warnings)))
+    if best is None:
+        return None
+    warnings += _check_old_backup(best.base, history)
+    return attrs.evolve(best, warnings=tuple(dict.fromkeys(warnings)))
+
+
+def _check_old_backup(base: Base, history: History) -> list[str]:
+    """Return a warning if nothing but its time puts a backup after a forced recovery."""
+    folders = [copy.location for copy in history.copies if copy.medium is Medium.FOLDER]
+    forced_indexes = [each.index for each in history.forced_ids if each.index <= base.index]
+    if base.sample.term or str(base.path.parent) in folders or not forced_indexes:
+        return []
+    return [
+        (
+            f"{base.path} does not record its history. If it was taken before the forced recovery, its"
+            f" entries {min(forced_indexes)} to {base.index} are discarded ones, which return"
+        )
+    ]
 
 
 def _is_overwritten(source: Source, history: History) -> bool:

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Sequence
 
-from leto.archive.choice import find_replacements
+from leto.archive.choice import find_passed_over, find_replacements
 from leto.archive.histories import History, Medium
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.raft.types import Index
@@ -55,7 +55,7 @@ def describe_entry(index: Index, unix_ms: int) -> str:
     return f"entry {index}" + (f", written at {format_time(unix_ms)}" if unix_ms else "")
 
 
-def describe_left_out(history: History, kept_index: Index) -> str:
+def describe_entries_after(history: History, kept_index: Index) -> str:
     """Name the entries of a history that follow `kept_index`."""
     write = history.last_write
     time_text = f", written until {format_time(write.unix_ms)}" if write.unix_ms else ""
@@ -70,29 +70,55 @@ def find_kept_index(chosen: History, other: History) -> Index:
     if other.history_id == chosen.history_id:
         common = set(chosen.samples) & set(other.samples)
         return max([each.entry_index for each in common if each.stamp_ms], default=0)
-    return min([chosen.last_shared_index(copy) or 0 for copy in other.copies])
+    if index := min([chosen.last_shared_index(copy) or 0 for copy in other.copies]):
+        return index
+    # A split writes no record. The new shard has those of its parent, and continues its log.
+    for position, branch in enumerate(chosen.lineage):
+        if branch.parent_id == other.history_id:
+            return min(
+                *[copy.last_index_before(branch) for copy in other.copies],
+                *[each.index for each in chosen.lineage[position:]],
+            )
+    is_descendant = any(other.cluster_id in copy.ancestor_ids for copy in chosen.copies)
+    is_split = is_descendant and chosen.has_fewer_slots_than(other)
+    return chosen.samples[0].entry_index - 1 if is_split and chosen.samples else 0
 
 
-def describe_passed_over(chosen: History, histories: Sequence[History]) -> list[str]:
-    """Return a note about each related history with writes that no record has given up."""
+def describe_passed_over(
+    chosen: History, histories: Sequence[History], slots: range | None = None
+) -> list[str]:
+    """Return a note about each other history that the operator may mean, and has not given up."""
+    passed_over = find_passed_over(chosen, histories, slots)
     ancestor_ids = {each for copy in chosen.copies for each in copy.ancestor_ids}
     return [
-        f"{describe_left_out(other, find_kept_index(chosen, other))} are not part of the history"
-        f" {chosen.names[0]}. To continue with them instead, pass --history {other.names[0]}"
+        f"{difference}. To continue with {other.names[0]} instead, pass --history {other.names[0]}"
         for other in histories
         if other is not chosen
         and (
-            other.cluster_id == chosen.cluster_id
+            other in passed_over
+            or other.cluster_id == chosen.cluster_id
             or (other.cluster_id in ancestor_ids and other.slots == chosen.slots)
         )
-        and other.last_write.entry_index
-        > max(
-            [
-                find_kept_index(chosen, other),
-                *[dict(b.replaced)[other.history_id] for b in find_replacements(other, [chosen])],
-            ]
-        )
+        and (difference := _describe_difference(chosen, other))
     ]
+
+
+def _describe_difference(chosen: History, other: History) -> str:
+    """Name the writes that only one of two histories has, unless a record accounts for them."""
+    kept_index, name = find_kept_index(chosen, other), chosen.names[0]
+    given_up = [dict(b.replaced)[other.history_id] for b in find_replacements(other, [chosen])]
+    has_own_writes = chosen.last_write.entry_index > kept_index
+    if other.last_write.entry_index > max([kept_index, *given_up]):
+        entries = describe_entries_after(other, kept_index)
+        if not kept_index:
+            return f"no record shows which of {entries} are part of the history {name}"
+        own = f", which has its own writes up to entry {chosen.last_write.entry_index}"
+        return f"{entries} are not part of the history {name}{own if has_own_writes else ''}"
+    is_plain_restore = not given_up and any(b.parent_id == other.history_id for b in chosen.lineage)
+    if is_plain_restore and has_own_writes and not chosen.has_medium(Medium.NODE):
+        entries = describe_entries_after(chosen, kept_index)
+        return f"{entries} follow a plain restore of {other.names[0]}, which may have been a trial"
+    return ""
 
 
 def ask_for_history(

@@ -164,6 +164,24 @@ def test_an_accidental_empty_cluster_does_not_outrank_the_archive(new_site, is_s
     assert ([0, 1, 2], "healthy") == (site.read(0, 3), site.plan()["result"])
 
 
+def test_a_cluster_with_data_needs_no_flag_beside_an_unrelated_one_with_its_names(new_site):
+    site = new_site(3)
+    site.archive_all()
+    for machine in site.machines:
+        site.wipe(machine)
+    for machine in site.machines:
+        site.start(machine)
+    site.world.run(3_000)
+    assert 1 == site.run()[0]
+    write(site, [3])
+
+    exit_code, output = site.run()
+    leave_only_id2(site)
+
+    assert (0, True, True) == (exit_code, "; 3 keys; " in output, "; 1 keys; " in output)
+    assert ("recovered", [3]) == (site.recover()["result"], site.read(0, 4))
+
+
 def run_beside(site, name, *restore_arguments):
     """Let another cluster write to the same archive, later than `site`."""
     with closing(Site(site.root / name, [1], seed=2)) as other:
