@@ -414,3 +414,4 @@ class ServerLoop(LogListener):
             self._links.check_invariants()
             self._member.check_invariants()
             self._frontend.check_invariants()
+            self._program.check_invariants(self._member)

@@ -88,3 +88,7 @@ class ProgramMachine(ABC):
     def read_must_wait(self, _request: Request, _unix_ms: int) -> bool:
         """Return False, because nothing expires in a program's state machine."""
         return False
+
+    def check_invariants(self) -> None:
+        """Assert the invariants of the machine's parts. No restore may be in progress."""
+        self.result_checksum.check_invariants()

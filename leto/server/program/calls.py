@@ -449,6 +449,18 @@ class CallSubmitter:
         except KeyError:
             return Unknown(f"the command may have been applied; its retry failed with: {rejection}")
 
+    def check_invariants(self) -> None:
+        """Assert that the window is counted correctly, and that no call is left behind."""
+        numbers, groups = list(self._in_flight), self._in_flight.values()
+        call_count = sum(len(group.callbacks) for group in groups)
+        assert call_count == self._calls_in_flight <= COMMANDS_IN_FLIGHT_MAX, "the window is kept"
+        assert numbers == sorted(group.sequence_number for group in groups), (
+            "the first group has the lowest number, below which the session discards results"
+        )
+        assert max(numbers, default=0) <= self._last_sequence_number, "no number is used twice"
+        assert self._session_id is not None or not groups, "calls are sent in a session"
+        assert not self._queue or groups or self._is_opening, "a reply will send the queued calls"
+
 
 def _copies_of(failure: NotDone, count: int) -> list[NotDone]:
     """Return a failure for each caller, because raising an exception changes its traceback."""

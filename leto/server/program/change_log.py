@@ -16,7 +16,7 @@ Invariants:
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
-from itertools import count, repeat
+from itertools import count, islice, pairwise, repeat
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeAlias
 
@@ -31,6 +31,7 @@ CHANGES_BYTES_MAX: Final = 16 << 20  # the newest change is kept even if it is l
 END_OF_ENTRY: Final = (1 << 31) - 1
 """The call number in the position that follows all calls of an entry, before any recovery."""
 
+_CHECKED_RECORDS_MAX: Final = 100  # by `check_invariants`, which runs often
 _CALL_BITS: Final = 20  # below the tag; the whole number stays exact in JavaScript
 _CLUSTER_TAGS: Final = range(1 << 11, 1 << 26)  # above `END_OF_ENTRY`, and below all epochs
 
@@ -185,6 +186,21 @@ class ChangeLog:
             )
         offset = bisect_right(self._records, position, key=attrgetter("position"))
         return self._records[offset] if offset < len(self._records) else None
+
+    def check_invariants(self) -> None:
+        """Assert that the records are committed, in order and within their limits."""
+        records = self._records
+        newest = [record.position for record in islice(reversed(records), _CHECKED_RECORDS_MAX)]
+        assert self._start <= self.committed <= self.executed, "only executed calls are committed"
+        assert not newest or newest[0] <= self.committed, "consumers see only committed calls"
+        assert all(later > earlier for later, earlier in pairwise([*newest, self._start])), (
+            "each call has its own position after the start, in order"
+        )
+        assert len(records) <= CHANGES_MAX, "the number of changes is bounded"
+        assert len(records) == 1 or self._size_bytes <= CHANGES_BYTES_MAX, "so is their size"
+        if len(records) == len(newest):
+            size_bytes = sum(len(record.body) + len(record.response) for record in records)
+            assert self._size_bytes == size_bytes, "the size is that of the records"
 
 
 def _tag_of(position: Position) -> int:

@@ -137,3 +137,9 @@ class ChecksumExchange:
             self._checksum.raise_if_unresolved()
         else:
             self._vote_timer.set_in(_VOTE_TIMEOUT_US)
+
+    def check_invariants(self) -> None:
+        """Assert that no result stays uncompared."""
+        assert self._check_timer.deadline is not None or not self._checksum.needs_check, (
+            "the timer runs until all results are compared"
+        )

@@ -303,6 +303,21 @@ class ResultChecksum:
         for callback in callbacks:
             callback()
 
+    def check_invariants(self) -> None:
+        """Assert that no read waits without a reason, and that old checks are forgotten."""
+        assert not self._verified_callbacks or (
+            self._checks_until_error_compared or self.has_unresolved_mismatch
+        ), "a read waits only for a check or a vote"
+        assert self.needs_check or not self._checks_until_error_compared, (
+            "the check for which reads wait will be proposed"
+        )
+        assert self.current_result_count or not self._current_checksum, (
+            "the running checksum covers only the results since the last check"
+        )
+        assert max(len(self._votes), len(self._checksums_by_check)) <= _REMEMBERED_CHECKS_MAX, (
+            "old checks are forgotten"
+        )
+
 
 def _do_nothing() -> None:
     """Serve as the default hook until `ChecksumExchange` installs its own."""

@@ -248,6 +248,14 @@ class DataComparison:
             is_rewritten=is_rewritten,
         )
 
+    def check_invariants(self) -> None:
+        """Assert that digesting makes progress, so that its frozen copies are released."""
+        steps = self._past_steps or (self._round.steps if self._round is not None else None)
+        assert steps is None or self._step_timer.deadline is not None, "the next step is scheduled"
+        assert set(self._rewritten_fields) <= self._past_digests.keys(), (
+            "only a field with an earlier digest can differ from its past"
+        )
+
 
 def _group_by_field(reports: dict[NodeId, Digests]) -> list[tuple[str, dict[NodeId, bytes]]]:
     """Return the nodes' digests of each field, separately for each type that the field has."""

@@ -166,3 +166,12 @@ class Deployment:
             self.hosts = dict(record["hosts"])
             self._agreed_id, self._newest_id = record["agreed"], record["newest"]
             self._schemas.set_newest(self._previewed_id or self._newest_id)
+
+    def check_invariants(self) -> None:
+        """Assert that a node which restores a snapshot gets each schema that is in use."""
+        assert bool(self._parents) == bool(self._agreed_id) == bool(self._newest_id), (
+            "the first schema is both agreed and the newest"
+        )
+        for schema_id in filter(None, (self._agreed_id, self._newest_id, *self.hosts.values())):
+            assert schema_id in self._parents, "a snapshot has each schema that is in use"
+            assert schema_id in self._schemas, "this node can translate from each of them"

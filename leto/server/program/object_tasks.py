@@ -104,6 +104,10 @@ class ObjectTasks:
     def _on_reply(self, _reply: Reply) -> None:
         self._is_announcing = False
 
+    def check_invariants(self) -> None:
+        """Assert the invariants of the comparison."""
+        self._comparison.check_invariants()
+
 
 def _requests_in(entries: Iterable[Entry], command_name: bytes) -> Iterator[Request]:
     for entry in entries:

@@ -39,6 +39,7 @@ from leto.server.program.own_role import RoleRequester
 from leto.server.program.watchers import Watchers
 
 if TYPE_CHECKING:
+    from leto.server.program.object_tasks import ObjectTasks
     from leto.server.program.replicated_machine import ReplicatedMachine
 
 
@@ -68,6 +69,7 @@ class Program:
         self.may_grow: Callable[[Request], bool] | None = None
         self._own_role = RoleRequester(frontend.status, frontend.leader_commands, host.timers)
         self.schedule(self._own_role.start)
+        self._object_tasks: ObjectTasks | None = None
         self._checksum_exchange: ChecksumExchange | None = None
         if checksum is not None:
             self._checksum_exchange = ChecksumExchange(checksum, host.timers, log, frontend.status)
@@ -260,7 +262,8 @@ class Program:
             from leto.server.program.object_tasks import ObjectTasks  # noqa: PLC0415
 
             machine = cast("ReplicatedMachine", self._machine)
-            ObjectTasks(self._host, self._frontend, member, self, machine).start(entries)
+            self._object_tasks = ObjectTasks(self._host, self._frontend, member, self, machine)
+            self._object_tasks.start(entries)
 
     def on_restored(self) -> None:
         """Handle a restore of the state machine from a snapshot, and wake the watchers."""
@@ -312,6 +315,15 @@ class Program:
             self._batches.add(pending, encoded_request, may_grow=may_grow)
             if self._checksum_exchange is not None:
                 self._checksum_exchange.on_command_proposed()
+
+    def check_invariants(self, member: LocalMember) -> None:
+        """Assert the invariants of a program's state machine and of its background work."""
+        if isinstance(self._machine, ProgramMachine) and not member.storage.is_restoring:
+            self._machine.check_invariants()
+        if self._checksum_exchange is not None:
+            self._checksum_exchange.check_invariants()
+        if self._object_tasks is not None:
+            self._object_tasks.check_invariants()
 
 
 # Names from earlier releases.

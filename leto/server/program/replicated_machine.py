@@ -375,6 +375,18 @@ class ReplicatedMachine(SessionMachine):
         """Restart the change log, because the snapshot has skipped the calls up to `index`."""
         self.change_log.restart_after_entry(index, self.epoch)
 
+    def check_invariants(self) -> None:
+        super().check_invariants()
+        assert not self.is_executing, "the fields are read-only between commands"
+        assert self.version <= self.commands.version, "the program has all commands of the log"
+        assert not self.version or self._context.level == self.command_level, (
+            "an initialized object has the encoding of the log"
+        )
+        assert self.commands.is_log_described == (self.command_level >= DESCRIBED_TYPES_LEVEL), (
+            "calls name their schema exactly if all nodes understand that"
+        )
+        self.deployment.check_invariants()
+
 
 def _unreadable_snapshot(error: Exception) -> ProgramTooOld:
     return ProgramTooOld(f"this program cannot read the snapshot: {error}. {_REMEDY}")

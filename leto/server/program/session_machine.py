@@ -270,6 +270,10 @@ class SessionMachine(ProgramMachine, ABC):
         for observer in self.observers:
             observer.on_restored()
 
+    def check_invariants(self) -> None:
+        super().check_invariants()
+        self.change_log.check_invariants()
+
 
 def pack_responses(responses: Sequence[bytes]) -> bytes:
     """Encode the result of CALLS: the size of each response, and then the responses."""

@@ -48,7 +48,9 @@ class Host:
         results = []
         submit(results.append)
         self.computer.tell(ClockTicked())
+        self.calls.check_invariants()
         self.world.run_until(lambda: results)
+        self.calls.check_invariants()
         if isinstance(results[0], NotDone):
             raise results[0]
         return results[0]

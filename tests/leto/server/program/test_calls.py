@@ -62,7 +62,9 @@ class Office:
 
     def next_turn(self):
         self.machine.tell(ClockTicked())
+        self.calls.check_invariants()
         self.machine.world.settle()
+        self.calls.check_invariants()
 
     def numbers(self):
         """The results so far."""

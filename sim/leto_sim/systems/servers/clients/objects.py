@@ -129,6 +129,7 @@ class Callers:
         submitter = self._submitters.setdefault(
             incarnation, CallSubmitter(incarnation.server.program, replicated)
         )
+        submitter.check_invariants()
         for _ in range(rng.choice((1, 1, 1, 3))):  # calls between two turns form a group
             self._submit_call(incarnation, replicated, submitter)
         target.process.deliver(ClockTicked())  # wake the server, so that it sends the calls
