@@ -4,7 +4,8 @@ Modules, in reading order:
 
 - `machine` is the base class. `commands` and `fields` define its commands and fields.
 - `value_types`, `collection_types` and `sorted_types` have the rules for storing each kind of
-  field. `contents`, `copying_contents` and `sorted_contents` have the collections themselves.
+  field. `contents`, `copying_contents` and `sorted_contents` have the collections themselves, which
+  see those rules through `type_protocols`.
 - `values` has the rules for supported types. `codec`, `converters` and `tagged` convert values to
   plain data (JSON types and bytes), `encoding` serializes plain data, and `exceptions` serializes
   exceptions. `pydantic_support` has what both need for pydantic, and `union_order` warns about

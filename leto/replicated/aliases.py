@@ -12,29 +12,16 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import compress, starmap
 from operator import is_not
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any
 
 import attrs
 
-from leto.replicated.changes import ReadOnly
 from leto.replicated.codec import NotPlain
 from leto.replicated.mutable_parts import is_mutable_class
 from leto.replicated.values import attribute_names, is_identical, parts_of
-
-if TYPE_CHECKING:
-    from leto.replicated.working_copies import WorkingCopies
+from leto.replicated.working_copies import WorkingCopies, changed_after_storing, content_of
 
 # ruff: noqa: ANN401 - values of any type
-
-
-class Alias(Protocol):
-    """An object of the running command, and the copy of it that the machine has stored."""
-
-    def update(self, running: "WorkingCopies") -> None:
-        """Give the stored copy the changes that the object has had."""
-
-    def check_unchanged(self, running: "WorkingCopies") -> None:
-        """Raise `ReadOnly` if the object has had a change that the stored copy lacks."""
 
 
 @attrs.define(eq=False)
@@ -45,7 +32,7 @@ class ValueAlias:
     _stored: object
     _normalize: Callable[[object], object]
 
-    def update(self, running: "WorkingCopies") -> None:
+    def update(self, running: WorkingCopies) -> None:
         if self._has_changed(running):
             try:
                 _overwrite(self._stored, self._normalize(self._source))
@@ -53,11 +40,11 @@ class ValueAlias:
                 if running.is_stored(self._stored):
                     raise
 
-    def check_unchanged(self, running: "WorkingCopies") -> None:
+    def check_unchanged(self, running: WorkingCopies) -> None:
         if self._has_changed(running) and running.has_copy_of(self._stored):
             raise changed_after_storing(self._source)
 
-    def _has_changed(self, running: "WorkingCopies") -> bool:
+    def _has_changed(self, running: WorkingCopies) -> bool:
         if _has_same_content(self._source, self._stored):
             return False
         return not _shares_stored_data(self._source, running)
@@ -71,7 +58,7 @@ class FieldAlias:
         self._stored = vars(machine)[name]
         self._content = content_of(source)
 
-    def update(self, running: "WorkingCopies") -> None:
+    def update(self, running: WorkingCopies) -> None:
         if self._has_changed(running):
             attributes = vars(self._machine)
             stored_type = attributes["_fields"][self._name].stored_type
@@ -79,36 +66,16 @@ class FieldAlias:
             self._stored = stored_type.to_stored(self._source, running.undo_log)
             attributes[self._name], self._content = self._stored, content_of(self._source)
 
-    def check_unchanged(self, running: "WorkingCopies") -> None:
+    def check_unchanged(self, running: WorkingCopies) -> None:
         if self._has_changed(running):
             raise changed_after_storing(self._source)
 
-    def _has_changed(self, running: "WorkingCopies") -> bool:
+    def _has_changed(self, running: WorkingCopies) -> bool:
         return (
             content_of(self._source) != self._content
             and vars(self._machine)[self._name] is self._stored
             and id(self._source) not in _stored_part_ids(running)
         )
-
-
-def changed_after_storing(source: object) -> ReadOnly:
-    """Return the error for a change that cannot reach the stored copy of `source`."""
-    return ReadOnly(
-        f"{source!r:.100} was changed after it was stored, but the machine has stored a"
-        " copy. Change it before you store it, or read it from the field again, as in"
-        " `self.groups.setdefault(key, []).append(item)`"
-    )
-
-
-def content_of(source: Any) -> object:
-    """Return a shallow copy of a collection, which does not depend on the order of a set."""
-    if type(source) is list:
-        return source.copy()
-    if hasattr(source, "stored_copy"):
-        return source.stored_copy()
-    if isinstance(source, set | frozenset):
-        return frozenset(source)
-    return list(source.items() if hasattr(source, "items") else source)
 
 
 def _has_same_content(source: Any, stored: Any) -> bool:
@@ -125,7 +92,7 @@ def _has_same_content(source: Any, stored: Any) -> bool:
     return len(parts) == len(stored_parts) and all(starmap(_has_same_content, pairs))
 
 
-def _shares_stored_data(source: object, running: "WorkingCopies") -> bool:
+def _shares_stored_data(source: object, running: WorkingCopies) -> bool:
     stored_ids = _stored_part_ids(running)
     return any(
         id(part) in stored_ids or running.is_attached(part)
@@ -133,7 +100,7 @@ def _shares_stored_data(source: object, running: "WorkingCopies") -> bool:
     )
 
 
-def _stored_part_ids(running: "WorkingCopies") -> set[int]:
+def _stored_part_ids(running: WorkingCopies) -> set[int]:
     return {
         id(part)
         for value in running.stored_copies()

@@ -17,15 +17,13 @@ from functools import partial
 from itertools import chain
 from operator import call, itemgetter
 from operator import index as as_index
-from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex, TypeVar, cast
+from typing import Any, Final, Self, SupportsIndex, TypeVar, cast
 
 from leto.levels import EXACT_EFFECTS_LEVEL, EXACT_KEY_ROLLBACK_LEVEL, ORDERED_SET_OPERATIONS_LEVEL
 from leto.replicated.changes import UndoLog
 from leto.replicated.copiers import MISSING
+from leto.replicated.type_protocols import CollectionRules, DictRules
 from leto.replicated.working_copies import is_command_below, note_detached
-
-if TYPE_CHECKING:
-    from leto.replicated.collection_types import DictType, ListType
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -57,7 +55,7 @@ class SharedDict(dict[K, V]):
         """Return an ordinary dict for `type(field)(content)`, which `dataclasses.asdict` calls."""
         return dict.__new__(cls) if len(arguments) > 1 else dict(*arguments)
 
-    def __init__(self, stored_type: "DictType", undo_log: UndoLog) -> None:
+    def __init__(self, stored_type: DictRules, undo_log: UndoLog) -> None:
         self.stored_type = stored_type
         self.undo_log = undo_log
 
@@ -211,7 +209,7 @@ class SharedList(list[T]):
         """Return an ordinary list for `type(field)(content)`, which `dataclasses.asdict` calls."""
         return list.__new__(cls) if len(arguments) > 1 else list(*arguments)
 
-    def __init__(self, stored_type: "ListType", undo_log: UndoLog) -> None:
+    def __init__(self, stored_type: CollectionRules, undo_log: UndoLog) -> None:
         self.stored_type = stored_type
         self.undo_log = undo_log
 
@@ -342,7 +340,7 @@ class SharedSet(MutableSet[T]):
 
     __slots__ = ("elements", "stored_type")
 
-    def __init__(self, elements: dict[T, None], stored_type: "ListType | None" = None) -> None:
+    def __init__(self, elements: dict[T, None], stored_type: CollectionRules | None = None) -> None:
         self.stored_type = stored_type
         self.elements = elements
 

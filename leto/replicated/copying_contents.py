@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Self, SupportsIndex, TypeVar, cast
 
 from leto.replicated.changes import UndoLog
 from leto.replicated.contents import SharedDict, SharedList, isolated
+from leto.replicated.type_protocols import CollectionRules
 from leto.replicated.working_copies import RUNNING_COMMAND
 
 if TYPE_CHECKING:
-    from leto.replicated.collection_types import ListType
     from leto.replicated.value_types import ValueType
 
 K = TypeVar("K")
@@ -63,7 +63,7 @@ class CopyingList(SharedList[T]):
 
     __slots__ = ("may_repeat_values",)
 
-    def __init__(self, stored_type: "ListType", undo_log: UndoLog) -> None:
+    def __init__(self, stored_type: CollectionRules, undo_log: UndoLog) -> None:
         super().__init__(stored_type, undo_log)
         self.may_repeat_values = False
 

@@ -24,9 +24,9 @@ from leto.replicated.sorted_types import (
     SortedDictType,
     SortedListType,
     SortedSetType,
-    SortKey,
 )
 from leto.replicated.tagged import is_union
+from leto.replicated.type_protocols import SortKey
 from leto.replicated.value_types import ValueType
 from leto.replicated.values import (
     check_immutable,

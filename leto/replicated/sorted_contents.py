@@ -26,11 +26,9 @@ from sortedcontainers import (
 from leto.replicated.changes import UndoLog
 from leto.replicated.contents import SharedDict, in_deterministic_order, isolated
 from leto.replicated.copiers import MISSING
+from leto.replicated.type_protocols import SortedDictRules, SortedRules
 from leto.replicated.value_types import ValueType
 from leto.replicated.working_copies import note_detached
-
-if TYPE_CHECKING:
-    from leto.replicated.sorted_types import SortedDictType, SortedListType, SortedSetType
 
 # ruff: noqa: ANN401 - sortedcontainers has no type annotations
 
@@ -80,7 +78,7 @@ class _RecordingList:
     def __new__(cls, *_: object, **__: object) -> Self:
         return object.__new__(cls)
 
-    def __init__(self, stored_type: "SortedListType", undo_log: UndoLog, *, is_index: bool) -> None:
+    def __init__(self, stored_type: SortedRules, undo_log: UndoLog, *, is_index: bool) -> None:
         """Start empty. If the list `is_index` of a dict or set, snapshots do not read it."""
         self._plain.__init__(self, key=stored_type.sort_key)
         self.stored_type = stored_type
@@ -221,7 +219,7 @@ def _use_index(collection: Any, index: _RecordingList) -> None:
 class SharedSortedSet(SortedSet):  # type: ignore[misc]  # the base has no types
     """A `SortedSet` that records its changes in the undo log."""
 
-    def __init__(self, stored_type: "SortedSetType", undo_log: UndoLog) -> None:
+    def __init__(self, stored_type: SortedRules, undo_log: UndoLog) -> None:
         super().__init__(key=stored_type.sort_key)
         self.stored_type = stored_type
         self.undo_log = undo_log
@@ -323,9 +321,9 @@ def _build_sorted_set(values: list[object], key: Any) -> Any:
 class SharedSortedDict(SharedDict[Any, Any], SortedDict):  # type: ignore[misc]  # likewise
     """A `SortedDict` that records its changes in the undo log."""
 
-    def __init__(self, stored_type: "SortedDictType", undo_log: UndoLog) -> None:
+    def __init__(self, stored_type: SortedDictRules, undo_log: UndoLog) -> None:
         SharedDict.__init__(self, stored_type, undo_log)
-        SortedDict.__init__(self, stored_type.sort_key)
+        SortedDict.__init__(self, stored_type.keys.sort_key)
         _use_index(self, stored_type.keys.empty_index(undo_log))
 
     def stored_copy(self) -> tuple[list[Any], list[Any]]:

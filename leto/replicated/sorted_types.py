@@ -4,9 +4,9 @@ Their snapshots have the format of a list or dict, so a program can change a fie
 other. A key function is code, so it is not stored: a field takes it from its default.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from decimal import Decimal
-from typing import Any, TypeAlias
+from typing import Any
 
 from sortedcontainers import SortedDict, SortedList, SortedSet
 
@@ -23,10 +23,9 @@ from leto.replicated.sorted_contents import (
     SharedSortedList,
     SharedSortedSet,
 )
+from leto.replicated.type_protocols import SortKey
 from leto.replicated.value_types import ValueType
 from leto.replicated.values import parts_of
-
-SortKey: TypeAlias = Callable[[Any], Any] | None
 
 
 class SortableType(ValueType):
@@ -114,7 +113,6 @@ class SortedDictType(DictType):
 
     def __init__(self, name: str, key: SortableType, element: StoredType) -> None:
         super().__init__(name, key, element)
-        self.sort_key = key.sort_key
         self.keys = SortedListType(name, key)
 
     def empty(self, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
