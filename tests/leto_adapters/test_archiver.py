@@ -8,6 +8,7 @@ import shutil
 import threading
 from contextlib import asynccontextmanager, closing
 
+import attrs
 import pytest
 import redis.asyncio
 
@@ -44,11 +45,12 @@ def _hurry(monkeypatch):
 @pytest.fixture
 def node(tmp_path, free_ports):
     @asynccontextmanager
-    async def run(*, is_archiving=True, seed=1):
+    async def run(*, is_archiving=True, seed=1, **raft):
         port, peer_port = free_ports
         settings = Settings(
             name="a", listen=f"127.0.0.1:{port}", peer_bind=f"127.0.0.1:{peer_port}"
         )
+        settings = attrs.evolve(settings, raft=attrs.evolve(settings.raft, **raft))
         archive = ArchiveSettings(directory=tmp_path / "archive", retention_ms=3_600_000)
         archiver = Archiver(archive, tmp_path / "data", lambda: server.status)
         server = Server(settings, random.Random(seed), archiver.on_applied)
@@ -256,8 +258,13 @@ def contents(folder):
     return {path.name: path.read_bytes() for path in folder.path.iterdir()}
 
 
-@pytest.mark.parametrize("unarchived_count", [0, 5])  # with 5, the log is longer than the folder
-async def test_a_node_on_an_old_copy_continues_in_a_new_folder(node, tmp_path, unarchived_count):
+@pytest.mark.parametrize(
+    "unarchived_count, takes_snapshot, is_unmounted",  # with 5, the log is longer than the folder
+    [(0, False, False), (5, False, False), (5, True, False), (5, True, True)],
+)
+async def test_a_node_on_an_old_copy_continues_in_a_new_folder(
+    node, tmp_path, unarchived_count, takes_snapshot, is_unmounted
+):
     async with node() as (client, status):
         await until(lambda: status.last_backup_at_ms)
     shutil.copytree(tmp_path / "data", tmp_path / "copy")
@@ -268,9 +275,14 @@ async def test_a_node_on_an_old_copy_continues_in_a_new_folder(node, tmp_path, u
     old_contents = contents(old)
     shutil.rmtree(tmp_path / "data")
     (tmp_path / "copy").rename(tmp_path / "data")
-    async with node(is_archiving=False) as (client, status):
+    (tmp_path / "archive").rename(tmp_path / "unmounted")
+    trailing_entries = 0 if is_unmounted else 100
+    async with node(is_archiving=is_unmounted, trailing_entries=trailing_entries) as (client, _):
         for _ in range(unarchived_count):
             await client.set("new-0", 1)
+        if takes_snapshot:
+            await client.save()
+    (tmp_path / "unmounted").rename(tmp_path / "archive")
 
     for number in range(2):
         async with node() as (client, status):

@@ -12,9 +12,10 @@ import attrs
 
 from leto.archive.log_files import Batch
 from leto.raft.entries import Command, Entry
+from leto.raft.status import Status
 from leto.raft.types import Index
 from leto_adapters.archive.folders import Folder, find_folders
-from leto_adapters.archive.origin import read_last_folder
+from leto_adapters.archive.origin import begin_check, read_last_folder
 from leto_adapters.archive.verification import last_index_outside_log
 
 
@@ -48,9 +49,26 @@ class FolderEnd:
                     return True
         return False
 
+    def differs_from_log(self, raft: Status) -> bool:
+        """Return whether the log has another command where the folder has its last one.
 
-def read_folder_end(first_folder: Folder, data_directory: Path) -> FolderEnd:
+        A node does not apply the entries before its snapshot again, but keeps the latest of them.
+        """
+        index = min(self.last_entries, default=0)
+        if not 0 < index <= raft.last_applied:
+            return False
+        archived = self.last_entries[index]
+        return isinstance(archived.payload, Command) and any(
+            entry.id.index == index and _comparable(entry) != _comparable(archived)
+            for entry in raft.entries_after(index - 1)[:1]
+        )
+
+
+def read_folder_end(
+    first_folder: Folder, data_directory: Path, boot_last_index: Index
+) -> FolderEnd:
     """Read the end of the newest folder of the node that began with `first_folder`. This blocks."""
+    own_index = begin_check(data_directory, first_folder, boot_last_index)
     archive, folder = first_folder.path.parent, first_folder
     for other in find_folders(archive) if archive.is_dir() else ():
         if other.follows(folder):
@@ -65,7 +83,8 @@ def read_folder_end(first_folder: Folder, data_directory: Path) -> FolderEnd:
         last_index,
         last_entries,
         complete_until_ms=0 if record is None else record.complete_until_ms,
-        is_of_other_copy=bool(last_index and last_written and folder.follows(last_written)),
+        is_of_other_copy=own_index < last_index
+        or bool(last_index and last_written and folder.follows(last_written)),
     )
 
 

@@ -177,7 +177,7 @@ class EntryArchiver:
         """Return the folder that the entries which are queued for `folder` really belong into."""
         disk, end = self._disk, self._found_end
         if end is None or end.folder is not folder:
-            end = await disk.run_watched(_TASK_NAME, partial(self._read_end, folder))
+            end = await self._read_end(folder)
         if self._has_diverged(end, folder):
             if (raft := disk.status().raft) is None or raft.leader is None:
                 # This may be a copy of a running node, whose folders it must leave alone.
@@ -188,6 +188,8 @@ class EntryArchiver:
                 old_folder=str(end.folder.path),
             )
             end = FolderEnd(end.folder.successor, complete_until_ms=end.complete_until_ms)
+        if end is not self._found_end:
+            await disk.run_watched(_TASK_NAME, partial(self._finish_check, end.folder))
         self._found_end = end
         if end.folder is not folder:
             disk.replace_folder(folder, end.folder)
@@ -196,13 +198,23 @@ class EntryArchiver:
             )
         return end.folder
 
+    async def _read_end(self, folder: Folder) -> FolderEnd:
+        disk, view = self._disk, self._disk.status().cluster_view
+        assert view is not None, "a node with a folder has booted"
+
+        def read() -> FolderEnd:
+            end = read_folder_end(folder, disk.data_directory, view.boot_last_index)
+            disk.create_folder(end.folder)  # raises if it only seems empty, being unmounted
+            return end
+
+        end = await disk.run_watched(_TASK_NAME, read)
+        return attrs.evolve(end, is_of_other_copy=True) if end.differs_from_log(view.raft) else end
+
     def _has_diverged(self, end: FolderEnd, folder: Folder) -> bool:
         """Return whether the node's log, as queued for `folder`, does not continue from `end`."""
-        cluster_view, barrier = self._disk.status().cluster_view, self._barrier
-        assert cluster_view is not None, "a node with a folder has booted"
+        barrier = self._barrier
         return (
             end.is_of_other_copy
-            or cluster_view.boot_last_index < end.last_index
             or (barrier is not None and barrier.folder is folder and barrier.index < end.last_index)
             or end.differs_from(self._pending_for(folder))
         )
@@ -235,10 +247,9 @@ class EntryArchiver:
 
     # --- blocking methods, for threads -----------------------------------------------
 
-    def _read_end(self, folder: Folder) -> FolderEnd:
-        end = read_folder_end(folder, self._disk.data_directory)
-        self._disk.create_folder(end.folder)  # raises if it only seems empty, being unmounted
-        return end
+    def _finish_check(self, folder: Folder) -> None:
+        self._disk.create_folder(folder)  # first, since a new folder records a divergence
+        origin.finish_check(self._disk.data_directory)
 
     def _open_writer(self, folder: Folder) -> LogWriter:
         """Create the folder if necessary, make its record current, and return a new writer."""
