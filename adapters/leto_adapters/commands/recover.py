@@ -25,12 +25,14 @@ from leto_adapters.commands.typed_times import parse_time
 from leto_adapters.errors import EXIT_FAILURE, Failed
 from leto_adapters.recovery import report, swap
 from leto_adapters.recovery.directories import read_owner_name
+from leto_adapters.recovery.manual_steps import next_manual_steps
 from leto_adapters.recovery.nodes import Network
 from leto_adapters.recovery.observations import Request
+from leto_adapters.recovery.observer import Observer
 from leto_adapters.recovery.plan import Copy, Plan, Start, Step, Stop
 from leto_adapters.recovery.previews import Previews
 from leto_adapters.recovery.remedies import join_names
-from leto_adapters.recovery.runner import Observer, Outcome, Runner
+from leto_adapters.recovery.runner import Outcome, Runner
 from leto_adapters.recovery.sources import SourceReader
 from leto_adapters.startup.option_values import WrongOption, read_secret
 from leto_adapters.startup.options import read_options
@@ -90,6 +92,7 @@ def _build_parser() -> subcommand.Parser:
         help="the entry that you mean, if a log reaches the time of --before more than once",
     )
     add_history_flag(parser)
+    parser.add_switch("--wait", "keep running while you stop and start nodes, instead of exiting")
     parser.add_switch("--no-preview", "build a restore only after the nodes have stopped")
     parser.add_switch("--dry-run", "show the plan, and change nothing")
     parser.add_switch("--json", "print the result as JSON, and ask no questions")
@@ -185,8 +188,8 @@ def _recover(
         ),
     )
     with closing(runner.previews):
-        outcome = runner.run(is_dry_run=options.dry_run)
-    manual_steps = runner.manual_steps if outcome is Outcome.OPERATOR_STEPS else []
+        outcome = runner.run(is_dry_run=options.dry_run, waits_for_operator=options.wait)
+    manual_steps = next_manual_steps(runner.plan) if outcome is Outcome.OPERATOR_STEPS else []
     next_command = _build_next_command(arguments, runner, manual_steps)
     if options.json:
         result = {
@@ -200,7 +203,7 @@ def _recover(
         }
         print(json.dumps(result, indent=2))
     elif manual_steps:
-        _print_lines(["", "Your next steps:", *report.format_instructions(manual_steps)])
+        console.instruct(manual_steps)
         _print_lines(["Then continue here:", f"    {shlex.join(next_command)}"])
     else:
         _print_lines(_conclude(outcome, runner))
@@ -326,9 +329,17 @@ class _Console:
             can_ask and _prompt(f"{question} [y/N] ").lower() in {"y", "yes"}
         )
 
+    def instruct(self, steps: Sequence[Step]) -> None:
+        """Print the commands of manual steps."""
+        for line in ("", "Your next steps:", *report.format_instructions(steps)):
+            self._print(line)
+
     def report(self, text: str) -> None:
-        """Print a line of progress, to stderr if the result is to be JSON."""
+        """Print a line of progress."""
         self.progress.append(text)
+        self._print(text)
+
+    def _print(self, text: str) -> None:
         file = sys.stderr if self._options.json else sys.stdout
         print(escape_unprintable(text), file=file, flush=True)
 

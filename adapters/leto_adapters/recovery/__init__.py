@@ -14,7 +14,8 @@ These modules change nothing:
 These do the I/O:
 
 - `nodes` talks to running nodes, `directories` reads data directories, and `sources` reads
-  archives and backups.
+  archives and backups. `observer` combines them.
+- `manual_steps` finds out which nodes the operator has yet to stop or start.
 - `previews` stages the restores, and `swap` replaces the files in a data directory.
 - `state_file` remembers the nodes between two runs, since a stopped node cannot be asked.
 - `runner` has the loop.

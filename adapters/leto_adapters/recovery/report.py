@@ -70,6 +70,16 @@ def describe_step(step: Step) -> str:
             assert_never(step)
 
 
+def describe_pending(steps: Sequence[Stop | Start]) -> str:
+    """Return a sentence that says for which stops and starts the command is waiting."""
+    parts = [
+        f"{verb} {join_names(names)}"
+        for verb, kind in (("stop", Stop), ("start", Start))
+        if (names := [step.place.name for step in steps if isinstance(step, kind)])
+    ]
+    return f"Waiting for you to {', and to '.join(parts)}."
+
+
 def shell_commands(step: Step) -> list[list[str]]:
     """Return the commands with which the operator performs a manual step."""
     match step:

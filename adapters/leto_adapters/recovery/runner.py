@@ -6,8 +6,7 @@ Invariants:
        declared each of its excluded nodes stopped.
 """
 
-import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from enum import Enum
 from functools import partial
 from pathlib import Path
@@ -19,21 +18,23 @@ from leto.levels import EPOCHS_LEVEL
 from leto.lineage import format_ends
 from leto.resp import ErrorReply
 from leto.server.settings import Settings
+from leto_adapters.archive.archiver import STOP_TIMEOUT_S
 from leto_adapters.cluster_client.connection import Unreachable, is_transient
 from leto_adapters.errors import Failed
 from leto_adapters.recovery import swap
-from leto_adapters.recovery.directories import DirectoryReader, read_owner_name
-from leto_adapters.recovery.nodes import Network, find_running_nodes
-from leto_adapters.recovery.observations import COPY_PREFIX, Observations, Request, Shard
+from leto_adapters.recovery.manual_steps import next_manual_steps
+from leto_adapters.recovery.observations import Request, Shard
+from leto_adapters.recovery.observer import Observer
 from leto_adapters.recovery.plan import (
     Connect,
+    Copy,
     Force,
-    Phase,
     Plan,
     Rebuild,
     RestoreOrder,
     ResumeSwap,
     SetAside,
+    Start,
     Step,
     Wait,
     is_manual,
@@ -41,8 +42,7 @@ from leto_adapters.recovery.plan import (
 )
 from leto_adapters.recovery.planner import make_plan
 from leto_adapters.recovery.previews import Previews, delete_staged
-from leto_adapters.recovery.report import describe_step
-from leto_adapters.recovery.sources import SourceReader
+from leto_adapters.recovery.report import describe_pending, describe_step
 from leto_adapters.recovery.state_file import State, load_state, resume, save_state
 from leto_adapters.restoring.repair import repair
 from leto_adapters.restoring.restore import restore
@@ -76,55 +76,11 @@ class Operator(Protocol):
     def confirm(self, plan: Plan, unconfirmed_names: Sequence[str]) -> bool:
         """Return whether the plan may be followed, and the named nodes are permanently stopped."""
 
+    def instruct(self, steps: Sequence[Step]) -> None:
+        """Show how to perform manual steps."""
+
     def report(self, text: str) -> None:
         """Show progress."""
-
-
-@attrs.define(kw_only=True)
-class Observer:
-    """The collector of observations.
-
-    Attributes:
-        network: The connections to the nodes.
-        addresses: The client addresses at which to start looking for nodes.
-        local_directories: The data directories of this host's nodes, by name.
-        paths: The archives, backups and data directories that may only be read.
-    """
-
-    network: Network
-    addresses: Sequence[str]
-    local_directories: Mapping[str, Path] = attrs.field(factory=dict[str, Path])
-    paths: SourceReader
-    _reader: DirectoryReader = attrs.field(factory=DirectoryReader, init=False)
-
-    def observe(self, remembered: tuple[Shard, ...]) -> Observations:
-        """Ask all nodes, and read the directories."""
-        known_nodes = [node for shard in remembered for node in shard.nodes]
-        running, silent = find_running_nodes(self.network, self.addresses, known_nodes)
-        reported = {node.name: node.directory for node in known_nodes if node.directory}
-        reported |= {node.name: node.directory for node in running if node.directory}
-        # All hosts may use the same path, so only the log in it shows whose directory it is.
-        local_directories = {
-            name: Path(path)
-            for name, path in reported.items()
-            if read_owner_name(Path(path)) == name
-        } | dict(self.local_directories)
-        paths = [*local_directories.values(), *self.paths.directories]
-        interrupted = [path for path in dict.fromkeys(paths) if swap.is_interrupted(path)]
-        stored = self._reader.read(() if interrupted else paths)
-        return Observations(
-            running=running,
-            stored=stored,
-            silent=silent,
-            files=self._reader,
-            sources=self.paths.sources,
-            explicit_ids=self.paths.explicit_ids,
-            unix_ms=time.time_ns() // 1_000_000,
-            local_directories={name: str(path) for name, path in local_directories.items()},
-            interrupted_directories=tuple(map(str, interrupted)),
-            existing_copies=frozenset(map(str, Path().glob(f"{COPY_PREFIX}*"))),
-            remembered=remembered,
-        )
 
 
 @attrs.define(kw_only=True)
@@ -153,10 +109,11 @@ class Runner:
     last_error: str = attrs.field(default="", init=False)
     accepted_losses: list[str] = attrs.field(factory=list[str], init=False)
     _saved_state: State | None = attrs.field(default=None, init=False)
+    _shown_plan: Plan | None = attrs.field(default=None, init=False)
     _has_consent: bool = attrs.field(default=False, init=False)
 
-    def run(self, *, is_dry_run: bool) -> Outcome:
-        """Follow the plan until it is done, or needs the operator.
+    def run(self, *, is_dry_run: bool, waits_for_operator: bool) -> Outcome:
+        """Follow the plan until it is done, or needs the operator and may not wait.
 
         Raises:
             Failed: A step has failed.
@@ -164,23 +121,36 @@ class Runner:
         """
         self._resume(is_dry_run=is_dry_run)
         self._replan()
-        shown_plan, was_recovering = self.plan, bool(self.plan.steps or self.remembered)
-        self.operator.show(shown_plan)
+        was_recovering = bool(self.plan.steps or self.remembered)
+        self._show_plan()
         if is_dry_run and self.plan.steps:
             return Outcome.PLANNED
+        while (outcome := self._follow_plan()) is not None:
+            can_wait = waits_for_operator and outcome is Outcome.OPERATOR_STEPS
+            if not (can_wait and self._wait_for_operator()):
+                return outcome
+        if self.plan.needs:
+            self._show_plan()
+            return Outcome.REFUSED
+        if not is_dry_run:
+            self.state_path.unlink(missing_ok=True)
+            for directory in self.observer.observe(()).local_directories.values():
+                delete_staged(directory)  # of a restore that was abandoned
+        return Outcome.RECOVERED if was_recovering else Outcome.HEALTHY
+
+    def _follow_plan(self) -> Outcome | None:
+        """Perform steps; return why the next one cannot be performed, or None if none is left."""
         last_step, attempts = None, 0
         while self.plan.steps:
-            next_steps = self.plan.next_steps
-            step = next((step for step in next_steps if not is_manual(step)), None)
-            if any(map(needs_confirmation, [step] if step else self.manual_steps)):
-                if not self._is_confirmed() and self.plan != shown_plan:
-                    self.operator.show(shown_plan := self.plan)
-                if not self._is_confirmed():
-                    if not self._confirm():
-                        return Outcome.UNCONFIRMED
-                    self.observer.paths.refresh()  # the operator may have taken a while
-                    self._replan()
-                    continue
+            step = next((step for step in self.plan.next_steps if not is_manual(step)), None)
+            steps = [step] if step else next_manual_steps(self.plan)
+            if any(map(needs_confirmation, steps)) and not self._is_confirmed():
+                self._show_plan()
+                if not self._confirm():
+                    return Outcome.UNCONFIRMED
+                self.observer.paths.refresh()  # the operator may have taken a while
+                self._replan()
+                continue
             self._remember()
             if step is None:
                 return Outcome.OPERATOR_STEPS
@@ -192,30 +162,31 @@ class Runner:
             last_step = step
             self._perform(step)
             self._replan()
-        if self.plan.needs:
-            if self.plan != shown_plan:
-                self.operator.show(self.plan)
-            return Outcome.REFUSED
-        if not is_dry_run:
-            self.state_path.unlink(missing_ok=True)
-            for directory in self.observer.observe(()).local_directories.values():
-                delete_staged(directory)  # of a restore that was abandoned
-        return Outcome.RECOVERED if was_recovering else Outcome.HEALTHY
+        return None
 
-    @property
-    def manual_steps(self) -> list[Step]:
-        """The steps that the operator can perform before anything has to be observed again.
+    def _wait_for_operator(self) -> bool:
+        """Have the operator perform the next steps; return False if their end cannot be seen."""
+        steps = next_manual_steps(self.plan)
+        if any(isinstance(step, Copy) for step in steps):
+            return False
+        self.operator.instruct(steps)
+        reported = None
+        while pending := self.observer.find_pending(steps, self.plan.shards):
+            if pending != reported:
+                self.operator.report(describe_pending(reported := pending))
+            self.observer.network.sleep(_POLL_S)
+        self.observer.network.sleep(STOP_TIMEOUT_S)  # a stopping node completes its archive
+        started_names = {step.place.name for step in steps if isinstance(step, Start)}
+        stopped_names = self.request.stopped_names - started_names
+        self.request = attrs.evolve(self.request, stopped_names=stopped_names)
+        self.observer.paths.refresh()
+        self._replan()
+        return True
 
-        Nodes are stopped and started in one visit to their hosts. But no shard is rebuilt until all
-        its nodes have been seen to be stopped, so those steps wait for the next run.
-        """
-        steps = self.plan.steps
-        last_phase = {Phase.STOP: Phase.COPY, Phase.STOP_OUTDATED: Phase.STOP_OUTDATED}.get(
-            steps[0].phase, Phase.REJOIN if steps[0].phase >= Phase.SET_ASIDE else steps[0].phase
-        )
-        if steps[0].phase is Phase.REBUILD:
-            last_phase = Phase.START
-        return [step for step in steps if step.phase <= last_phase and is_manual(step)]
+    def _show_plan(self) -> None:
+        if self.plan != self._shown_plan:
+            self._shown_plan = self.plan
+            self.operator.show(self.plan)
 
     def _replan(self) -> None:
         plan = self.previews.add_to(make_plan(self.observer.observe(self.remembered), self.request))

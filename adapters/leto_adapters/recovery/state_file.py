@@ -102,8 +102,8 @@ def resume(
     has_new_history = is_over and not request.history_names.issubset(state.history_names)
     if request.before_ms is not None and not (has_new_moment or has_new_history):
         return shards
-    if is_over and make_plan(observations, Request()).recovers_data:
-        return ()  # there has been another disaster since
+    if is_over and _has_new_disaster(state, observations):
+        return ()
     if has_new_moment or has_new_history:
         return tuple(
             [
@@ -117,6 +117,15 @@ def resume(
             f" it continues, and loses all later writes. If you have finished or abandoned it, delete {path}"
         )
     return shards
+
+
+def _has_new_disaster(state: State, observations: Observations) -> bool:
+    """Return whether a cluster whose data was recovered needs another recovery."""
+    plan = make_plan(observations, Request())
+    if not (plan.steps or plan.needs or state.history_names):
+        # The recovery is complete. Its shards would keep the planner from doubting their history.
+        plan = make_plan(attrs.evolve(observations, remembered=()), Request())
+    return plan.recovers_data
 
 
 def _has_been_rebuilt(shard: Shard, observations: Observations) -> bool:

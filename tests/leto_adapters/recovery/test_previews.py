@@ -1,5 +1,6 @@
 """What the operator learns about a rollback while the cluster still serves."""
 
+import copy
 import json
 import threading
 
@@ -8,8 +9,10 @@ import pytest
 
 from leto.resp import OK
 from leto_adapters.archive.folders import format_time
-from leto_adapters.recovery import previews, sources
+from leto_adapters.commands import recover
+from leto_adapters.recovery import previews, report, sources
 from leto_adapters.restoring import staging
+from tests.support.sites import WorldNetwork
 
 
 @pytest.fixture
@@ -113,6 +116,75 @@ def test_a_rollback_whose_last_run_was_omitted_does_not_steer_the_next_recovery(
     assert "recovered" == site.recover()["result"]
 
     assert [0, 1, 2, 3, 4] == site.read(0, 5)
+
+
+def test_a_forgotten_state_file_does_not_hide_a_reverted_disk(new_site):
+    site = new_site(2)
+    site.wipe(site.machines[1])
+    site.world.run(2_000)
+    for step in json.loads(site.run("--json", "--yes", "--stopped", "id2")[1])["operator_steps"]:
+        site.perform(step)
+    site.world.run(3_000)
+    old_files = [copy.deepcopy(machine.files) for machine in site.machines]
+    for number in range(3, 9):
+        site.write(0, number)
+    site.archive_all()
+    for machine, files in zip(site.machines, old_files, strict=True):
+        machine.kill()
+        machine.files = files
+    for machine in site.machines:
+        site.start(machine)
+    site.world.run(3_000)
+
+    assert "may be running with outdated files" in site.run()[1]
+
+
+def follow_instructions(site, monkeypatch):
+    """Let the operator perform one of the printed steps each time that the command sleeps."""
+    steps = []
+
+    def sleep(_network, seconds):
+        if steps:
+            site.perform(report.step_to_json(steps.pop(0)))
+        site.world.run(int(seconds * 1000))
+
+    monkeypatch.setattr(recover._Console, "instruct", lambda _console, new: steps.extend(new))
+    monkeypatch.setattr(WorldNetwork, "sleep", sleep)
+
+
+@pytest.mark.parametrize("local_names", [set(), {"id2"}])
+@pytest.mark.parametrize("has_supervisor", [False, True])
+def test_a_rollback_takes_one_run_that_waits_and_leaves_no_state(
+    new_site, monkeypatch, local_names, has_supervisor
+):
+    site = new_site(3)
+    site.archive_all()
+    moment, site.local_names, perform = flush(site), local_names, site.perform
+    follow_instructions(site, monkeypatch)
+
+    def restart_old_node_once(step):
+        perform(step)
+        if has_supervisor and step["action"] == "start":
+            site.start(site.machines[2])
+            site.perform = perform
+
+    site.perform = restart_old_node_once
+
+    exit_code, output = site.run("--before", moment, "--wait", "--yes", "--stopped=id1,id2,id3")
+
+    assert (0, [0, 1, 2, 3]) == (exit_code, site.read(0, 4)), output
+    assert 3 == len(site.world.leader().members)
+    assert "Waiting for you to stop id2 and id3." in output
+    assert [] == [*site.root.rglob("staged-*"), *site.root.glob("state.json")]
+
+
+def test_a_run_that_waits_does_not_take_silence_for_a_confirmed_stop(site, monkeypatch):
+    moment = flush(site)
+    follow_instructions(site, monkeypatch)
+
+    exit_code, output = site.run("--before", moment, "--wait", "--yes")
+
+    assert (3, True) == (exit_code, "repeat the command with --stopped id1" in output)
 
 
 def test_a_clock_that_was_ahead_does_not_cut_the_restore_short(site):
