@@ -18,6 +18,7 @@ support it (`leto.control_commands.level_command`).
            and rollback inside frozen values for application state machines.
     8      The changes of release 0.4; see the constants below.
     9      The changes of release 0.5; see the constants below.
+    10     Further changes of release 0.5, to replicated objects.
 
 A released level never changes its meaning. After a release, a new level is needed for a new write
 command, for a new option of an existing one, and for any change to what an entry stores or replies.
@@ -27,7 +28,7 @@ feature has a constant here, and code compares the log's level only with these c
 
 from typing import Final
 
-COMMAND_LEVEL: Final = 9
+COMMAND_LEVEL: Final = 10
 """The highest command level that this version supports."""
 
 # Level 2.
@@ -187,10 +188,21 @@ DESCRIBED_TYPES_LEVEL: Final = 9
 In a cluster that starts at this level, the positions of the change feed identify the cluster.
 """
 
-PROGRAMS_LEVEL: Final = 9
+# Level 10.
+
+REUSABLE_OBJECTS_LEVEL: Final = 10
+"""A command may change an object whose stored copy it has read. Only level 9 rejects that."""
+
+RENAMEABLE_EXCEPTIONS_LEVEL: Final = 10
+"""The checksums of a replicated object's results omit the names of the program's exceptions."""
+
+PRUNED_SCHEMAS_LEVEL: Final = 10
+"""Schemas that differ only in defaults count as one version, and unused ones leave snapshots."""
+
+PROGRAMS_LEVEL: Final = 10
 """The last level that affects application state machines. Their logs need no higher level."""
 
-PROGRAM_LEVELS: Final = (3, 4, 7, 8, PROGRAMS_LEVEL)
+PROGRAM_LEVELS: Final = (3, 4, 7, 8, 9, PROGRAMS_LEVEL)
 """All levels that the log of a replicated object can have, in ascending order."""
 
 _LAST_MINOR_VERSION_OF_LEVEL_1: Final = 2

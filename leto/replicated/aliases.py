@@ -2,7 +2,8 @@
 
 A field stores a copy, but in Python, `cart = self.carts[name] = Cart([])` gives one object two
 names. So the copy is brought up to date when the command first reads it back, or else when the
-command ends. After that read the command has two objects, and may change only the stored one.
+command ends. After that read the command has two independent objects, as in earlier releases. It
+may reuse its own one, but the node logs that, because Python would have changed both.
 
 Data that the machine also holds in another place is not followed: each place has its own copy, as
 it has after a restore.
@@ -19,7 +20,7 @@ import attrs
 from leto.replicated.codec import NotPlain
 from leto.replicated.mutable_parts import is_mutable_class
 from leto.replicated.values import attribute_names, is_identical, parts_of
-from leto.replicated.working_copies import WorkingCopies, changed_after_storing, content_of
+from leto.replicated.working_copies import WorkingCopies, content_of
 
 # ruff: noqa: ANN401 - values of any type
 
@@ -28,53 +29,48 @@ from leto.replicated.working_copies import WorkingCopies, changed_after_storing,
 class ValueAlias:
     """The alias of a value with a mutable part."""
 
-    _source: object
+    source: object
     _stored: object
     _normalize: Callable[[object], object]
 
     def update(self, running: WorkingCopies) -> None:
         if self._has_changed(running):
             try:
-                _overwrite(self._stored, self._normalize(self._source))
+                _overwrite(self._stored, self._normalize(self.source))
             except NotPlain:
                 if running.is_stored(self._stored):
                     raise
 
-    def check_unchanged(self, running: WorkingCopies) -> None:
-        if self._has_changed(running) and running.has_copy_of(self._stored):
-            raise changed_after_storing(self._source)
+    def has_unstored_change(self, running: WorkingCopies) -> bool:
+        return self._has_changed(running) and running.has_copy_of(self._stored)
 
     def _has_changed(self, running: WorkingCopies) -> bool:
-        if _has_same_content(self._source, self._stored):
+        if _has_same_content(self.source, self._stored):
             return False
-        return not _shares_stored_data(self._source, running)
+        return not _shares_stored_data(self.source, running)
 
 
 class FieldAlias:
     """The alias of a collection that was assigned to the field `name` of `machine`."""
 
     def __init__(self, source: object, machine: object, name: str) -> None:
-        self._source, self._machine, self._name = source, machine, name
+        self.source, self._machine, self._name = source, machine, name
         self._stored = vars(machine)[name]
         self._content = content_of(source)
 
     def update(self, running: WorkingCopies) -> None:
-        if self._has_changed(running):
+        if self.has_unstored_change(running):
             attributes = vars(self._machine)
             stored_type = attributes["_fields"][self._name].stored_type
             # The assignment has already recorded the old value for a rollback.
-            self._stored = stored_type.to_stored(self._source, running.undo_log)
-            attributes[self._name], self._content = self._stored, content_of(self._source)
+            self._stored = stored_type.to_stored(self.source, running.undo_log)
+            attributes[self._name], self._content = self._stored, content_of(self.source)
 
-    def check_unchanged(self, running: WorkingCopies) -> None:
-        if self._has_changed(running):
-            raise changed_after_storing(self._source)
-
-    def _has_changed(self, running: WorkingCopies) -> bool:
+    def has_unstored_change(self, running: WorkingCopies) -> bool:
         return (
-            content_of(self._source) != self._content
+            content_of(self.source) != self._content
             and vars(self._machine)[self._name] is self._stored
-            and id(self._source) not in _stored_part_ids(running)
+            and id(self.source) not in _stored_part_ids(running)
         )
 
 

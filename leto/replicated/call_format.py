@@ -54,6 +54,15 @@ def comparable_outcome(answer: bytes) -> bytes:
     return cast("str", from_bytes(answer)["raised"]).encode()
 
 
+def outcome_without_own_names(response: bytes) -> bytes:
+    """Return the `comparable_outcome`, but the same for all exceptions that can be renamed."""
+    first = response[:1]
+    if first == b"[":
+        return response
+    is_renameable = first == b"{" and from_bytes(response)["module"] != "builtins"
+    return b"raised" if is_renameable else comparable_outcome(response)
+
+
 def decode_response(answer: bytes) -> object:
     """Return the result in an encoded response, as plain data.
 

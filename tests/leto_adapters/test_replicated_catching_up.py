@@ -1,10 +1,13 @@
 """A program that restarts without a majority can tell that its data is old."""
 
 import asyncio
+import contextlib
 
 import pytest
 
 from leto_adapters.replicated import Counter, Machine, NodeStopped, lifecycle, replicate
+from tests.support.program_edits import box
+from tests.support.programs import load
 from tests.support.real_nodes import free_ports
 
 
@@ -43,5 +46,31 @@ def test_the_block_does_not_begin_if_the_replay_stops_the_node(tmp_path):
             with pytest.raises(NodeStopped, match="'add'"):
                 async with replicate(Machine(), **b):
                     pytest.fail("the block has begun")
+
+    asyncio.run(asyncio.wait_for(run(), 60))
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_a_host_that_has_missed_a_deploy_starts_with_the_right_data(tmp_path, has_snapshot):
+    addresses = {name: f"127.0.0.1:{port}" for name, port in zip("ab", free_ports(2), strict=True)}
+
+    @contextlib.asynccontextmanager
+    async def host(name, field, **options):
+        program = load(box("User", f"@record\nclass User:\n name: str\n {field}"))
+        own = {"name": name, "directory": tmp_path / name, "address": addresses[name]}
+        async with replicate(program["App"](), **own, **options) as app:
+            yield app, program["User"]
+
+    async def run():
+        learner = {"join": addresses["a"], "role": "learner"}
+        async with host("a", "age: int = 0"), host("b", "age: int = 0", **learner) as (app, user):
+            await app.put(user("ann", 41))
+            if has_snapshot:
+                await app.node.snapshot()
+        async with host("a", "") as (app, user):
+            await app.put(user("bob"))
+        async with host("a", "score: int = 0"), host("b", "score: int = 0") as (app, user):
+            await app.put(user("eve", 1))
+            assert [0, 0, 1] == [item.score for item in app.items]
 
     asyncio.run(asyncio.wait_for(run(), 60))

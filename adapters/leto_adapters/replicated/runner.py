@@ -1,7 +1,8 @@
 """The task that runs an embedded server, and starts a new one when a repair asks for that.
 
 A node that has lost data rejoins under a new id, with an empty log; see `leto.server.log.repair`.
-If it had already started, its state machine must return to its first state for that.
+If it had already started, its state machine must return to its first state for that. The same
+happens, with the same id and log, when a replicated object learns of a deploy that it has missed.
 """
 
 import asyncio
@@ -14,10 +15,11 @@ from leto.server.addresses import Address
 from leto.server.host.host import EXIT_RESTART
 from leto.server.program import ObjectMachine
 from leto.server.program.consistency_check import OutcomesDiffer
-from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.server.program.replicated_machine import ReplayNeeded, ReplicatedMachine
 from leto.server.server import Server
 from leto.server.settings import Settings
-from leto.server.world import Port, Stop
+from leto.server.world import LogLevel, Port, Stop
+from leto_adapters import logs
 from leto_adapters.assembly import AssembledNode, Services
 from leto_adapters.network.listening import listen
 from leto_adapters.replicated.disk_adapter import DataDamaged, DiskAdapter
@@ -64,13 +66,14 @@ class ServerRunner:
     def start(self) -> asyncio.Task[Stop]:
         """Start the server, and return a task that ends when the node has finally stopped.
 
-        If the node can repair itself from its peers, first save the machine's initial state, from
-        which a repair starts again. Call `close` when the task has ended.
+        If the server may have to be replaced, first save the machine's initial state, from which
+        the next one starts. Call `close` when the task has ended.
 
         Raises:
             CannotListen: The address cannot be bound.
         """
-        if self._settings.repairs and self._settings.join is not None:
+        can_repair = self._settings.repairs and self._settings.join is not None
+        if can_repair or isinstance(self._machine, ReplicatedMachine):
             self._machine.save_initial_state()
         self._assemble()
         return asyncio.create_task(self._supervise())
@@ -119,6 +122,9 @@ class ServerRunner:
         """
         try:
             return await self._node.run()
+        except ReplayNeeded as error:
+            logs.log(LogLevel.WARNING, "the program's types have changed", change=str(error))
+            return Stop(EXIT_RESTART, str(error))
         except OutcomesDiffer:
             if isinstance(self._machine, DiskAdapter):
                 self._machine.mark_damaged("its commands had other results than on other nodes")

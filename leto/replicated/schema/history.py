@@ -44,6 +44,10 @@ class SchemaHistory:
             if not parent_id:
                 self.first = self.first or schema
 
+    def add_pruned(self, schema_id: str, parent_id: str) -> None:
+        """Add the place of a schema that a snapshot omits, because no translation needs it."""
+        self._parents[schema_id] = parent_id
+
     def own_parent_after(self, newest_id: str) -> str:
         """Return the parent that this program's schema gets if it is deployed after `newest_id`.
 
@@ -95,18 +99,17 @@ class SchemaHistory:
             parents = parents | {self.own.id: self.own_parent_after(self._newest_id)}
         up, down = self._ancestors(writer_id, parents), self._ancestors(reader_id, parents)
         route = [writer_id, reader_id]
-        if common := next((schema_id for schema_id in up if schema_id in down), None):
+        if common := next(filter(set(down).__contains__, up), None):
             route = up[: up.index(common)] + down[down.index(common) :: -1]
-        return Translator(
-            [self._schemas[schema_id] for schema_id in route], has_classes=reader_id == self.own.id
-        )
+        schemas = [self._schemas[schema_id] for schema_id in route if schema_id in self._schemas]
+        return Translator(schemas, has_classes=reader_id == self.own.id)
 
     def _ancestors(self, schema_id: str, parents: dict[str, str]) -> list[str]:
-        ancestors: list[str] = []
-        while schema_id in self._schemas and schema_id not in ancestors:
-            ancestors.append(schema_id)
+        ancestors: dict[str, None] = {}
+        while (schema_id in self._schemas or schema_id in parents) and schema_id not in ancestors:
+            ancestors[schema_id] = None
             schema_id = parents.get(schema_id, self._newest_id)
-        return ancestors
+        return list(ancestors)
 
     def notices(self) -> Iterator[str]:
         """Yield what the programmer should know about the translations so far."""

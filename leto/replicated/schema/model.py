@@ -155,6 +155,12 @@ class Schema:
             version, definitions, {name: _to_shape(shape) for name, shape in results.items()}
         )
 
+    @cached_property
+    def types_id(self) -> str:
+        """A hash that is equal for *variants*: schemas that differ only in stored defaults."""
+        definitions = {name: _without_defaults(item) for name, item in self.definitions.items()}
+        return Schema(self.version, definitions, self.results).id
+
     def kind_of(self, shape: Shape) -> str:
         """Return the first element of a shape, or the kind of the definition that it refers to."""
         return self.definitions[shape[1]].kind if shape[0] == "ref" else str(shape[0])
@@ -216,6 +222,13 @@ def format_shape(shape: Shape) -> str:
     if shape[0] == "literal":
         return f"Literal{list(shape[1:])}"
     return "Any" if shape == ANY else str(shape[1]).rstrip("'")  # see `reflection`
+
+
+def _without_defaults(definition: Definition) -> Definition:
+    if definition.kind in ENUMS:
+        return definition
+    members = [attrs.evolve(member, value=(bool(member.value),)) for member in definition.members]
+    return attrs.evolve(definition, members=tuple(members))
 
 
 def _read_member(row: Plain) -> Member:

@@ -9,6 +9,10 @@ that shares another process's node does not.
 The *agreed* schema is the last one that all hosts had. It tells an added field from a removed one:
 a host may drop the value of a field only if the agreed schema has that field.
 
+A default such as `uuid4()` gives each process its own *variant* of a schema. So a weekly sweep
+marks the variants that no host has, and the next one prunes those that were not announced again:
+snapshots keep only their ids. The first and last variant of each version stay, for translations.
+
 Invariants:
     1. A process sends no call before the log has its schema.
     2. It sends only calls that the last announced program of every host can read. A host that is
@@ -24,8 +28,11 @@ from leto.replicated.described_calls import DescribedCommandTable
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.schema.model import Incompatible, Schema
 from leto.resp import Request
+from leto.sessions.idempotency_keys import NAME_TTL_MS
 
 DESCRIBE: Final = b"DESCRIBE"
+
+_SWEEP_INTERVAL_MS: Final = NAME_TTL_MS  # the result for an idempotency key names a schema
 
 
 class Deployment:
@@ -53,6 +60,9 @@ class Deployment:
         """Return to the state of an empty log, before a snapshot is restored."""
         self.hosts: dict[str, str] = {}
         self._parents: dict[str, str] = {}  # of the schemas in the log
+        self._marked_ids: set[str] = set()
+        self._pruned_ids: set[str] = set()
+        self._swept_at_ms = 0
         self._agreed_id = self._newest_id = ""
         self._schemas.forget_translations()
 
@@ -61,14 +71,22 @@ class Deployment:
         """True if the log has this program's schema, or is too old to have one."""
         own_id = self._schemas.own.id
         is_logged = (
-            self.hosts.get(self.own_name) == own_id if self.own_name else own_id in self._parents
+            self.hosts.get(self.own_name) == own_id if self.own_name else self._keeps(own_id)
         )
         return is_logged or not self._commands.is_log_described
 
+    def _keeps(self, schema_id: str) -> bool:
+        """Return whether snapshots will have a schema for at least another week."""
+        is_expiring = schema_id in self._marked_ids or schema_id in self._pruned_ids
+        return schema_id in self._parents and not is_expiring
+
     @property
     def is_uniform(self) -> bool:
-        """True if all hosts have this program's schema."""
-        return set(self.hosts.values()) <= {self._schemas.own.id}
+        """True if all hosts have this program's schema, or a variant of it."""
+        return all(map(self._is_own_variant, set(self.hosts.values()) - {self._schemas.own.id}))
+
+    def _is_own_variant(self, schema_id: str) -> bool:
+        return self._schemas[schema_id].types_id == self._schemas.own.types_id
 
     def announcement(self) -> Request:
         """Build the DESCRIBE request for this program."""
@@ -83,6 +101,7 @@ class Deployment:
         """Learn the schemas in a log before replaying it, to translate its calls through them."""
         self._previewed_id, self._previewed_index = "", last_index
         self._previewed_ids.clear()
+        self._schemas.is_own_pending = True
         for request in requests:
             schema = Schema.from_plain(from_bytes(request[1]))
             self._schemas.add(schema, request[2].decode())
@@ -91,8 +110,14 @@ class Deployment:
         self._schemas.forget_translations()
         self._schemas.set_newest(self._previewed_id)
 
+    def has_previewed(self, index: Index) -> bool:
+        """Return whether an entry was in the log when the node started."""
+        return index <= self._previewed_index
+
     def _add(self, schema: Schema, parent_id: str) -> None:
         self._parents[schema.id] = parent_id
+        self._marked_ids.discard(schema.id)
+        self._pruned_ids.discard(schema.id)
         if schema.id not in self._previewed_ids:  # otherwise a later parent may be known
             self._schemas.add(schema, parent_id)
 
@@ -101,7 +126,7 @@ class Deployment:
         schema = Schema.from_plain(from_bytes(request[1]))
         self._newest_id = schema_id = schema.id
         parent_id, *names = map(bytes.decode, request[2:])
-        if index > self._previewed_index:
+        if not self.has_previewed(index):
             self._previewed_ids.clear()
             self._previewed_id, self._schemas.is_own_pending = "", False
         self._add(schema, parent_id)
@@ -113,11 +138,34 @@ class Deployment:
                 self._agreed_id = schema_id
         self._schemas.set_newest(self._previewed_id or schema_id)
 
+    def merge_variants(self, now_ms: int) -> None:
+        """After a DESCRIBE request, agree on a variant that all hosts have, and sweep if due."""
+        host_types = {self._schemas[schema_id].types_id for schema_id in self.hosts.values()}
+        if host_types == {self._schemas[self._newest_id].types_id}:
+            self._agreed_id = self._newest_id
+        if now_ms > self._swept_at_ms + _SWEEP_INTERVAL_MS:
+            unused = self._unused_variants()
+            self._pruned_ids |= unused & self._marked_ids
+            self._marked_ids, self._swept_at_ms = unused - self._marked_ids, now_ms
+
+    def _unused_variants(self) -> set[str]:
+        """Return the unused schemas whose parent and children are all variants of them."""
+        types = {
+            schema_id: self._schemas[schema_id].types_id
+            for schema_id in self._parents.keys() - self._pruned_ids
+        }
+        needed = {self._agreed_id, self._newest_id, *self.hosts.values()}
+        for schema_id, types_id in types.items():
+            parent_id = self._parents[schema_id]
+            if parent_id not in self._pruned_ids and types.get(parent_id) != types_id:
+                needed |= {schema_id, parent_id}
+        return types.keys() - needed
+
     def find_rejection(self, call: Call) -> str | None:
         """Return why some host could not execute a call, or None if all can."""
         for schema_id in dict.fromkeys(self.hosts.values()):
             # `since` was checked before, so a host that seems too old has just been restarted.
-            if schema_id == self._schemas.own.id or self._schemas[schema_id].version < call.since:
+            if self._is_own_variant(schema_id) or self._schemas[schema_id].version < call.since:
                 continue
             try:
                 dropped = self._commands.check_readable(call.described_body, schema_id)
@@ -145,14 +193,19 @@ class Deployment:
     def snapshot(self) -> Iterator[bytes]:
         """Freeze the state, and return a record for each schema and then one for the hosts."""
         records: list[object] = [
-            [self._schemas[schema_id].plain, parent_id]
+            [
+                schema_id if schema_id in self._pruned_ids else self._schemas[schema_id].plain,
+                parent_id,
+            ]
             for schema_id, parent_id in self._parents.items()
         ]
+        sweep = {"swept": self._swept_at_ms, "marked": sorted(self._marked_ids)}
         records.append(
             {
                 "hosts": list(self.hosts.items()),
                 "agreed": self._agreed_id,
                 "newest": self._newest_id,
+                **(sweep if self._swept_at_ms else {}),
             }
         )
         return map(to_bytes, records)
@@ -160,12 +213,20 @@ class Deployment:
     def restore_record(self, encoded: bytes) -> None:
         """Restore one of the records of `snapshot`."""
         record = from_bytes(encoded)
-        if isinstance(record, list):
-            self._add(Schema.from_plain(record[0]), record[1])
-        else:
+        if isinstance(record, dict):
             self.hosts = dict(record["hosts"])
             self._agreed_id, self._newest_id = record["agreed"], record["newest"]
+            self._swept_at_ms = record.get("swept", 0)
+            self._marked_ids = set(record.get("marked", ()))
             self._schemas.set_newest(self._previewed_id or self._newest_id)
+        elif isinstance(record[0], str):
+            schema_id, parent_id = record
+            self._parents[schema_id] = parent_id
+            self._pruned_ids.add(schema_id)
+            if schema_id not in self._previewed_ids:
+                self._schemas.add_pruned(schema_id, parent_id)
+        else:
+            self._add(Schema.from_plain(record[0]), record[1])
 
     def check_invariants(self) -> None:
         """Assert that a node which restores a snapshot gets each schema that is in use."""
@@ -173,5 +234,5 @@ class Deployment:
             "the first schema is both agreed and the newest"
         )
         for schema_id in filter(None, (self._agreed_id, self._newest_id, *self.hosts.values())):
-            assert schema_id in self._parents, "a snapshot has each schema that is in use"
+            assert self._keeps(schema_id), "a snapshot has each schema that is in use"
             assert schema_id in self._schemas, "this node can translate from each of them"

@@ -70,10 +70,7 @@ class ObjectTasks:
     def _poll(self) -> None:
         self._host.timers.call_in(_POLL_INTERVAL_US, self._poll)
         machine, view = self._machine, self._member.cluster_view
-        for notice in machine.commands.schemas.notices():
-            if notice not in self._logged_notices:
-                self._logged_notices.add(notice)
-                self._host.turn.log_warning("the program's types have changed", change=notice)
+        self._log_warnings()
         if machine.command_level < DESCRIBED_TYPES_LEVEL or not machine.version:
             return
         if view.raft.leader is None or view.storage.is_restoring or not view.has_replayed_log:
@@ -84,6 +81,21 @@ class ObjectTasks:
             # The request names the last schema in the log, so catch up first.
             self._is_announcing = True
             self._member.raft_driver.request_read(self._announce, ReadPolicy.INDEX)
+
+    def _log_warnings(self) -> None:
+        commands, turn = self._machine.commands, self._host.turn
+        for notice in commands.schemas.notices():
+            if notice not in self._logged_notices:
+                self._logged_notices.add(notice)
+                turn.log_warning("the program's types have changed", change=notice)
+        for name, class_name in commands.unstored_changes.items():
+            if name not in self._logged_notices:
+                self._logged_notices.add(name)
+                turn.log_warning(
+                    "a command changed an object, but not its stored copy",
+                    command=name,
+                    object=class_name,
+                )
 
     @property
     def _needs_announcement(self) -> bool:

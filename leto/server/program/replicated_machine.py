@@ -33,12 +33,14 @@ from leto.levels import (
     IN_PLACE_ASSIGNMENT_LEVEL,
     NESTED_ROLLBACK_LEVEL,
     PROGRAMS_LEVEL,
+    PRUNED_SCHEMAS_LEVEL,
+    RENAMEABLE_EXCEPTIONS_LEVEL,
     TAGGED_VALUES_LEVEL,
 )
 from leto.machine import SnapshotUnreadable
 from leto.raft.types import Index
 from leto.replicated import Machine, NotPlain, UnknownCommand, comparable_outcome
-from leto.replicated.call_format import command_name_of
+from leto.replicated.call_format import command_name_of, outcome_without_own_names
 from leto.replicated.converters import LEGACY_LEVEL
 from leto.replicated.described_calls import DescribedCommandTable
 from leto.replicated.encoding import from_bytes, to_bytes
@@ -46,6 +48,7 @@ from leto.replicated.machine import clone_machine, context_of, convert_to_level
 from leto.replicated.schema.model import Incompatible
 from leto.replicated.state import StateReader, UnknownField, encode_lines, freeze
 from leto.resp import Reply, Request
+from leto.server.program.change_log import CallRecord
 from leto.server.program.deployment import DESCRIBE, Deployment
 from leto.server.program.session_machine import (
     CALL,
@@ -77,6 +80,7 @@ SNAPSHOT_FORMATS: Final = {
     b"\x05": (LEGACY_LEVEL, IN_PLACE_ASSIGNMENT_LEVEL),
     b"\x06": (IN_PLACE_ASSIGNMENT_LEVEL, IN_PLACE_ASSIGNMENT_LEVEL),
     b"\x07": (DESCRIBED_TYPES_LEVEL, DESCRIBED_TYPES_LEVEL),
+    b"\x08": (PRUNED_SCHEMAS_LEVEL, PRUNED_SCHEMAS_LEVEL),
 }
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"
@@ -87,6 +91,10 @@ _REMEDY: Final = (
     " then take a snapshot on every host (`await node.snapshot()`, or send SNAPSHOT to its port),"
     " and deploy again"
 )
+
+
+class ReplayNeeded(ProgramTooOld):
+    """The error for data that was read without knowing all deploys. A restart corrects it."""
 
 
 class ReplicatedMachine(SessionMachine):
@@ -186,27 +194,41 @@ class ReplicatedMachine(SessionMachine):
         convert_to_level(self.machine, self.command_level)
 
     def _add_schema(self, request: Request) -> None:
+        index, _ = self.change_log.executed
         try:
-            self.deployment.apply(request, self.change_log.executed[0])
+            self.deployment.apply(request, index)
         except Incompatible as error:
-            raise ProgramTooOld(f"{error}, so it has to replay its log: start it again") from error
+            if self.deployment.has_previewed(index):
+                raise  # another replay would end here too
+            raise ReplayNeeded(f"{error}, so it has to replay its log") from error
+        if self.command_level >= PRUNED_SCHEMAS_LEVEL:
+            self.deployment.merge_variants(self.stamp_ms)
 
     def _skip_result_check(self) -> None:
         self.result_checksum.mark_incomplete()
 
-    def _command_name_of(self, body: bytes) -> str:
-        return command_name_of(body)
+    def _describe_call(self, record: CallRecord) -> str:
+        name = command_name_of(record.body)
+        if self.commands.is_failure(record.response):
+            return f"{name} raising {comparable_outcome(record.response).decode()}"
+        return name
+
+    @property
+    def _outcome_getter(self) -> Callable[[bytes], bytes]:
+        """The function that selects the part of a response that the nodes compare."""
+        is_old = self.command_level < RENAMEABLE_EXCEPTIONS_LEVEL
+        return comparable_outcome if is_old else outcome_without_own_names
 
     def _execute_call(self, body: bytes) -> bytes:
         """Execute an encoded call on the program's object, and add its result to the checksum."""
         result = self.commands.perform(body)
-        self.result_checksum.add(comparable_outcome(result))
+        self.result_checksum.add(self._outcome_getter(result))
         return result
 
     def _execute_group(self, bodies: Request) -> bytes:
         """Execute the calls of a CALLS request, each atomically, and return their responses."""
         responses = list(map(self.commands.perform, bodies))
-        self.result_checksum.add_all(list(map(comparable_outcome, responses)))
+        self.result_checksum.add_all(list(map(self._outcome_getter, responses)))
         self.change_log.append_executed(self.stamp_ms, bodies, responses)
         return pack_responses(responses)
 

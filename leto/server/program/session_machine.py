@@ -238,13 +238,13 @@ class SessionMachine(ProgramMachine, ABC):
         records = self.change_log.between(self._checked_after, self._checked_until)
         if not records:
             return ""
-        names = ", ".join(dict.fromkeys(self._command_name_of(record.body) for record in records))
+        names = ", ".join(dict.fromkeys(map(self._describe_call, records)))
         first, last = records[0].position[0], records[-1].position[0]
         return f"{names} in " + (
             f"entry {first}" if first == last else f"entries {first} to {last}"
         )
 
-    def _command_name_of(self, _body: bytes, /) -> str:
+    def _describe_call(self, _record: CallRecord, /) -> str:
         return "a call"
 
     def _begin_epoch(self, unix_ms: int) -> None:

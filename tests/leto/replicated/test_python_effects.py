@@ -92,7 +92,7 @@ def app_with(field, body):
 )
 def test_a_command_has_its_effect_in_python_from_level_9(field, body, view, at_level_8, in_python):
     app = app_with(field, body)
-    for level, expected in (8, at_level_8), (9, in_python):
+    for level, expected in (8, at_level_8), (9, in_python), (10, in_python):
         node = started(app(), level)
 
         with contextlib.suppress(ValueError):
@@ -105,9 +105,8 @@ def test_a_command_has_its_effect_in_python_from_level_9(field, body, view, at_l
 @pytest.mark.parametrize(
     "field, body, error",
     [
-        (CARTS, "c = self.x[1] = Cart([]); self.x[1]; c.items.append(1)", ReadOnly),
         (CARTS, "c = self.x[1] = Cart([]); c.items.append('a')", NotPlain),
-        ("list[int]", "b = self.x = []; len(self.x); b.append(1)", ReadOnly),
+        ("dict[int, list[int]]", "b = self.x[0] = []; b.append(1)", ReadOnly),
         ("Words = Words([])", "self.x.lines.append('ab')", NotPlain),
     ],
 )
@@ -162,3 +161,18 @@ def test_a_rollback_puts_an_element_back_among_those_that_sort_equally():
 
     assert list(node.machine.y) == list(node.machine.x)
     node.machine.x._check()
+
+
+@pytest.mark.parametrize(
+    "field, body",
+    [
+        (CARTS, "b = [1]; self.x[1] = Cart(b); self.x[1]; b.clear(); return self.x[1].items"),
+        ("list[int]", "b = self.x = [1]; len(self.x); b.clear(); return list(self.x)"),
+    ],
+)
+def test_only_level_9_rejects_the_reuse_of_a_buffer_whose_copy_was_read(field, body):
+    app = app_with(field, body)
+
+    assert [[1], [1]] == [call(started(app(), level), "go") for level in (8, 10)]
+    with pytest.raises(ReadOnly):
+        call(started(app(), 9), "go")

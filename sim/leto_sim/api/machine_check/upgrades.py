@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 from leto.control_commands import level_command
 from leto.levels import PROGRAMS_LEVEL
 from leto.machine import SnapshotUnreadable
-from leto.replicated import Call, comparable_outcome
-from leto.replicated.call_format import command_name_of, schema_prefix
+from leto.replicated import Call
+from leto.replicated.call_format import command_name_of, outcome_without_own_names, schema_prefix
 from leto.replicated.digests import Digests, differing_fields, digest_fields
 from leto.replicated.schema.model import Incompatible
 from leto.resp import Request
@@ -74,7 +74,7 @@ class UpgradeTrial:
         commands = self._nodes[_NEW].commands
         translator = commands.schemas.translator(self._nodes[_OLD].commands.schemas.own.id)
         is_compared = translator.has_same_result(name) or any(map(commands.is_failure, (old, new)))
-        old, new = comparable_outcome(old), comparable_outcome(new)
+        old, new = outcome_without_own_names(old), outcome_without_own_names(new)
         if is_compared and old != new:
             raise self._error(DETERMINISTIC, f"{name} returns a different result", old, new)
         self._compare_data()

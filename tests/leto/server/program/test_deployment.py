@@ -3,8 +3,10 @@
 import pytest
 
 from leto.server.program import Refused
+from leto.server.program.replicated_machine import ReplayNeeded, ReplicatedMachine
 from leto.server.program.session_machine import ProgramTooOld
 from tests.support.program_edits import BANK, EDITS, box
+from tests.support.programs import load, restored, started
 
 from .hosts import Host, cluster
 
@@ -98,7 +100,7 @@ def test_a_host_that_has_missed_a_deploy_does_not_keep_a_wrong_guess(world):
         a.restart(source)
         b.restart(source)
 
-    with pytest.raises(ProgramTooOld, match=r"User was edited .* start it again"):
+    with pytest.raises(ReplayNeeded, match="User was edited"):
         c.restart(users("score: int = 0"))
     c.restart(users("score: int = 0"), crashes=True)
 
@@ -183,3 +185,52 @@ def test_a_body_changes_at_one_entry_with_the_version(world):
 )
 def test_an_attribute_of_the_program_hides_the_version(world, source):
     assert "''" == Host(world, 1, source).view("m.version")
+
+
+def test_an_exception_can_be_renamed(world):
+    old = box("int", "class SoldOut(Exception): pass") + "        if item: raise SoldOut"
+    a, b = cluster(world, old, 2)
+
+    for host in a, b, a:
+        with pytest.raises(a.scope.get("SoldOut") or a.scope["Gone"]):
+            a.run("m.put(0)", "m.put(1)")
+        world.run(1_500)
+        host.restart(old.replace("SoldOut", "Gone"))
+
+    assert "[0, 0, 0]" == a.view("m.items") == b.view("m.items")
+
+
+def start_daily(node, sources):
+    """Start each program from the snapshot of the one before it, a day later, and yield it."""
+    for source in sources:
+        node = restored(load(source)["App"](), node.snapshot(1 << 16))
+        node.deployment.own_name = "a"
+        node.begin(node.deployment.announcement(), node.stamp_ms + 86_400_000)
+        node.check_invariants()
+        yield node
+
+
+def test_snapshots_keep_two_weeks_of_schemas_with_random_defaults():
+    source = BANK.replace("#", "token: UUID = uuid4()")
+
+    nodes = list(start_daily(started(load(source)["App"]()), [source] * 50))
+
+    counts = [b"".join(node.deployment.snapshot()).count(b"move()") for node in nodes]
+    assert 9 <= min(counts[20:]) <= max(counts) <= 17
+
+
+def test_a_pruned_schema_is_announced_again_and_keeps_its_place():
+    sources = [BANK.replace("= 5", f"= {cents}") for cents in range(20)]
+    *_, node = start_daily(started(load(BANK)["App"]()), sources)
+    worker = restored(load(sources[3])["App"](), node.snapshot(1 << 16))
+    assert not worker.deployment.is_announced
+
+    request = worker.deployment.announcement()
+    for replica in node, worker:
+        replica.begin(request, 0)
+    node.commands.perform(worker.commands.build_call("move", ("ann", "bob"), {}).body)
+
+    assert (True, 3) == (worker.deployment.is_announced, node.machine.money["bob"])
+    assert (
+        ReplicatedMachine(load(sources[2])["App"]()).commands.schemas.own.id == request[2].decode()
+    )
