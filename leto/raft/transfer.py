@@ -157,6 +157,12 @@ def _may_have_just_failed(state: State, progress: Progress) -> bool:
     return state.now - progress.last_ack_at > 2 * state.config.heartbeat_interval_us
 
 
+def _is_silent(state: State, progress: Progress) -> bool:
+    """Return whether a follower has missed the heartbeats of half an election timeout."""
+    is_long = 2 * (state.now - progress.last_ack_at) > state.config.election_timeout_min_us
+    return is_long and _may_have_just_failed(state, progress)
+
+
 def _priority_of(state: State, node_id: NodeId) -> int:
     """Return a node's election priority, or 0 if it is not a member."""
     member = state.configuration.member(node_id)
@@ -186,7 +192,10 @@ def abort_if_timed_out(state: State, leader: Leader) -> None:
     """
     transfer = leader.leadership_transfer
     if transfer is not None and (
-        state.now >= transfer.deadline or not _can_lead(state, leader, transfer.to)
+        state.now >= transfer.deadline
+        or not _can_lead(state, leader, transfer.to)
+        # After TimeoutNow, silence is normal: the target is writing its vote.
+        or (not transfer.has_sent_timeout_now and _is_silent(state, leader.progress[transfer.to]))
     ):
         leader.leadership_transfer = None
         leader.disk_full_transfer_at = state.now + state.config.election_timeout_max_us

@@ -315,6 +315,17 @@ def test_a_new_leader_does_not_wait_long_for_a_node_that_died_before_its_term(le
     assert cluster.longest_outage_us(2 * SECOND) < 400 * MS - leading_us
 
 
+def test_writes_resume_early_if_the_target_of_a_transfer_falls_silent_while_it_catches_up():
+    cluster = TimedCluster()
+    leader, target, _ = cluster.elect()
+    cluster.kill(target)
+    leader.propose(b"missed")
+
+    transfer(leader, target.id)
+
+    assert cluster.longest_outage_us(2 * SECOND) < 700 * MS
+
+
 def test_a_transfer_avoids_a_preferred_node_that_has_just_fallen_silent():
     cluster = TimedCluster((3, 2, 1), hand_back_after_us=SECOND)
     cluster.run(6 * SECOND)
