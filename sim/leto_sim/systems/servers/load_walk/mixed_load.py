@@ -192,12 +192,11 @@ class MixedLoad:
     def _allowed_us(self, sent_at: Micros) -> Micros:
         """Return the time that a request may take: each slow write ahead adds work and a commit."""
         # A follower may learn of a commit only after the leader's first step of applying it.
-        commit_us = self._round_trip_us + STEP_US
-        allowed_us = _ROUND_TRIPS_MAX * self._round_trip_us + _CHEAP_WORK_US
+        allowed_us = _ROUND_TRIPS_MAX * self._round_trip_us + _CHEAP_WORK_US + STEP_US
         for write in self._slow_writes:
-            ended_at = write.answered_at and write.answered_at + commit_us
+            ended_at = write.answered_at and write.answered_at + self._round_trip_us + STEP_US
             if write.sent_at <= sent_at + allowed_us and (ended_at is None or sent_at <= ended_at):
-                allowed_us += write.work_us + commit_us
+                allowed_us += write.work_us + self._round_trip_us
         return allowed_us
 
     def _await_replies(self) -> None:
