@@ -157,11 +157,9 @@ def _with_successors(histories: Sequence[History], cluster_ids: Collection[int])
 
 def _has_taken_nodes(later: History, earlier: History) -> bool:
     """Return whether a descendant runs on nodes of its ancestor, which a trial does not."""
-    is_descendant = any(earlier.cluster_id in copy.ancestor_ids for copy in later.copies)
-    is_ancestor = any(later.cluster_id in copy.ancestor_ids for copy in earlier.copies)
     return (
-        is_descendant
-        and not is_ancestor
+        later.names_as_ancestor(earlier)
+        and not earlier.names_as_ancestor(later)
         and later.slots == earlier.slots
         and not later.node_names.isdisjoint(earlier.node_names)
     )
@@ -181,7 +179,7 @@ def _judge(
     copies = [copy for history in histories for copy in history.copies]
     if (
         is_same_cluster
-        or earlier.has_medium(Medium.NODE)
+        or earlier.has_medium(Medium.NODE, Medium.DIRECTORY)  # so it may not have ended
         or later.cluster_id not in find_related_ids(copies, [earlier.cluster_id])
         or _is_ancestor(later, earlier, histories)
     ):
@@ -201,13 +199,9 @@ def _is_ancestor(history: History, other: History, histories: Sequence[History])
 
     Two shards that have exchanged data directories name each other, which shows nothing.
     """
-
-    def names_as_ancestor(child: History, parent: History) -> bool:
-        return any(parent.cluster_id in copy.ancestor_ids for copy in child.copies)
-
     return any(branch.parent_id == history.history_id for branch in other.lineage) or (
-        history in _find_reachable(other, histories, names_as_ancestor)
-        and other not in _find_reachable(history, histories, names_as_ancestor)
+        history in _find_reachable(other, histories, History.names_as_ancestor)
+        and other not in _find_reachable(history, histories, History.names_as_ancestor)
     )
 
 

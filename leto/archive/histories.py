@@ -178,6 +178,10 @@ class History:
         """Return whether its shard is known to be the smaller one, as after a split."""
         return bool(self.slots and other.slots and len(self.slots) < len(other.slots))
 
+    def names_as_ancestor(self, other: "History") -> bool:
+        """Return whether it is of the same cluster as `other`, or says that it descends from it."""
+        return any(other.cluster_id in copy.ancestor_ids for copy in self.copies)
+
     def contains(self, copy: LogCopy) -> bool:
         """Return whether a copy is of this cluster, and has no entry that this history has left."""
         shared_index = self.last_shared_index(copy)

@@ -133,7 +133,9 @@ def test_the_operator_chooses_among_several_clusters(archive, restored_counter, 
     other, _ = fill(archive, cluster_id=8)
 
     assert restored_counter(archive, "--before-index=5") is None
-    assert "several clusters or shards" in capsys.readouterr().err
+    question = capsys.readouterr().err
+    assert "several clusters or shards" in question
+    assert 2 == question.count("; 2 keys;"), "the sizes are those before the FLUSHALL"
     assert 3 == restored_counter(other.path, "--before-index=5")
 
 

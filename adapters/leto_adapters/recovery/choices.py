@@ -62,6 +62,35 @@ def _list(candidates: Sequence[History], others: Sequence[History]) -> tuple[Can
     return tuple([Candidate(each, describe_history(each, others)) for each in candidates])
 
 
+def _is_same_deployment(other: History, own: History) -> bool:
+    """Return whether a recovery or a split connects two histories.
+
+    Descent and equal node names are not enough: a staging cluster may be restored from production.
+    """
+    if find_replacements(other, [own]) or find_replacements(own, [other]):
+        return True
+    plain_restores = [each for each in own.lineage if each.parent_id not in dict(each.replaced)]
+    return (
+        own.has_fewer_slots_than(other)
+        and own.names_as_ancestor(other)
+        and all(each in other.lineage for each in plain_restores)
+    )
+
+
+def _was_restored_after(source: Source, moment_ms: int) -> bool:
+    """Return whether a directory has data from before a moment only because of a later restore."""
+    return (
+        source.medium is Medium.DIRECTORY
+        and not any(each.stamp_ms for each in source.outline.samples)
+        and any(
+            each.history_id == source.cluster_id
+            and each.unix_ms > moment_ms
+            and each.index == source.bases[0].index
+            for each in source.lineage
+        )
+    )
+
+
 class ShardHistories:
     """The histories that concern one shard.
 
@@ -295,13 +324,14 @@ class ShardHistories:
             else None
         )
 
-    def find_past_state(self, sources: Sequence[Source]) -> State | None:
-        """Return the state at the moment of `--before`, or the closest one before it."""
-        cutoff = Cutoff(unix_ms=self._request.before_ms)
-        cut, present = (
-            cut_sources(share_backups(sources), cutoff, self._request.before_indexes),
-            self.present,
-        )
+    def find_past_state(self, sources: Sequence[Source], moment_ms: int) -> State | None:
+        """Return the state at a moment, or the closest one before it."""
+        cutoff, present = Cutoff(unix_ms=moment_ms), self.present
+        cut = [
+            source
+            for source in cut_sources(share_backups(sources), cutoff, self._request.before_indexes)
+            if not _was_restored_after(source, moment_ms)
+        ]
         if present is None or all(source.cluster_id != present.cluster_id for source in cut):
             return self._find_elsewhere(cut, cutoff)
         # A copy of an unrecorded branch can be used if the moment lies before that branch.
@@ -332,6 +362,7 @@ class ShardHistories:
 
     def _find_elsewhere(self, sources: Sequence[Source], cutoff: Cutoff) -> State | None:
         """Look among the ancestors, then the other relatives, and then the operator's paths."""
+        own_id = self.present.cluster_id if self.present else self._shard.shard_id
         # The folder of a node that has left in a split ends with that split.
         outdated = {
             copy
@@ -341,9 +372,7 @@ class ShardHistories:
             if copy.medium is not Medium.BACKUP
         }
         usable = [
-            s
-            for s in self._covering(sources)
-            if s not in outdated and s.cluster_id != self._shard.shard_id
+            s for s in self._covering(sources) if s not in outdated and s.cluster_id != own_id
         ]
         histories = group_into_histories(usable)
         witnesses = [s for s in (sources if cutoff.is_set else self._copies) if s not in usable]
@@ -368,21 +397,25 @@ class ShardHistories:
 
     # --- what is given up --------------------------------------------------------------------
 
-    def _is_related(self, history: History) -> bool:
-        ids = [self._shard.shard_id, *([self.present.cluster_id] if self.present else [])]
-        return history.cluster_id in find_related_ids(self._copies, ids)
-
     @property
     def _replaced(self) -> list[History]:
-        """The histories that this shard's nodes have had. Equal names alone do not prove that."""
+        """The histories that this shard's nodes have had."""
+        own = [
+            each
+            for each in self._histories
+            if each.cluster_id == self._shard.shard_id or each is self.present
+        ]
         return [
             each
             for each in self._histories
-            if each.cluster_id == self._shard.shard_id
+            if each in own
             or (
                 overlap(each.slots, self._slots)
                 and self._shares_nodes(each)
-                and (self._is_related(each) or each.has_medium(Medium.DIRECTORY))
+                and (
+                    each.has_medium(Medium.DIRECTORY)
+                    or any(_is_same_deployment(each, history) for history in own)
+                )
             )
         ]
 
@@ -411,7 +444,7 @@ class ShardHistories:
         related_ids = find_related_ids(self._copies, [kept.cluster_id])
         passed_over = (
             find_passed_over(self.present, self._histories, self._slots)
-            if self.present and (state is not None or not self.present.has_medium(Medium.NODE))
+            if self.present and set(self._node_logs).isdisjoint(self.present.copies)
             else []
         )
         for other in dict.fromkeys([*self._replaced, *passed_over]):

@@ -152,16 +152,12 @@ class Remedies:
         before_ms, observations = self._request.before_ms, self._observations
         assert before_ms is not None, "only `--before` asks for a rollback"
         sources = list(observations.sources)
-        state = self._histories.find_past_state(sources)
+        state = self._histories.find_past_state(sources, before_ms)
         if state is None or state.loss is not None:
-            present = self._histories.present
-            stored = observations.stored_nodes_of(present.cluster_id) if present else []
             sources += [
-                observations.files.read_source(node, before_ms)
-                for node in stored
-                if not node.is_damaged
+                observations.files.read_source(node, before_ms) for node in self._past_directories
             ]
-            state = self._histories.find_past_state(sources)
+            state = self._histories.find_past_state(sources, before_ms)
         if before_ms > observations.unix_ms and (state is None or state.loss or state.warnings):
             return self._refuse(
                 f"{format_time(before_ms)} lies in the future, since it is now"
@@ -291,6 +287,17 @@ class Remedies:
         """Return the shard's latest archived state. An ancestor's terms could not be compared."""
         state = self._histories.find_own_state()
         return state if state and state.source.cluster_id == self._shard.shard_id else None
+
+    @property
+    def _past_directories(self) -> list[StoredNode]:
+        """The intact directories of the present history, and of one from which it was restored."""
+        present, observations = self._histories.present, self._observations
+        if present is None:
+            return []
+        parent_ids = [each.parent_cluster_id for each in present.lineage[-1:] if not each.is_forced]
+        stored = observations.stored_nodes_of(present.cluster_id)
+        stored += [node for node in observations.stored if node.cluster_id in parent_ids]
+        return [node for node in stored if not node.is_damaged]
 
     @property
     def _survivors(self) -> list[RunningNode]:
@@ -585,7 +592,8 @@ class Remedies:
         names = [
             node.name
             for node in self._silent_nodes
-            if self._find_log(node) is None and node not in self._unread_nodes
+            if not (self._find_log(node) or self._observations.files_of(node.name))
+            and node not in self._unread_nodes
         ]
         if not names:
             return ()

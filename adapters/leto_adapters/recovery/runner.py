@@ -52,6 +52,10 @@ _POLL_S: Final = 0.5
 _ATTEMPTS_MAX: Final = 120  # of one step; RAFT MEET needs ten seconds of silence from a lost shard
 _COMMAND_TIMEOUT_S: Final = 20.0  # RAFT RECOVER can take fifteen seconds
 
+_ALREADY_ROLLED_BACK: Final = (
+    "an earlier run has returned to that moment, so this one only confirms it, and keeps the writes"
+    " made since. Any further run with --before starts a new rollback"
+)
 _TRANSIENT_TEXTS: Final = ("is still running", "still seems to be running", "has not voted")
 
 
@@ -122,6 +126,8 @@ class Runner:
         self._resume(is_dry_run=is_dry_run)
         self._replan()
         was_recovering = bool(self.plan.steps or self.remembered)
+        if self.request.before_ms is not None and not (self.plan.steps or self.plan.needs):
+            self.plan += Plan(notes=(_ALREADY_ROLLED_BACK,))
         self._show_plan()
         if is_dry_run and self.plan.steps:
             return Outcome.PLANNED

@@ -98,11 +98,11 @@ def _cut_source(source: Source, cutoff: Cutoff, answers: Collection[Index]) -> S
     if index is None:
         return attrs.evolve(source.with_bases(bases), outline=outline)
     return attrs.evolve(
-        source.with_bases(bases),
+        source,
         outline=outline.before(index),
         lineage=lineage_at(source.lineage, source.cluster_id, index - 1),
         cutoff_index=index,
-    )
+    ).with_bases(bases)
 
 
 def _precedes(base: Base, crossing: Crossing, moment_ms: int) -> bool:

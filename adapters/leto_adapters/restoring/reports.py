@@ -79,8 +79,7 @@ def find_kept_index(chosen: History, other: History) -> Index:
                 *[copy.last_index_before(branch) for copy in other.copies],
                 *[each.index for each in chosen.lineage[position:]],
             )
-    is_descendant = any(other.cluster_id in copy.ancestor_ids for copy in chosen.copies)
-    is_split = is_descendant and chosen.has_fewer_slots_than(other)
+    is_split = chosen.names_as_ancestor(other) and chosen.has_fewer_slots_than(other)
     return chosen.samples[0].entry_index - 1 if is_split and chosen.samples else 0
 
 
@@ -89,7 +88,6 @@ def describe_passed_over(
 ) -> list[str]:
     """Return a note about each other history that the operator may mean, and has not given up."""
     passed_over = find_passed_over(chosen, histories, slots)
-    ancestor_ids = {each for copy in chosen.copies for each in copy.ancestor_ids}
     return [
         f"{difference}. To continue with {other.names[0]} instead, pass --history {other.names[0]}"
         for other in histories
@@ -97,7 +95,7 @@ def describe_passed_over(
         and (
             other in passed_over
             or other.cluster_id == chosen.cluster_id
-            or (other.cluster_id in ancestor_ids and other.slots == chosen.slots)
+            or (chosen.names_as_ancestor(other) and other.slots == chosen.slots)
         )
         and (difference := _describe_difference(chosen, other))
     ]

@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
@@ -62,6 +63,7 @@ class Source(LogCopy):
         bases: The stored states.
         read_entries_after: Returns the entries after an index, and perhaps some earlier ones.
         received_index: The last entry that the copy has received, even if it is now damaged.
+        log_bytes: About how much log follows the newest base.
         record: The record of a folder, if it has one.
         damage: A description of each damaged log file.
         cutoff_index: The first entry after the wanted moment, or None if there is none.
@@ -70,22 +72,24 @@ class Source(LogCopy):
     bases: tuple[Base, ...]
     read_entries_after: Callable[[Index], Iterable[Entry]]
     received_index: Index
+    log_bytes: int = 0
     record: FolderRecord | None = None
     damage: tuple[str, ...] = ()
     cutoff_index: Index | None = None
 
     def with_bases(self, bases: Iterable[Base]) -> "Source":
-        """Return a copy with these bases, the newest first, and with the slots that they show."""
+        """Return a copy with these bases, the newest first, and the slots and size they show."""
         ordered = sorted(bases, key=lambda base: (base.index, base.unix_ms), reverse=True)
         newest = next((base for base in ordered if base.description), None)
         store_ids = [parse_id(base.description.get("store_id")) for base in ordered]
-        return attrs.evolve(
+        source = attrs.evolve(
             self,
             bases=tuple(ordered),
             slots=None if newest is None else slots_in(newest.description),
             slots_index=0 if newest is None else newest.index,
             store_id=next(filter(None, store_ids), self.store_id),
         )
+        return attrs.evolve(source, describe_size=cache(partial(_describe_size, source)))
 
 
 def read_sources(paths: Iterable[Path], moment_ms: int | None = None) -> list[Source]:
@@ -143,7 +147,7 @@ def _describe_backup(backup: Backup, moment_ms: int | None) -> Source:
         read_entries_after=lambda _index: (),
         received_index=base.index,
     )
-    return _with_size(source.with_bases([base]), 0)
+    return source.with_bases([base])
 
 
 def _lineage_in(base: Base, cluster_id: int) -> Lineage:
@@ -199,9 +203,11 @@ def read_folder(folder: Folder, moment_ms: int | None = None) -> Source:
         received_index=received_index,
         record=record,
         damage=tuple(map(str, damage)),
+        log_bytes=sum(
+            [log.size_bytes for log in catalog.logs_after(bases[-1].index if bases else 0)]
+        ),
     )
-    logs = catalog.logs_after(bases[-1].index if bases else 0)
-    return _with_size(source.with_bases(bases), sum([log.size_bytes for log in logs]))
+    return source.with_bases(bases)
 
 
 def read_directory(path: Path, moment_ms: int | None = None) -> Source:
@@ -236,8 +242,9 @@ def read_directory(path: Path, moment_ms: int | None = None) -> Source:
         bases=(),
         read_entries_after=lambda _index: entries,
         received_index=head.last_index,
+        log_bytes=sum([entry.size_bytes for entry in entries]),
     )
-    return _with_size(source.with_bases(bases), sum([entry.size_bytes for entry in entries]))
+    return source.with_bases(bases)
 
 
 def describe_scan(path: Path, scan: LogScan) -> LogCopy:
@@ -299,20 +306,19 @@ def _is_of_program(entries: Sequence[Entry]) -> bool:
     )
 
 
-def _with_size(source: Source, log_bytes: int) -> Source:
-    """Return the source with the function that measures its latest state."""
-
-    @cache
-    def describe_size() -> str:
-        base = next(iter(source.bases), None)
-        size_bytes = log_bytes + (base.size_bytes if base else 0)
-        with suppress(Failed, OSError, CannotApply):
-            if base is not None and base.is_store():
-                if size_bytes > _COUNTED_BYTES_MAX:
-                    return f"{size_bytes} bytes, and {base.description.get('keys', 0)} keys at entry {base.index}"
-                machine = base.load_store()
-                replay(machine, base.index, source.read_entries_after(base.index))
-                return f"{machine.key_count} keys"
-        return f"{size_bytes} bytes"
-
-    return attrs.evolve(source, describe_size=describe_size)
+def _describe_size(source: Source) -> str:
+    """Return the amount of data in a source's last state."""
+    base = next(iter(source.bases), None)
+    size_bytes = source.log_bytes + (base.size_bytes if base else 0)
+    with suppress(Failed, OSError, CannotApply):
+        if base is not None and base.is_store():
+            if size_bytes > _COUNTED_BYTES_MAX:
+                key_count = base.description.get("keys", 0)
+                return f"{size_bytes} bytes, and {key_count} keys at entry {base.index}"
+            machine, last_index = base.load_store(), source.last_index
+            entries = source.read_entries_after(base.index)
+            replay(
+                machine, base.index, takewhile(lambda each: each.id.index <= last_index, entries)
+            )
+            return f"{machine.key_count} keys"
+    return f"{size_bytes} bytes"

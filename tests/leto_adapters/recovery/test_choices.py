@@ -227,6 +227,43 @@ def test_a_trial_restore_does_not_outrank_production(new_site, name):
     assert 1 == restore_copy(site, site.archive)
 
 
+def test_a_trial_restore_does_not_outrank_an_intact_directory(new_site):
+    site = new_site(1)
+    site.archive_all()
+    index = site.machines[0].raft.last_applied + 1
+    write(site, [3])
+    site.stop(site.machines[0])
+    run_beside(site, "id1", site.archive, f"--before-index={index}")
+
+    plan = site.plan("--yes")
+
+    assert ([], 2) == (plan["steps"], len(plan["histories"]))
+
+
+def test_a_rollback_of_staging_does_not_replace_the_production_that_it_came_from(new_site):
+    site = new_site(1)
+    site.archive_all()
+    with closing(Site(site.root / "staging", [1], seed=2)) as staging:
+        (machine,) = staging.machines
+        staging.wipe(machine)
+        staging.archive, staging.world.unix_ms = site.archive, site.world.unix_ms
+        target = [f"-raftdir={staging.directory(machine)}", "-id=id1"]
+        assert 0 == restore.main([str(site.archive), *target])
+        staging.start(machine)
+        write(staging, [10])
+        moment_ms = staging.world.unix_ms + 50
+        staging.world.run(100)
+        write(staging, [11])
+        write(site, [3])
+
+        assert "recovered" == staging.recover(f"--before={moment_ms}")["result"]
+        write(staging, [12])
+
+    assert f"{site.machines[0].consensus.identity.cluster_id:016x}" not in str(staging.losses)
+    assert "healthy" == site.plan()["result"]
+    assert 1 == restore_copy(site, site.archive)
+
+
 def test_a_rollback_by_hand_needs_no_flag_later(new_site, capsys):
     site = new_site(1)
     site.archive_all()

@@ -118,6 +118,28 @@ def test_a_rollback_whose_last_run_was_omitted_does_not_steer_the_next_recovery(
     assert [0, 1, 2, 3, 4] == site.read(0, 5)
 
 
+@pytest.mark.plain
+@pytest.mark.parametrize("level, has_archive", [(8, True), (9, True), (9, False)])
+def test_a_moment_can_be_corrected_before_the_node_is_started(
+    new_site, monkeypatch, level, has_archive
+):
+    monkeypatch.setattr("leto.kv.KeyValueMachine.newest_level", level)
+    site = new_site(1)
+    site.archive_all()
+    too_early = format_time(site.world.unix_ms + 50)
+    site.world.run(100)
+    moment = flush(site)
+    site.paths = site.paths if has_archive else []
+    site.stop(site.machines[0])
+    assert "Restored 3 keys" in site.run("--before", too_early, "--yes", "--stopped=id1")[1]
+
+    result = site.recover("--before", moment)
+
+    assert "recovered" == result["result"], result["needs"]
+    assert [0, 1, 2, 3] == site.read(0, 4)
+    assert "only confirms it" in result["notes"][-1]
+
+
 def test_a_forgotten_state_file_does_not_hide_a_reverted_disk(new_site):
     site = new_site(2)
     site.wipe(site.machines[1])
