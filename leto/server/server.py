@@ -16,6 +16,7 @@ from leto.server.keys import declarations  # noqa: F401 - importing it registers
 from leto.server.log.applier import ReplyObserver
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.machine import LoggedMachine
+from leto.server.log.request_kinds import OPAQUE_REQUESTS
 from leto.server.program.base_machine import ProgramMachine
 from leto.server.program.program import Program
 from leto.server.server_loop import ServerLoop
@@ -62,7 +63,9 @@ class Server(ServerLoop):
         frontend: AdminFrontend
         if machine is not None and isinstance(machine, ProgramMachine):
             # An embedding program can reach the leader only through its own node.
-            log = ReplicatedLog.create(host, machine, forwards_writes=True, on_reply=show_answer)
+            log = ReplicatedLog.create(
+                host, machine, OPAQUE_REQUESTS, forwards_writes=True, on_reply=show_answer
+            )
             frontend = AdminFrontend.for_embedded_node(host, log, process_use, clock)
             result_checksum = machine.result_checksum
         else:
@@ -70,6 +73,7 @@ class Server(ServerLoop):
             from leto.kv.lua import Sandbox  # noqa: PLC0415
             from leto.kv.machine import KeyValueMachine  # noqa: PLC0415
             from leto.server.keys.frontend import KeyValueFrontend  # noqa: PLC0415
+            from leto.server.keys.request_names import REDIS_REQUESTS  # noqa: PLC0415
 
             if machine is None:
                 turn_us = None if clock is None else lambda: clock() - host.turn.now
@@ -77,7 +81,7 @@ class Server(ServerLoop):
             assert isinstance(machine, KeyValueMachine), "unsupported kind of state machine"
             forwards = settings.writes is WriteMode.FORWARD
             log = ReplicatedLog.create(
-                host, machine, forwards_writes=forwards, on_reply=show_answer
+                host, machine, REDIS_REQUESTS, forwards_writes=forwards, on_reply=show_answer
             )
             frontend, result_checksum = (
                 KeyValueFrontend(host, log, machine, process_use, clock),

@@ -160,8 +160,11 @@ class KeyValueFrontend(AdminFrontend):
         for name in ("slowlog", "latency", "module"):
             router.immediate_handlers[name] = lambda _, request: diagnostics_reply(request, slowlog)
         self.leader_commands.extra_handlers[PROXIED_REQUEST] = leader_proxy.serve
-        log.applier.set_change_hook(self._tracking.dirty_keys, self._tracking.send_invalidations)
-        log.applier.set_empty_pop_hook(self._blocked_clients.on_remote_empty_pop)
+        log.applier.notify_clients_through(
+            self._tracking.dirty_keys,
+            self._tracking.send_invalidations,
+            self._blocked_clients.on_remote_empty_pop,
+        )
         machine.memory_headroom = self._memory_limit.headroom
         machine.set_script_denial_hook(access_control.log_script_denial)
         machine.set_flush_hook(self._on_flush)

@@ -8,9 +8,18 @@ from itertools import islice
 from typing import Final
 from zlib import crc32
 
-from leto.kv import TRANSACTION, decode_requests, find_command, unwrap_envelope
+from leto.kv import (
+    TRANSACTION,
+    decode_requests,
+    find_command,
+    unwrap_envelope,
+)
+from leto.kv.errors import script_limit_exceeded
+from leto.kv.lua.limits import TOO_MANY_STEPS
 from leto.kv.requests.envelope import OUTCOME
-from leto.resp import Request
+from leto.kv.script_effects import has_script
+from leto.resp import ErrorReply, Request
+from leto.server.log.request_kinds import RequestKinds
 
 _SAMPLED_COMMANDS_MAX: Final = 100
 _SCRIPT_NAMES: Final = frozenset({"EVAL", "EVALSHA", "FCALL"})
@@ -33,3 +42,13 @@ def kind_of_request(request: Request) -> str:
     """Return a name that requests of a similar cost share. Each script has one of its own."""
     name = describe_request(request)
     return f"{name} {crc32(unwrap_envelope(request)[1])}" if name in _SCRIPT_NAMES else name
+
+
+def _runaway_error_for(request: Request) -> ErrorReply | None:
+    """Return the error for a read-only script that has used up its time; None for other reads."""
+    return script_limit_exceeded(TOO_MANY_STEPS.reason) if has_script(request) else None
+
+
+REDIS_REQUESTS: Final = RequestKinds(
+    describe=describe_request, kind_of=kind_of_request, runaway_error_for=_runaway_error_for
+)

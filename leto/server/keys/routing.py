@@ -23,9 +23,6 @@ from leto.kv import (
     may_grow,
     unwrap_envelope,
 )
-from leto.kv.errors import script_limit_exceeded
-from leto.kv.lua.limits import TOO_MANY_STEPS
-from leto.kv.script_effects import has_script
 from leto.resp import (
     ErrorReply,
     Request,
@@ -36,7 +33,6 @@ from leto.server.clients.pubsub import PubSub
 from leto.server.clients.statistics import Statistics
 from leto.server.host.host import Host
 from leto.server.keys.admission import Detour, RequestAdmission
-from leto.server.keys.request_names import describe_request, kind_of_request
 from leto.server.keys.submission import Submitter
 from leto.server.keys.transaction_queue import TransactionQueuer, is_queued
 from leto.server.log import errors
@@ -113,9 +109,6 @@ class Router(CommandDispatcher):
         shard_manager: ShardManager,
     ) -> None:
         super().__init__(log, pubsub, statistics)
-        log.overload.describe = describe_request
-        log.batches.window.kind_of = kind_of_request
-        log.slow_reads.runaway_error_for = _runaway_error_for
         self._deadlines = log.deadlines
         self._proxy = shard_manager.proxy
         self._shard_router = shard_manager.router
@@ -337,11 +330,6 @@ class Router(CommandDispatcher):
         if read.remainder is not None:
             self._deadlines.add_pending(read.remainder)
         return is_done
-
-
-def _runaway_error_for(request: Request) -> ErrorReply | None:
-    """Return the error for a read-only script that has used up its time; None for other reads."""
-    return script_limit_exceeded(TOO_MANY_STEPS.reason) if has_script(request) else None
 
 
 def _can_join_run(command: Command, request: Request) -> bool:

@@ -12,7 +12,7 @@ Suggested reading order:
   (what must still hold when they are proposed) with `precondition_checker`, `errors` (the error
   replies), `deadlines` (timeouts) and `latency_histogram`.
 - Flow control: `window` limits the slow writes in a batch, and `slow_reads` the slow reads.
-  `overload` decides how long a request may wait.
+  `overload` decides how long a request may wait, and `request_kinds` tells requests apart.
 - Upgrades: `upgrade` decides when the command level is raised, and `compat` supports old peers.
 - Damage: `repair` replaces or rewrites damaged files. `forced_history` begins the history that
   follows a forced recovery.

@@ -74,7 +74,7 @@ class AdmissionControl:
     def on_boot(self, cluster_view: ClusterView) -> None:
         """Store the view of the booted node, which lets requests be admitted."""
         self.cluster_view = cluster_view
-        self.overload.has_leader = lambda: cluster_view.raft.leader is not None
+        self.overload.on_boot(cluster_view.raft)
 
     def is_replaying(self) -> bool:
         """Return whether the node still applies its stored log, or what it missed while down.

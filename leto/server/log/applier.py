@@ -117,24 +117,22 @@ class Applier:
             target.begin if observer is None else _with_reply_observer(target.begin, observer)
         )
 
-    def set_change_hook(
-        self, dirty_keys: Collection[object], on_change: Callable[[Requester | None], None]
+    def notify_clients_through(
+        self,
+        dirty_keys: Collection[object],
+        on_keys_changed: Callable[[Requester | None], None],
+        on_empty_pop: Callable[[Request], None],
     ) -> None:
-        """Register a hook that is called after requests have left `dirty_keys` non-empty.
+        """Connect a frontend that has keys. It is built on this applier, and calls this once.
 
-        `on_change` receives the client that sent the requests, or None if that is not a local
-        client.
-
-        `dirty_keys` is a live collection of the changed keys that clients must be notified of.
+        Args:
+            dirty_keys: A live collection of the changed keys that clients must be notified of.
+            on_keys_changed: Called after requests have left `dirty_keys` non-empty, with the client
+                that sent them, or None if that is not a local client.
+            on_empty_pop: Called with each request from another node that returns null. A blocking
+                pop goes through the log as a non-blocking one, so it has then found no element.
         """
-        self._dirty_keys, self._on_keys_changed = dirty_keys, on_change
-
-    def set_empty_pop_hook(self, on_empty_pop: Callable[[Request], None]) -> None:
-        """Register a hook for requests from other nodes that return null, such as an empty pop.
-
-        A blocking pop such as BLPOP goes through the log as a non-blocking pop. A null reply shows
-        that it has found no element.
-        """
+        self._dirty_keys, self._on_keys_changed = dirty_keys, on_keys_changed
         self._on_empty_pop = on_empty_pop
 
     def pause(self) -> None:

@@ -51,6 +51,7 @@ from leto.server.log.pending import (
     report_reply,
 )
 from leto.server.log.preconditions import ANY_LEVEL, Preconditions, only_level
+from leto.server.log.request_kinds import OPAQUE_REQUESTS, RequestKinds
 from leto.server.log.window import NO_WINDOW, WriteWindow
 from leto.server.settings import Limits
 
@@ -242,9 +243,18 @@ class WriteBatcher:
         turn: Supplies the current time.
         limits: The batch size limits and the reply timeout.
         incarnation: A random number that identifies this process in the log.
+        kinds: Tells the window which writes are alike.
+        on_run_split: Called when only the first part of a run fits into a batch.
     """
 
-    def __init__(self, turn: Turn, limits: Limits, incarnation: int) -> None:
+    def __init__(
+        self,
+        turn: Turn,
+        limits: Limits,
+        incarnation: int,
+        kinds: RequestKinds = OPAQUE_REQUESTS,
+        on_run_split: SplitObserver = _ignore_split,
+    ) -> None:
         """Start with an empty open batch, and no batch in flight."""
         self.incarnation = incarnation
         self._turn = turn
@@ -254,8 +264,8 @@ class WriteBatcher:
         self._last_batch_id = 0  # the id of the last sealed batch
         self._last_id_before_acl_change = 0  # batches up to this id predate the last ACL change
         self.applied_term: Term = 0  # the term of the last applied entry
-        self.on_run_split: SplitObserver = _ignore_split
-        self.window = WriteWindow(turn)
+        self._on_run_split = on_run_split
+        self.window = WriteWindow(turn, kinds)
         self._expected_clients = BatchLinger(WRITES)
         self._lingering_since: Micros | None = None  # when the open batch began to wait for more
 
@@ -420,10 +430,10 @@ class WriteBatcher:
         batch, bytes_max = self.open_batch, self._limits.batch_bytes_max
         if self.window.is_active:
             commands_max = self.window.fit(batch.pending_replies)
-            self.open_batch = batch.split_off(bytes_max, commands_max, self.on_run_split)
+            self.open_batch = batch.split_off(bytes_max, commands_max, self._on_run_split)
             batch.slow_count = sum(map(self.window.is_slow, batch.write_requests()))
         else:
-            self.open_batch = batch.split_off(bytes_max, NO_WINDOW, self.on_run_split)
+            self.open_batch = batch.split_off(bytes_max, NO_WINDOW, self._on_run_split)
         self._last_batch_id += 1
         batch.batch_id, batch.term, batch.sent_at = self._last_batch_id, term, self._turn.now
         batch.append_timeout_ms = (

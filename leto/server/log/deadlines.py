@@ -54,7 +54,6 @@ class ReplyDeadlines:
         # Overdue reads that have been waiting for their own clients. They have left `_pending`.
         self._unread: list[PendingRead] = []
         self._unread_timer = Timer(timers, self._time_out_unread)
-        batches.on_run_split = self._add_first_part
         # Entries before `_head_index` are None, and some later ones are already completed. A deque
         # would be simpler, but a list is six times as fast in compiled code.
         self._pending: list[PendingReply | None] = []
@@ -79,7 +78,7 @@ class ReplyDeadlines:
             ]
             self._head_index, self._sweep_threshold = 0, 2 * len(self._pending) + COMPLETED_KEPT_MAX
 
-    def _add_first_part(self, first_part: PendingWrite, remainder: PendingWrite) -> None:
+    def add_first_part(self, first_part: PendingWrite, remainder: PendingWrite) -> None:
         """Give the first part of a run that was split the same deadline as its remainder."""
         if remainder in self._pending:
             self._pending.insert(self._pending.index(remainder), first_part)

@@ -24,6 +24,8 @@ from leto.server.settings import ReadMode
 if TYPE_CHECKING:
     from leto.server.host.host import Host
     from leto.server.log.machine import LoggedMachine
+    from leto.server.log.pending import PendingWrite
+    from leto.server.log.request_kinds import RequestKinds
 
 
 @attrs.frozen(kw_only=True)
@@ -52,11 +54,12 @@ class ReplicatedLog:
         cls,
         host: Host,
         machine: LoggedMachine,
+        kinds: RequestKinds,
         *,
         forwards_writes: bool,
         on_reply: ReplyObserver | None = None,
     ) -> ReplicatedLog:
-        """Create the components for `machine`.
+        """Create the components for `machine`, whose requests `kinds` tells apart.
 
         If `forwards_writes` is set, a follower forwards its clients' writes to the leader.
 
@@ -66,15 +69,20 @@ class ReplicatedLog:
         """
         settings, turn, timers = host.settings, host.turn, host.timers
         limits = settings.limits
-        batches = WriteBatcher(turn, limits, host.rng.getrandbits(64))
+
+        def on_run_split(first_part: PendingWrite, remainder: PendingWrite) -> None:
+            deadlines.add_first_part(first_part, remainder)  # they are built on the batches
+
+        batches = WriteBatcher(turn, limits, host.rng.getrandbits(64), kinds, on_run_split)
         log_clock = LogClock(turn, timers, machine, limits)
         policy = ReadPolicy.LEASE if settings.reads is ReadMode.LEASE else ReadPolicy.INDEX
-        overload = OverloadControl(turn, timers, limits)
+        overload = OverloadControl(turn, timers, limits, kinds)
         admission = AdmissionControl(
             turn, machine, batches, overload, forwards_writes=forwards_writes
         )
         upgrade = Upgrade(machine, batches, admission)
         slow_reads = SlowReadLimiter(turn, timers, host.background, overload)
+        deadlines = ReplyDeadlines(timers, limits.reply_within_us, batches, admission)
         return cls(
             machine=machine,
             batches=batches,
@@ -87,7 +95,7 @@ class ReplicatedLog:
                 turn, timers, machine, log_clock, host.background, policy, slow_reads
             ),
             slow_reads=slow_reads,
-            deadlines=ReplyDeadlines(timers, limits.reply_within_us, batches, admission),
+            deadlines=deadlines,
             admission=admission,
             overload=overload,
             upgrade=upgrade,

@@ -24,7 +24,7 @@ Invariants:
        will expire the key is in flight. Time entries thus never slow down a slow cluster further.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from leto.raft.types import Micros, Term
 from leto.server.host.timers import Timer, Timers
@@ -34,9 +34,6 @@ from leto.server.log.machine import LoggedMachine
 from leto.server.log.peer_clocks import PeerClocks
 from leto.server.log.pending import PendingRead
 from leto.server.settings import Limits
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 CLOCK_CHECK_INTERVAL_US: Final = 100_000  # long enough for the slew to be a whole number of µs
 _SLEW_DIVISOR: Final = 1000
@@ -97,7 +94,6 @@ class LogClock:
         self._term: Term = 0  # the term to which `_own_leader_clock` belongs
         self._leader_estimate = LeaderClockEstimate()
         self._awaited_term: Term = 0  # the term whose leader is expected to report its time
-        self.on_leader_time: Callable[[], None] = lambda: None
         self._expiry_timer = Timer(timers, self._request_time_entry)
         self._next_time_entry_at: Micros = 0
         self._started_at_ms = 0  # the wall-clock time at which the process started
@@ -185,9 +181,8 @@ class LogClock:
         )
 
     def record_leader_time(self, term: Term, stamp_us: int) -> None:
-        """Update the estimate of the leader's clock, and wake the reads that wait for it."""
+        """Update the estimate of the leader's clock."""
         self._leader_estimate.update(term, stamp_us, self._turn.now)
-        self.on_leader_time()
 
     def expect_time_from_leader(self, term: Term) -> None:
         """Record that the leader of `term` will report its time, so that reads can wait for it."""

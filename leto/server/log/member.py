@@ -215,7 +215,7 @@ class LocalMember(LinkListener):
         self._has_logged_transfer = False  # true during a transfer that the core has started
         self._clock_check_timer = Timer(host.timers, self._compare_clocks)
         links.open(identity, self, self._events.append)
-        log.reads.on_stale_reads_expected = links.broadcast_ping
+        log.reads.on_boot(links)
 
     # --- main loop ---------------------------------------------------------------
 
@@ -482,6 +482,7 @@ class LocalMember(LinkListener):
             self._turn.log_info("leading", term=announcement.term)
         else:
             log.log_clock.end_term()
+            log.reads.retry_waiting_reads()  # the log time has another source now
             self._proposer.end_term()
             if not self._admission.forwards_writes:
                 log.batches.reject_unsent(self._admission.not_leader_error())
@@ -562,6 +563,7 @@ class LocalMember(LinkListener):
             log_clock.peer_clocks.record(sender, ping.unix_ms)
         if ping.term:
             log_clock.record_leader_time(ping.term, ping.stamp_us)
+            self._log.reads.retry_waiting_reads()
 
     def on_removal_notice(self, sender: Hello, notice: Goodbye) -> None:
         """Exit or rejoin if a peer is right to report that this node is not a member."""

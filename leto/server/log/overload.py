@@ -14,19 +14,18 @@ The node acts on what has happened, and estimates nothing:
 These records only influence what is started, so nodes need not agree on them.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
+from leto.raft.status import Status
 from leto.raft.types import Micros
 from leto.resp import Request
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
+from leto.server.log.request_kinds import OPAQUE_REQUESTS, RequestKinds
 from leto.server.log.window import ENTRY_TARGET_US
 from leto.server.settings import Limits, OverloadPolicy
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _NEVER: Final = -(1 << 62)
 _BUSY_FOR_US: Final = 1_000_000  # after the last sign of a backlog
@@ -86,7 +85,9 @@ class OverloadControl:
         rejected_count: The number of commands that were not executed because of overload.
     """
 
-    def __init__(self, turn: Turn, timers: Timers, limits: Limits) -> None:
+    def __init__(
+        self, turn: Turn, timers: Timers, limits: Limits, kinds: RequestKinds = OPAQUE_REQUESTS
+    ) -> None:
         self.policy = limits.overload_policy
         timeout_us = limits.reply_within_us
         self.start_limit = StartLimit(turn, timeout_us * 9 // 10, timeout_us * 3 // 8)
@@ -98,8 +99,8 @@ class OverloadControl:
         self.is_in_slow_request = False
         self.slowest: SlowWork | None = None
         self.rejected_count = 0
-        self.has_leader: Callable[[], bool] = _no_leader  # replaced once the node has booted
-        self.describe: Callable[[Request], str] = _describe_any  # a frontend may replace this
+        self.kinds = kinds
+        self._raft: Status | None = None  # None until the node has booted
         self._turn = turn
         self.reply_timeout_us = timeout_us
         self._idle_timer = Timer(timers, self._on_idle)
@@ -113,6 +114,14 @@ class OverloadControl:
         self._has_entry_slow_request = False
         self._slow_work_us: Micros = 0  # spent on entries with slow commands; see `claim_snapshot`
         self._logged_at: Micros = _NEVER
+
+    def on_boot(self, raft: Status) -> None:
+        """Store the view of the Raft core, which exists once the node has booted."""
+        self._raft = raft
+
+    def has_leader(self) -> bool:
+        """Return whether this node knows a leader."""
+        return self._raft is not None and self._raft.leader is not None
 
     # --- measurements ---
 
@@ -154,7 +163,7 @@ class OverloadControl:
         now = self._turn.now
         if request is not self._slow_request:
             self._slow_request, self._slow_request_since = request, now
-            self._slow_request_name = self.describe(request)
+            self._slow_request_name = self.kinds.describe(request)
         self.on_slow_work(self._slow_request_name, now - self._slow_request_since)
 
     def on_slow_work(self, name: str, duration_us: Micros) -> None:
@@ -258,11 +267,3 @@ class OverloadControl:
     def check_invariants(self) -> None:
         """Assert that a busy node will notice when it is idle again."""
         assert not self.is_busy or self._idle_timer.deadline is not None, "being busy ends"
-
-
-def _no_leader() -> bool:
-    return False
-
-
-def _describe_any(_request: Request) -> str:
-    return "a command"

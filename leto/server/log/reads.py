@@ -25,6 +25,7 @@ from leto.raft.events import ReadPolicy
 from leto.resp import IncrementalAggregate, Reply, Request, is_large_reply, reply_size_bytes
 from leto.ropes import LONG_BYTES
 from leto.server.host.background import BackgroundJobs
+from leto.server.host.links import Links
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log.batch_linger import READS, BatchLinger
@@ -63,9 +64,8 @@ class ReadBatcher:
         self._background_jobs = background
         self._slow_reads = slow_reads
         self._log_clock = log_clock
-        log_clock.on_leader_time = self.retry_waiting_reads
         self._stale_reads_until: Micros = 0  # stale reads are expected until then
-        self.on_stale_reads_expected: Callable[[], None] = lambda: None
+        self._links: Links | None = None  # None until the node has booted
         # If set, this is called when a barrier has passed, before the reads behind it run.
         self.before_next_reads: Callable[[], None] | None = None
         self._policy = policy
@@ -80,6 +80,10 @@ class ReadBatcher:
         self._needs_round_trip = False
         self._lingered_turns = 0  # how many turns the queued reads have lingered
         self._linger_timer = Timer(timers, lambda: None)  # triggers a turn while reads linger
+
+    def on_boot(self, links: Links) -> None:
+        """Store the links to the peers, which are open once the node has booted."""
+        self._links = links
 
     def add(self, pending: PendingRead) -> None:
         """Queue reads for the next read barrier."""
@@ -98,8 +102,8 @@ class ReadBatcher:
         """
         was_expected = self.are_stale_reads_expected
         self._stale_reads_until = self._turn.now + _STALE_READS_TTL_US
-        if not was_expected:
-            self.on_stale_reads_expected()
+        if not was_expected and self._links is not None:
+            self._links.broadcast_ping()
 
     def after_read_barrier(self, callback: Callable[[], None]) -> None:
         """Run `callback` once all acknowledged writes are applied here, or no leader is known.

@@ -7,14 +7,13 @@ reads while too many slow ones are unfinished. Of those, the oldest gets most of
 it finishes in time.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
 import attrs
 
 from leto.raft.types import Micros
-from leto.resp import ErrorReply, Request
 from leto.server.host.background import BackgroundJobs
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
@@ -43,10 +42,6 @@ class _RunningRead:
     oldest_since: Micros = 0
 
 
-def _always_ends(_request: Request) -> None:
-    return
-
-
 def _step_count_of(running: _RunningRead) -> int:
     return running.step_count
 
@@ -56,15 +51,12 @@ class SlowReadLimiter:
 
     Attributes:
         is_limiting: False if `try_start` would certainly return True, and need not be called.
-        runaway_error_for: Returns the error for a request that might never end, such as a script,
-            and None for others. A frontend may replace it.
     """
 
     def __init__(
         self, turn: Turn, timers: Timers, background: BackgroundJobs, overload: OverloadControl
     ) -> None:
         self.is_limiting = False
-        self.runaway_error_for: Callable[[Request], ErrorReply | None] = _always_ends
         self._turn = turn
         self._overload = overload
         self._background = background
@@ -114,14 +106,15 @@ class SlowReadLimiter:
         """Report a long read. End it if its turn has come too late, or if it may never end."""
         read, overload, timeout_us = running.read, self._overload, self._overload.reply_timeout_us
         if not running.name:
-            running.name, running.oldest_since = overload.describe(read.requests[0]), self._turn.now
+            running.name = overload.kinds.describe(read.requests[0])
+            running.oldest_since = self._turn.now
             if running.is_queued:
                 self._reject_if_late(read)
         duration_us = self._turn.now - running.oldest_since
         overload.on_slow_work(running.name, duration_us)
         is_nearly_due = read.received_at <= overload.timeout_cutoff(timeout_us * 19 // 20)
         has_had_its_time = duration_us >= (timeout_us // 2 if is_nearly_due else timeout_us)
-        if has_had_its_time and (error := self.runaway_error_for(read.requests[0])):
+        if has_had_its_time and (error := overload.kinds.runaway_error_for(read.requests[0])):
             read.reject(error)
 
     def _reject_if_late(self, read: PendingRead) -> None:

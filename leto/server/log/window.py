@@ -12,13 +12,14 @@ Invariants:
 """
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from leto.raft.types import Micros
 from leto.resp import Request
 from leto.server.host.turn import Turn
 from leto.server.log.pending import PendingReply, PendingWrite
+from leto.server.log.request_kinds import OPAQUE_REQUESTS, RequestKinds
 
 ENTRY_TARGET_US: Final = 200_000
 """The time that applying one node's batch should take, unless commits are slow."""
@@ -41,14 +42,13 @@ class WriteWindow:
         is_active: False if there are no such kinds.
         is_limiting: True if the last batch has left slow writes behind.
         applying_count: The number of this node's slow writes in the entry that is being applied.
-        kind_of: Returns the kind of a request. A frontend may replace it.
     """
 
-    def __init__(self, turn: Turn) -> None:
+    def __init__(self, turn: Turn, kinds: RequestKinds = OPAQUE_REQUESTS) -> None:
         self.size = NO_WINDOW
         self.is_active = self.is_limiting = False
         self.applying_count = 0
-        self.kind_of: Callable[[Request], str] = _only_kind
+        self.kind_of = kinds.kind_of
         self._turn = turn
         # By a request's first word, which spares most other requests the call of `kind_of`.
         self._slow_kinds: dict[bytes, set[str]] = {}
@@ -146,7 +146,3 @@ class WriteWindow:
         self._slow_kinds.setdefault(first_word, set()).add(kind)
         self.size, self.is_active = max(1, min(self.size, size)), True
         self._last_slow_at = self._turn.now
-
-
-def _only_kind(_request: Request) -> str:
-    return ""
