@@ -5,6 +5,7 @@ It does not depend on the log, the network or a clock. Reading order:
 - `machine`: the state machine, which executes requests, and `abstract_machine`: its interface.
 - `state`: its data, time and snapshots.
 - `data`: the interface through which a server looks at keys.
+- `hooks`: the machine's calls to its node.
 - `control`, `transactions`: execute control commands and transactions.
 - `commands`: the command table, and the metadata that is derived from it.
 - `builtin_commands`: imports every module that declares commands.

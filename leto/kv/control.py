@@ -105,7 +105,7 @@ def _check_consistency(state: KeyValueState, args: Request) -> Incremental[Reply
 
 def _publish_relayed(state: KeyValueState, args: Request) -> Reply:
     """Deliver another shard's Pub/Sub message. `args` are the command name, channel and message."""
-    state.publish(args[1], args[2], args[0].upper() == b"SPUBLISH")
+    state.hooks.publish(args[1], args[2], args[0].upper() == b"SPUBLISH")
     return OK
 
 

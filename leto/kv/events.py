@@ -370,10 +370,10 @@ class KeyspaceEvents:
         for db_index, event, key in events:
             if "K" in self._enabled_classes:
                 channel = b"__keyspace@%d__:%b" % (db_index, key)
-                self._machine.publish(channel, event.encode(), False)  # noqa: FBT003 - `Publish`
+                self._machine.hooks.publish(channel, event.encode(), False)  # noqa: FBT003 - a hook
             if "E" in self._enabled_classes:
                 channel = b"__keyevent@%d__:%b" % (db_index, event.encode())
-                self._machine.publish(channel, key, False)  # noqa: FBT003 - `Publish`
+                self._machine.hooks.publish(channel, key, False)  # noqa: FBT003 - a hook
 
 
 def _consumer_count(keyspace: Keyspace, key: bytes) -> int:

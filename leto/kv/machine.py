@@ -18,7 +18,6 @@ Invariants:
        (`leto.kv.sharding`).
 """
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -68,13 +67,11 @@ from leto.kv.requests.transactions import (
 from leto.kv.script_effects import ScriptEffects
 from leto.kv.script_recording import ScriptRecorder, apply_script_effects
 from leto.kv.sharding.shard_map import CROSS_SLOT, ShardMap
-from leto.kv.state import Publish
 from leto.kv.storage.databases import (
     DATABASE_COUNT,
     SCRIPTS_DB,
     Databases,
     DenialHook,
-    FlushHook,
 )
 from leto.kv.storage.meter import ResourceMeter, session_reply_bytes
 from leto.kv.storage.prng import Prng
@@ -123,7 +120,6 @@ class KeyValueMachine(AbstractMachine):
         """Create an empty machine, or one that uses the given databases, users and Lua sandbox."""
         super().__init__(databases, users)
         self.sandbox = sandbox or Sandbox()
-        self.on_publish: Callable[[Request], None] | None = None  # relays messages to other shards
         self._scripts = Scripts(self._databases, self.sandbox)
         self._libraries = Libraries(self._databases, self.sandbox)
         self._read_prng = Prng()  # for random reads; not replicated
@@ -398,9 +394,8 @@ class KeyValueMachine(AbstractMachine):
         if isinstance(command, ErrorReply):
             return command
         _, channel, message = request
-        if self.on_publish is not None:
-            self.on_publish(request)
-        return self.publish(channel, message, command.name == "spublish")
+        self.hooks.relay(request)
+        return self.hooks.publish(channel, message, command.name == "spublish")
 
     def _execute_forwarded(self, db_index: int, request: Request) -> Reply | Incremental[Reply]:
         """Execute a write that a node of an earlier release forwarded to the leader."""
@@ -552,23 +547,6 @@ class KeyValueMachine(AbstractMachine):
     def cached_script(self, digest: bytes) -> bytes | None:
         """Return the source of the script with this SHA-1 digest, or None if it is not cached."""
         return self._databases[SCRIPTS_DB].get_string(digest.lower())
-
-    def set_client_hooks(
-        self,
-        publish: Publish,
-        on_users_changed: Callable[[int | None], None],
-        on_settings_changed: Callable[[], None],
-    ) -> None:
-        """Install the hooks for published messages and for changes of users and settings.
-
-        `on_users_changed` gets the log's Unix time, or None if the users came from a snapshot.
-        """
-        self.publish, self._on_users_changed = publish, on_users_changed
-        self._on_settings_changed = on_settings_changed
-
-    def set_flush_hook(self, hook: FlushHook) -> None:
-        """Install the hook for FLUSHALL and FLUSHDB, also in scripts and transactions."""
-        self._databases.on_flush = hook
 
     def configure_keyspace_events(self, classes: str) -> "KeyspaceEvents | KeyValueMachine":
         """Enable keyspace notifications for these event classes, or disable them if there are none.

@@ -100,7 +100,7 @@ class MemoryGuard:
         There is one budget for stored data, one for replies and temporary values, and one for CPU
         work.
         """
-        headroom = machine.memory_headroom()
+        headroom = machine.hooks.memory_headroom()
         self._data_bytes_max = machine.data_bytes + headroom.growth_bytes
         self._temporary_bytes_max = headroom.temporary_bytes
         self._temporary_bytes_left = headroom.temporary_bytes  # less the replies that are kept

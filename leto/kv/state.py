@@ -14,6 +14,7 @@ from zlib import crc32
 from leto.kv.acl import Users
 from leto.kv.eviction import EvictionRules, parse_eviction_rules
 from leto.kv.generic import commands as keys
+from leto.kv.hooks import NO_NODE_HOOKS, NodeHooks
 from leto.kv.rdb import RdbDialect, write_dump
 from leto.kv.requests.envelope import CHANGE_USERS
 from leto.kv.requests.transactions import watch_token_of
@@ -25,12 +26,10 @@ from leto.kv.storage.databases import (
     LIBRARIES_DB,
     SETTINGS_DB,
     Databases,
-    DenialHook,
     release_databases,
 )
 from leto.kv.storage.frozen_state import FrozenState
 from leto.kv.storage.keyspace import DirtyKeys, Keyspace
-from leto.kv.storage.meter import Headroom
 from leto.kv.storage.snapshot import SnapshotReader
 from leto.kv.types.streams.value import Stream
 from leto.levels import EPOCHS_LEVEL, LOCAL_CHANGES_LEVEL, SHARED_STATE_LEVEL
@@ -45,22 +44,10 @@ if TYPE_CHECKING:
 SNAPSHOT_CHUNK_BYTES: Final = 64 * 1024  # about 1 ms of work with small values
 _DIGEST_BYTES: Final = 16
 
-ConsistencyCheckHook: TypeAlias = Callable[[int, Sequence[int], FrozenState], Steps[None]]
-"""A hook that runs this node's part of a consistency check.
-
-It gets the id of the check, the ids of the nodes to repair, and the frozen state.
-"""
-
 TransactionProgressHook: TypeAlias = Callable[[bytes, int], None]
 """A hook that is called before each command of a transaction.
 
 It gets the encoded commands and the index of the next one, or -1 at the end.
-"""
-
-Publish: TypeAlias = Callable[[bytes, bytes, bool], int]
-"""A hook that delivers a Pub/Sub message to this node's subscribers, and returns their number.
-
-It gets the channel, the message, and whether the channel is a shard channel.
 """
 
 
@@ -75,10 +62,6 @@ def _never() -> bool:
     return False
 
 
-def _ignore_shard_map_change(_args: Request) -> None:
-    """Do nothing. This is the default for `on_shard_map_changed`."""
-
-
 class KeyValueState:
     """The databases, users, sessions and time of the key-value machine."""
 
@@ -89,27 +72,25 @@ class KeyValueState:
         self._databases = Databases() if databases is None else databases
         self.users = Users(self._databases) if users is None else users
         self.meter = self._databases.meter
-        # This node's limits for the entries that it proposes, and for a read. The server sets them.
-        self.memory_headroom: Callable[[], Headroom] = Headroom
-        self.read_bytes_max: int | None = None
+        self.hooks = NO_NODE_HOOKS
+        self.read_bytes_max: int | None = None  # this node's limit for a read; the server sets it
         self._sessions = SessionTable()
         # On a fork, the original's sessions, which are forked on first use.
         self._parent_sessions: SessionTable | None = None
         self._snapshot_reader: SnapshotReader | None = None
-        self._on_users_changed: Callable[[int | None], None] = lambda _: None
-        self._on_settings_changed: Callable[[], None] = lambda: None
-        self._on_consistency_check: ConsistencyCheckHook | None = None
         self.on_transaction_progress: TransactionProgressHook | None = None
-        self.publish: Publish = lambda _channel, _message, _is_sharded: 0
         # Derived from the settings. None if the policy is `noeviction`.
         self.eviction_rules: EvictionRules | None = None
         self.evicted_count = 0  # keys evicted on this node since its statistics were reset
         # Called with the database index and the key, while keyspace notifications are enabled.
         self._on_evicted: Callable[[int, bytes], None] | None = None
         self.shard_map: ShardMap | None = None  # None while the cluster has only one shard
-        # Called with the arguments of each shard map change, or with none after a snapshot is
-        # restored.
-        self.on_shard_map_changed: Callable[[Request], None] = _ignore_shard_map_change
+
+    def attach(self, hooks: NodeHooks) -> None:
+        """Connect the machine to its node, which is built on it and so cannot exist earlier."""
+        self.hooks = hooks
+        self._databases.on_flush = hooks.on_flush
+        self._databases.on_script_denial = hooks.on_script_denial
 
     @property
     def settings(self) -> dict[bytes, bytes]:
@@ -125,7 +106,7 @@ class KeyValueState:
         for name, value in settings.items():
             self._databases[SETTINGS_DB].put(name, value)
         self.eviction_rules = parse_eviction_rules(self.settings)
-        self._on_settings_changed()
+        self.hooks.on_settings_changed()
 
     def evict_if_allowed(self, db_index: int, key: bytes, token: bytes) -> None:
         """Evict a key if the eviction policy allows it, and it is unchanged since it was chosen.
@@ -143,7 +124,7 @@ class KeyValueState:
     def change_users(self, args: Request) -> Reply:
         """Apply the arguments of a `CHANGE_USERS` request, call the hook, and return the reply."""
         reply = self.users.change(args)
-        self._on_users_changed(self.unix_ms)
+        self.hooks.on_users_changed(self.unix_ms)
         return reply
 
     def shared_digests(self) -> tuple[int, ...]:
@@ -223,7 +204,7 @@ class KeyValueState:
     def on_shared_state_replaced(self, changed_at_ms: int) -> None:
         """Reload what is derived from the users and the settings, and call their hooks."""
         self.users.on_restored()
-        self._on_users_changed(changed_at_ms)
+        self.hooks.on_users_changed(changed_at_ms)
         self.change_settings({})
 
     @property
@@ -248,7 +229,7 @@ class KeyValueState:
         if is_first_split and self.command_level >= SHARED_STATE_LEVEL:
             self.stamp_shared_state()
         self.track_deviations()
-        self.on_shard_map_changed(args)
+        self.hooks.on_shard_map_changed(args)
 
     @property
     def is_recovered(self) -> bool:
@@ -316,14 +297,10 @@ class KeyValueState:
         databases, sessions = self._databases.freeze(), self.session_table().freeze()
         return FrozenState(databases, sessions, self.command_level)
 
-    def set_consistency_check_hook(self, hook: ConsistencyCheckHook) -> None:
-        """Install the hook that runs when the log contains a consistency check."""
-        self._on_consistency_check = hook
-
     def run_consistency_check(self, check_id: int, nodes_to_repair: Sequence[int]) -> Steps[None]:
         """Pass the frozen state to the consistency check hook, if there is one."""
-        if self._on_consistency_check is not None:
-            yield from self._on_consistency_check(check_id, nodes_to_repair, self.freeze())
+        if self.hooks.check_consistency is not None:
+            yield from self.hooks.check_consistency(check_id, nodes_to_repair, self.freeze())
 
     def correct_time(self, correction_ms: int) -> Steps[None]:
         """Set the offset from stamps to Unix time. Keys stay expired even if time goes back."""
@@ -389,10 +366,6 @@ class KeyValueState:
         None removes the hook.
         """
         self._databases.on_script_call = hook
-
-    def set_script_denial_hook(self, hook: DenialHook) -> None:
-        """Install a hook that is called when ACL rules deny a command in a script."""
-        self._databases.on_script_denial = hook
 
     def set_script_read_flag(self) -> None:
         """Record that a script has read keys; see `pop_script_read_flag`."""
@@ -499,9 +472,9 @@ class KeyValueState:
         self.correction_ms = self.unix_ms - self._sessions.stamp_ms if self.command_level > 1 else 0
         self._databases.set_time(self.unix_ms)  # includes databases that are not in the snapshot
         self._end_restore()
-        self._on_users_changed(None)
-        self._on_settings_changed()
-        self.on_shard_map_changed(())
+        self.hooks.on_users_changed(None)
+        self.hooks.on_settings_changed()
+        self.hooks.on_shard_map_changed(())
 
     def set_command_level(self, level: int) -> None:
         """Set the command level that the log has reached."""

@@ -118,7 +118,6 @@ class ConsistencyCheck:
         self._awaited_chunk = (0, 0)  # the check id and the chunk index
         self._chunk_timer = Timer(timers, self._on_chunk_timeout)
         self._chunk_timeout_count = 0
-        machine.set_consistency_check_hook(self._on_check_applied)
 
     def _has_diverged(self, result: CheckResult) -> bool:
         """Return whether this node has repeatedly differed from a majority, and must not serve."""
@@ -195,7 +194,7 @@ class ConsistencyCheck:
 
     # --- on every node ---
 
-    def _on_check_applied(
+    def on_check_applied(
         self, check_id: int, repair_ids: Sequence[int], frozen_state: FrozenState
     ) -> Steps[None]:
         """Handle a check's log entry: repair this node if it is named, then compute digests.

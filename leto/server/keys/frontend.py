@@ -9,6 +9,7 @@ from __future__ import annotations
 from itertools import chain
 from typing import TYPE_CHECKING
 
+from leto.kv.hooks import NodeHooks
 from leto.raft.actions import RoleName
 from leto.server.admin.frontend import AdminFrontend
 from leto.server.clients.auth import AccessControl
@@ -42,9 +43,10 @@ from leto.server.sharding.manager import ShardManager
 from leto.wire import CheckMessage, UsageReport
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from leto.kv import KeyValueMachine
+    from leto.kv.storage.frozen_state import FrozenState
     from leto.raft.types import Micros, NodeId
     from leto.resp import ErrorReply, Reply, Request
     from leto.server.admin.condition import Condition
@@ -54,6 +56,7 @@ if TYPE_CHECKING:
     from leto.server.log.log import ReplicatedLog
     from leto.server.log.member import FrontendMessage, LocalMember
     from leto.server.world import ConnectionId, ProcessUsage
+    from leto.steps import Steps
     from leto.wal import Opened
 
 
@@ -83,8 +86,9 @@ class KeyValueFrontend(AdminFrontend):
         self._lazy_free: LazyFree | None = None
         self._keyspace_events = ""  # the classes of keyspace events that this node publishes
         self._has_eviction_policy = False
+        connected: dict[ConnectionId, ClientConnection] = {}
         self._shard_manager = shard_manager = ShardManager(
-            host, log, machine, self._pause_for_split, self._on_slots_changed
+            host, log, machine, connected.values(), self._pause_for_split, self._on_slots_changed
         )
         self._blocked_clients = BlockedClients(
             timers,
@@ -97,7 +101,6 @@ class KeyValueFrontend(AdminFrontend):
             log.overload,
         )
         self._runtime_config = runtime_config = RuntimeConfig.from_limits(limits)
-        connected: dict[ConnectionId, ClientConnection] = {}
         pubsub = PubSub(machine.meter.count_work_towards_pause)
         statistics = Statistics(turn, KeyspaceStats(machine, host.background, clock))
         statistics.script_calls = machine.script_calls
@@ -165,11 +168,18 @@ class KeyValueFrontend(AdminFrontend):
             self._tracking.send_invalidations,
             self._blocked_clients.on_remote_empty_pop,
         )
-        machine.memory_headroom = self._memory_limit.headroom
-        machine.set_script_denial_hook(access_control.log_script_denial)
-        machine.set_flush_hook(self._on_flush)
-        machine.set_client_hooks(
-            pubsub.publish, self._on_users_changed, cluster_config.on_settings_changed
+        machine.attach(
+            NodeHooks(
+                publish=pubsub.publish,
+                relay=shard_manager.relay,
+                memory_headroom=self._memory_limit.headroom,
+                check_consistency=self._check_consistency,
+                on_users_changed=self._on_users_changed,
+                on_settings_changed=cluster_config.on_settings_changed,
+                on_shard_map_changed=shard_manager.on_shard_change_applied,
+                on_flush=self._on_flush,
+                on_script_denial=access_control.log_script_denial,
+            )
         )
 
     def _pause_for_split(self, is_splitting: bool) -> None:  # noqa: FBT001 - a callback
@@ -186,7 +196,6 @@ class KeyValueFrontend(AdminFrontend):
         self._health_monitor.start()
         self._lazy_free = LazyFree(host, log, self._machine, member)
         self._consistency_check = ConsistencyCheck(host, log, self._machine, member, self.status)
-        self._shard_manager.router.clients = self.clients.connected.values()
         self._shard_manager.on_boot(member, restored.entries)
         self._boot_acl = BootAcl(
             host, log, self.access_control, self._machine, member.cluster_view, restored
@@ -294,6 +303,12 @@ class KeyValueFrontend(AdminFrontend):
             super().on_peer_message(sender, message)
         elif self._consistency_check is not None:
             self._consistency_check.on_message(sender, message)
+
+    def _check_consistency(
+        self, check_id: int, repair_ids: Sequence[int], frozen_state: FrozenState
+    ) -> Steps[None]:
+        assert self._consistency_check is not None, "only a booted node applies entries"
+        return self._consistency_check.on_check_applied(check_id, repair_ids, frozen_state)
 
     def _on_slots_changed(self) -> None:
         """Unblock clients of moved keys, and invalidate all client-side caches.

@@ -119,7 +119,7 @@ class LargeWrites:
         growth_bytes = _NEW_KEY_BYTES_MAX * len(requests)
         for request in requests:
             growth_bytes += _ARGUMENT_BYTES_MAX * len(request) + request_size_bytes(request)
-        return growth_bytes > self._machine.memory_headroom().growth_bytes
+        return growth_bytes > self._machine.hooks.memory_headroom().growth_bytes
 
     def _reserve_elements(self, request: Request, body_bytes: int) -> ErrorReply | None:
         """Reserve memory for a large write's elements, or return an error.
@@ -129,7 +129,7 @@ class LargeWrites:
         """
         growth_bytes = body_bytes + _ARGUMENT_BYTES_MIN * len(request)
         fits = self._reserved.try_reserve(
-            growth_bytes, self._machine.memory_headroom().growth_bytes
+            growth_bytes, self._machine.hooks.memory_headroom().growth_bytes
         )
         return None if fits else NEEDS_TOO_MUCH_MEMORY
 

@@ -8,12 +8,7 @@ from itertools import islice
 from typing import Final
 from zlib import crc32
 
-from leto.kv import (
-    TRANSACTION,
-    decode_requests,
-    find_command,
-    unwrap_envelope,
-)
+from leto.kv import TRANSACTION, decode_requests, find_command, unwrap_envelope
 from leto.kv.errors import script_limit_exceeded
 from leto.kv.lua.limits import TOO_MANY_STEPS
 from leto.kv.requests.envelope import OUTCOME

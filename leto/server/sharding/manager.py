@@ -13,7 +13,7 @@ The manager also redirects a JOIN to the shard that the joining node belongs to,
 to a new shard when a split names it.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from leto.control_commands import control_command
@@ -86,6 +86,7 @@ class ShardManager:
     """The owner of this node's gossip, redirector, proxy and split procedure.
 
     Args:
+        clients: A live view of the connected clients.
         set_clients_paused: Holds back the clients' requests during a split, or releases them.
         on_slots_changed: Called in the turn after this shard's slots have changed.
     """
@@ -95,6 +96,7 @@ class ShardManager:
         host: Host,
         log: ReplicatedLog,
         machine: KeyValueMachine,
+        clients: Iterable[ClientConnection],
         set_clients_paused: Callable[[bool], None],
         on_slots_changed: Callable[[], None],
     ) -> None:
@@ -108,7 +110,9 @@ class ShardManager:
         self.proxy = ShardProxy(host, log, machine, self.gossip)
         self._shared_state = SharedStateSync(log, machine, self.proxy.routes)
         self.shared_changes = SharedChanges(log, machine, self.proxy, self._shared_state)
-        self.router = ShardRouter(machine, self.redirector, self.proxy, self.shared_changes)
+        self.router = ShardRouter(
+            machine, self.redirector, self.proxy, self.shared_changes, clients
+        )
         self._set_clients_paused = set_clients_paused
         self._on_slots_changed = on_slots_changed
         self._member: LocalMember | None = None  # this and `_splitter` are set in `on_boot`
@@ -117,7 +121,6 @@ class ShardManager:
         self._own_slots: range | None = None
         # The index of the last split entry, and the id of the shard that it has created.
         self._last_split: tuple[int | None, int] = (None, 0)
-        machine.on_shard_map_changed = self._on_shard_change_applied
 
     def slots_end(self) -> int:
         """Return the end of this shard's range of slots, which each split lowers."""
@@ -152,7 +155,7 @@ class ShardManager:
 
     # --- events of the state machine and the configuration ---
 
-    def _on_shard_change_applied(self, args: Request) -> None:
+    def on_shard_change_applied(self, args: Request) -> None:
         """React to an applied sharding command; `args` is empty after a snapshot restore.
 
         A SPLIT, whose `args[2]` is the new shard's first slot, may move this node to that shard.
@@ -210,13 +213,12 @@ class ShardManager:
         self.router.update_checked_commands()
 
     def _on_shard_map_change(self) -> None:
-        """Propagate a new shard map to the redirector, the relay, the split and the frontend."""
+        """Propagate a new shard map to the redirector, the split and the frontend."""
         shard_map = self.gossip.shard_map
         self.fence.on_shard_map_change()
         self.router.update_checked_commands()
         self._shared_state.on_shard_map_change()
         self._replaced_shard_notifier.on_shard_map_change()
-        self._machine.on_publish = None if shard_map is None else self._on_publish
         if self._splitter is not None:
             self._splitter.schedule_poll()
         if shard_map is not None and shard_map.own_slots != self._own_slots:
@@ -228,7 +230,7 @@ class ShardManager:
                 self._host.turn.log_info("this shard owns no slots")
             self._host.timers.call_in(0, self._on_slots_changed)  # not while applying an entry
 
-    def _on_publish(self, publish_request: Request) -> None:
+    def relay(self, publish_request: Request) -> None:
         """Relay an applied PUBLISH to the other shards, if this node is the caught-up leader.
 
         Messages from earlier terms are not relayed, because the previous leader may have done so.

@@ -127,9 +127,10 @@ class ShardRouter:
         redirector: Redirector,
         proxy: ShardProxy,
         shared_changes: SharedChanges,
+        clients: Iterable[ClientConnection],
     ) -> None:
         self.checked_commands = redirector.checked_commands
-        self.clients: Iterable[ClientConnection] = ()  # all connected ones; the frontend sets this
+        self._clients = clients
         self._machine = machine
         self._redirector = redirector
         self._proxy = proxy
@@ -359,7 +360,7 @@ class ShardRouter:
         Clients that would miss keyspace events or invalidations are disconnected, and get an error
         when they ask for them again.
         """
-        for client in list(self.clients) if self._has_several_shards else ():
+        for client in list(self._clients) if self._has_several_shards else ():
             expects_all_shards = self._expects_all_shards(client)
             if expects_all_shards or client.client_mode is ClientMode.SHARD:
                 _fail_matching_requests(client, concerns_all_keys)

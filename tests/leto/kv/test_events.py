@@ -1,9 +1,11 @@
 """Keyspace events, as a client hears them that has subscribed to all."""
 
+import attrs
 import pytest
 
 from leto.kv import KeyValueMachine
 from leto.kv.event_classes import parse_event_classes
+from leto.kv.hooks import NO_NODE_HOOKS
 
 
 @pytest.mark.parametrize(
@@ -31,7 +33,11 @@ from leto.kv.event_classes import parse_event_classes
 )  # fmt: skip
 def test_clients_hear_what_has_happened_to_keys(commands, events):
     machine, heard = KeyValueMachine(), []
-    machine.publish = lambda channel, message, _: heard.append((channel, message))
+    machine.attach(
+        attrs.evolve(
+            NO_NODE_HOOKS, publish=lambda channel, message, _: heard.append((channel, message))
+        )
+    )
     told = machine.configure_keyspace_events(parse_event_classes("AE"))
 
     for stamp_ms, line in enumerate(commands.encode().split(b"; ")):

@@ -15,6 +15,7 @@ import pytest
 from benchmarks.support.extreme_requests import RequestGenerator, data_commands, fill_requests
 from leto.control_commands import control_command, level_command
 from leto.kv import TRANSACTION, KeyValueMachine, Kind, encode_transaction
+from leto.kv.hooks import NO_NODE_HOOKS
 from leto.kv.memory_guard import needs_trial, returns_string
 from leto.kv.script_effects import has_script
 from leto.kv.storage.meter import Headroom
@@ -47,7 +48,7 @@ def filled_machine(element_count, string_bytes):
     for request in (level_command(COMMAND_LEVEL), *fill_requests(element_count, string_bytes)):
         machine.apply(request, STAMP_MS)
     machine.apply((b"SESSION", b"REGISTER"), STAMP_MS)
-    machine.memory_headroom = lambda: HEADROOM
+    machine.attach(attrs.evolve(NO_NODE_HOOKS, memory_headroom=lambda: HEADROOM))
     return machine
 
 

@@ -4,10 +4,12 @@ import gc
 import itertools
 from itertools import chain
 
+import attrs
 import pytest
 
 from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine, deny_growth
+from leto.kv.hooks import NO_NODE_HOOKS
 from leto.kv.lua import Sandbox
 from leto.kv.requests.transactions import TRANSACTION, encode_transaction
 from leto.kv.script_effects import ScriptEffects, has_script
@@ -217,7 +219,12 @@ UNION = "redis.call('ZUNIONSTORE', 'half', 1, 'z', 'WEIGHTS', 0.5)"
 @pytest.mark.parametrize("text", [f"return {UNION}", f"local count = {UNION} return count"])
 def test_a_long_write_of_a_script_pauses_on_the_fork_and_on_every_node(scores, text, events):
     published = []
-    scores.follower.publish = lambda channel, _message, _is_shard: published.append(channel) or 0
+    scores.follower.attach(
+        attrs.evolve(
+            NO_NODE_HOOKS,
+            publish=lambda channel, _message, _is_shard: published.append(channel) or 0,
+        )
+    )
     target = scores.follower.configure_keyspace_events(events)
     effects = ScriptEffects(scores.leader, scores.stamp_ms, ROOM_BYTES)
 

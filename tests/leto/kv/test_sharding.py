@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from leto.control_commands import control_command, level_command
 from leto.kv import KeyValueMachine
+from leto.kv.hooks import NO_NODE_HOOKS
 from leto.kv.requests.transactions import TRANSACTION, encode_transaction
 from leto.kv.script_effects import ScriptEffects
 from leto.kv.sharding import changes
@@ -123,7 +124,7 @@ def test_a_session_does_not_remember_that_its_script_was_sent_away(old):
 
 def test_keys_of_another_group_are_hidden_until_they_are_deleted(old):
     published = []
-    old.publish = lambda *message: published.append(message)
+    old.attach(attrs.evolve(NO_NODE_HOOKS, publish=lambda *message: published.append(message)))
     copy = KeyValueMachine()
     copy.begin_restore()
     copy.restore_chunk(b"".join(old.snapshot()))

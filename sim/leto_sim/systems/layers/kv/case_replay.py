@@ -8,9 +8,12 @@ from collections.abc import Callable, Mapping, Sequence
 from random import Random
 from typing import Final
 
+import attrs
+
 from leto.control_commands import level_command
 from leto.kv import WATCH, DirtyKeys, KeyValueMachine, in_database
 from leto.kv.errors import CommandError
+from leto.kv.hooks import NO_NODE_HOOKS
 from leto.kv.lua import Sandbox
 from leto.kv.requests.blocking import may_block, parse_blocking
 from leto.levels import COMMAND_LEVEL
@@ -74,7 +77,7 @@ class CaseMachine:
             events.append((channel, key))
             return 0
 
-        machine.publish = publish
+        machine.attach(attrs.evolve(NO_NODE_HOOKS, publish=publish))
         machine.track_dirty_keys(dirty_keys)
         old_tokens = self.watch_tokens()
         would_wait = self._would_wait()

@@ -12,6 +12,7 @@ import attrs
 
 from leto.control_commands import level_command
 from leto.kv import DirtyKeys, KeyValueMachine
+from leto.kv.hooks import NO_NODE_HOOKS
 from leto.kv.lua import Sandbox
 from leto.kv.script_effects import has_script
 from leto.kv.storage.meter import Headroom
@@ -102,7 +103,9 @@ class Replicas:
         """
         needs_rewriting = headroom != _PLENTY_OF_MEMORY or any(map(has_script, requests))
         if needs_rewriting and self.leader.state_machine.needs_preparation:
-            self.leader.state_machine.memory_headroom = lambda: headroom
+            self.leader.state_machine.attach(
+                attrs.evolve(NO_NODE_HOOKS, memory_headroom=lambda: headroom)
+            )
             effects = self.leader.state_machine.prepare(now_ms, bytes_max)
             requests = run_steps(effects.rewrite_requests(requests, growth_error))
         replies = self.leader.apply(len(self._log) + 1, now_ms, requests)

@@ -8,8 +8,11 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import product
 from typing import Final, TypeAlias
 
+import attrs
+
 from leto.control_commands import LEVEL
 from leto.kv import Command, KeyValueMachine, Kind, command_for, in_database
+from leto.kv.hooks import NO_NODE_HOOKS
 from leto.levels import COMMAND_LEVEL
 from leto.resp import RESP2, Reply, Request, decode_reply, encode_reply
 from leto.steps import run_to_end
@@ -40,7 +43,7 @@ class Database:
     def __init__(self, publish: Callable[[bytes, bytes, bool], int]) -> None:
         """Start without keys. `publish` gets each message, including keyspace notifications."""
         self._machine = KeyValueMachine()
-        self._machine.publish = publish
+        self._machine.attach(attrs.evolve(NO_NODE_HOOKS, publish=publish))
         self._unix_ms = FIRST_UNIX_MS
         self._machine.apply(in_database(0, (LEVEL, b"%d" % COMMAND_LEVEL)), self._unix_ms)
         self._executor = self._machine.configure_keyspace_events("")
