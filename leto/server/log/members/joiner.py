@@ -28,7 +28,7 @@ from leto.server.addresses import parse_address, parse_partial_address
 from leto.server.host.host import EXIT_FAILED
 from leto.server.host.randomness import with_jitter
 from leto.server.host.secret import SECRET_REMEDY
-from leto.server.host.tasks import Task, start_task
+from leto.server.host.tasks import Task, start_task, wait_for
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.errors import NOTHING_TO_REPLACE, name_taken_error
@@ -150,7 +150,7 @@ class Joiner:
         self._reply_timer.set_in(_REPLY_TIMEOUT_US)
         self._exclusion_timer.set_in(_EXCLUSION_TTL_US)
         self._backoff_us = self._limits.dial_backoff_min_us
-        if self._probe.is_closed:
+        if self._timer.deadline is not None:
             self._timer.set_in(0)
 
     # --- helpers -----------------------------------------------------------------
@@ -195,9 +195,9 @@ class Joiner:
             if isinstance(reply, str):
                 self._try_next_target(reply)
             else:
-                self._on_response(reply)
+                yield from self._on_response(reply)
 
-    def _on_response(self, reply: Reply) -> None:
+    def _on_response(self, reply: Reply) -> Task[None]:
         """Handle the current target's reply to `INFO raft` or to `JOIN`.
 
         A target that responds is alive, so an operator's declaration that it is dead (an exclusion)
@@ -213,7 +213,7 @@ class Joiner:
         if result is not None:
             self._target_info = result
             self._identity.learn_host(self._probe.local_address)
-            self._handle_probe_result(result)
+            yield from self._handle_probe_result(result)
         elif isinstance(reply, ErrorReply):
             self._on_error_reply(reply)
         else:  # JOIN or RAFT REPLACE returned OK, so the leader will send its configuration
@@ -336,7 +336,7 @@ class Joiner:
         remedy = {"remedy": self._remedy} if self._remedy else {}
         log("cannot join yet, trying again", target=target, reason=reason, **remedy)
 
-    def _handle_probe_result(self, result: ProbeResult) -> None:
+    def _handle_probe_result(self, result: ProbeResult) -> Task[None]:
         """Send JOIN if the probed node belongs to a cluster; otherwise move to the next target.
 
         A blank target takes part in choosing a founder, unless it is the only target and is another
@@ -371,10 +371,13 @@ class Joiner:
             )
         else:
             self._warn_if_data_is_ignored(result.initial_data)
-            probe = self._probe
-            self._persist_cluster_id(
-                result.cluster_id, lambda: None if probe.is_closed else self._send_join()
+            yield from wait_for(
+                lambda resume: self._persist_cluster_id(result.cluster_id, lambda: resume(None))
             )
+            if self._probe.is_closed:
+                self._try_next_target(self._probe.failure)
+            else:
+                self._send_join()
 
     def _may_belong_to_missing_shard(self, result: ProbeResult) -> bool:
         """Return whether this node must not join the probed node's shard yet (invariant 4)."""

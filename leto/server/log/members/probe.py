@@ -42,6 +42,7 @@ class Probe:
         self.address = address
         self.local_address = ""  # this node's end of the connection
         self.is_closed = False
+        self.failure = ""  # why the probe has failed, for a task that was waiting for other things
         self._host = host
         self._resume: Callable[[Reply | str], None] | None = None  # of the task that waits
         self._response_timeout_us = response_timeout_us
@@ -81,7 +82,7 @@ class Probe:
 
     def fail(self, reason: str) -> None:
         """Close the probe, and pass the reason to the task that waits, if there is one."""
-        resume = self._resume
+        resume, self.failure = self._resume, reason
         self.close()
         if resume is not None:
             resume(reason)

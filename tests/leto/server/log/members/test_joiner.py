@@ -245,3 +245,19 @@ def test_a_joiner_does_not_ask_again_during_a_slow_snapshot_transfer(world):
 
     assert joiner.raft.snapshot_arriving is not None
     assert 1 == len(joiner.messages("asking to join"))
+
+
+def test_a_joiner_contacts_no_other_node_until_its_cluster_id_is_durable(world):
+    joiner = world.machine(2, join=1)
+    talk = _Talk(world, joiner)
+    joiner.holds_disk = True
+    talk.answer(b"$24\r\ncluster_id:" + b"%013d" % 5 + b"\r\n")
+    talk.disconnect()
+    talk.founder.ends.clear()
+
+    world.run(1_000)
+    assert not talk.founder.ends
+
+    joiner.release_disk()
+    world.run(1_000)
+    assert 1 == len(talk.founder.ends)
