@@ -16,7 +16,7 @@ import attrs
 
 from leto.raft.configuration import Member
 from leto.raft.types import Micros, NodeId, Rng
-from leto.server.host.randomness import with_jitter
+from leto.server.host.randomness import Backoff
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.settings import Limits
@@ -34,7 +34,7 @@ class Route:
     node_id: NodeId
     name: str
     address: str
-    backoff_us: Micros
+    backoff: Backoff
     incarnation: int = 0  # the highest incarnation that the member has reported
     retry_at: Micros = 0
     is_dialing: bool = False  # a dial or a handshake is in progress
@@ -101,13 +101,13 @@ class PeerDialer:
             route.suspect_until = None
             route.unreachable_since = None
             route.logged_error = ""
-            route.backoff_us = self._limits.dial_backoff_min_us
+            route.backoff.reset()
 
     def on_rejected(self, node_id: NodeId) -> None:
         """Set the backoff to its maximum for a member that has rejected this node's link."""
         route = self._routes.get(node_id)
         if route is not None:
-            route.backoff_us = self._limits.dial_backoff_max_us
+            route.backoff.skip_to_max()
 
     def mark_suspect(self, route: Route) -> None:
         """Redial a member now, and at short intervals for a while, to detect a crash."""
@@ -167,13 +167,14 @@ class PeerDialer:
             self._turn.log_warning(
                 "peer unreachable", peer=route.name, address=route.address, reason=failure_reason
             )
-        self._schedule_dial(route, with_jitter(self._rng, route.backoff_us))
-        route.backoff_us = min(route.backoff_us * 2, self._limits.dial_backoff_max_us)
+        self._schedule_dial(route, route.backoff.next_delay_us())
 
     def _create_route(self, member: Member, own_id: NodeId) -> Route:
         """Create a route and schedule its first dial. The node with the smaller id dials first."""
-        route = Route(member.node_id, member.name, member.address, self._limits.dial_backoff_min_us)
-        head_start_us = self._limits.dial_backoff_max_us // 2
+        limits = self._limits
+        backoff = Backoff(self._rng, limits.dial_backoff_min_us, limits.dial_backoff_max_us)
+        route = Route(member.node_id, member.name, member.address, backoff)
+        head_start_us = limits.dial_backoff_max_us // 2
         self._schedule_dial(route, 0 if own_id < member.node_id else head_start_us)
         return route
 

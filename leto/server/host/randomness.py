@@ -12,6 +12,29 @@ def with_jitter(rng: Rng, interval_us: Micros) -> Micros:
     return interval_us - int(rng.random() * (interval_us // 2))
 
 
+class Backoff:
+    """The delays between retries, which have jitter and double up to a maximum."""
+
+    def __init__(self, rng: Rng, min_us: Micros, max_us: Micros) -> None:
+        self._rng = rng
+        self._min_us = self._interval_us = min_us
+        self._max_us = max_us
+
+    def next_delay_us(self) -> Micros:
+        """Return the delay before the next retry."""
+        delay_us = with_jitter(self._rng, self._interval_us)
+        self._interval_us = min(2 * self._interval_us, self._max_us)
+        return delay_us
+
+    def reset(self) -> None:
+        """Start again with the shortest delay."""
+        self._interval_us = self._min_us
+
+    def skip_to_max(self) -> None:
+        """Continue with the longest delay."""
+        self._interval_us = self._max_us
+
+
 def generate_id(rng: Rng) -> int:
     """Return a random 64-bit id. It is never 0, which means "none" on the wire."""
     return rng.getrandbits(64) or 1

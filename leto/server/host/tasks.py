@@ -21,7 +21,7 @@ from operator import call
 from typing import Any, TypeAlias, TypeVar
 
 from leto.raft.types import Micros
-from leto.server.host.timers import Timers
+from leto.server.host.timers import Timer, Timers
 
 ResultT = TypeVar("ResultT")
 StepT = TypeVar("StepT")
@@ -92,3 +92,33 @@ def sleep(timers: Timers, delay_us: Micros) -> Task[None]:
 
 def _call_in(timers: Timers, delay_us: Micros, resume: Callable[[None], None]) -> None:
     timers.call_in(delay_us, partial(resume, None))
+
+
+class Sleeper:
+    """The pauses of one task, which other code can shorten or cancel."""
+
+    def __init__(self, timers: Timers) -> None:
+        self._timer = Timer(timers, self._on_timer)
+        self._resume: Callable[[None], None] = _ignore_result
+
+    def sleep(self, delay_us: Micros) -> Task[None]:
+        """Wait for `delay_us`, or until `wake` is called."""
+        yield partial(self._start, delay_us)
+
+    def wake(self) -> None:
+        """End the current pause in the next turn, if there is one."""
+        if self._timer.deadline is not None:
+            self._timer.set_in(0)
+
+    def close(self) -> None:
+        """Cancel the task in its current pause, or else in its next one."""
+        self._timer.close()
+        self._resume = _ignore_result
+
+    def _start(self, delay_us: Micros, resume: Callable[[None], None]) -> None:
+        self._resume = resume
+        self._timer.set_in(delay_us)
+
+    def _on_timer(self) -> None:
+        resume, self._resume = self._resume, _ignore_result
+        resume(None)

@@ -21,14 +21,15 @@ Invariants:
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from leto.resp import OK, ErrorReply, Reply
 from leto.server.addresses import parse_address, parse_partial_address
 from leto.server.host.host import EXIT_FAILED
-from leto.server.host.randomness import with_jitter
+from leto.server.host.randomness import Backoff
 from leto.server.host.secret import SECRET_REMEDY
-from leto.server.host.tasks import Task, start_task, wait_for
+from leto.server.host.tasks import Sleeper, Task, start_task
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.errors import NOTHING_TO_REPLACE, name_taken_error
@@ -66,6 +67,8 @@ _SUPERSEDED_BY_NEWER_COMMAND: Final = ErrorReply(
     "ERR this RAFT FOUND was superseded by a later one"
 )
 
+_STILL_BLANK: Final = "it has not joined a cluster yet"
+
 _TRANSIENT_ERROR_PREFIXES: Final = ("LOADING", "CLUSTERDOWN", "UNKNOWN", "BUSY", "ERR cannot reach")
 """The prefixes of errors after which a retry may succeed."""
 
@@ -91,14 +94,13 @@ class Joiner:
         self._is_replacement = is_replacement
         self._host = host
         self._turn = host.turn
-        self._limits = host.settings.limits
+        limits = host.settings.limits
         self._identity = identity
         self._log = log
         self._status = status
         self._targets = host.settings.join_addresses
-        self._target_index = 0  # the position in `_targets` within the current round
         self.bootstrap = Bootstrap(identity, status, emit_event, self._targets)
-        self._backoff_us = self._limits.dial_backoff_min_us
+        self._backoff = Backoff(host.rng, limits.dial_backoff_min_us, limits.dial_backoff_max_us)
         self._failure_reasons: dict[str, str] = {}  # why each target failed in the current round
         # A summary of the last round, for the operator.
         self.wait_reason = f"it is contacting {', '.join(self._targets)}"
@@ -114,11 +116,10 @@ class Joiner:
         self._log_interval_us = _LOG_INTERVAL_MIN_US
         self._next_log_at: Micros = 0
         self._warn_after = self._turn.now + _WARNING_DELAY_US
-        self._current_target = self._targets[0]  # may also be a leader that a target redirected to
-        self._target_info = ProbeResult()  # the last reply to `INFO raft`
         self._first_other_target = ""  # the first target that is not this node, in this round
-        self._timer = Timer(host.timers, self._probe_unless_admitted)
-        self._probe_target()
+        self._sleeper = Sleeper(host.timers)
+        self._probe: Probe | None = None  # the latest one
+        start_task(self._run())
 
     def finish(self) -> None:
         """Stop probing, because this node has become a member."""
@@ -149,11 +150,8 @@ class Joiner:
         )
         self._reply_timer.set_in(_REPLY_TIMEOUT_US)
         self._exclusion_timer.set_in(_EXCLUSION_TTL_US)
-        self._backoff_us = self._limits.dial_backoff_min_us
-        if self._timer.deadline is not None:
-            self._timer.set_in(0)
-
-    # --- helpers -----------------------------------------------------------------
+        self._backoff.reset()
+        self._sleeper.wake()
 
     def _reply_to_bootstrap_command(self, reply: Reply) -> None:
         """Send `reply` to the pending RAFT FOUND command, if there is one.
@@ -168,114 +166,83 @@ class Joiner:
         """Forget the targets that the operator has declared dead."""
         self.bootstrap.excluded_targets = ()
 
-    def _probe_unless_admitted(self) -> None:
-        """Probe the current target, unless a leader is sending this node a snapshot.
+    # --- rounds ------------------------------------------------------------------
 
-        The handshake of another JOIN would replace the link, and the transfer would lose a chunk.
-        """
+    def _run(self) -> Task[None]:
+        """Ask all targets. Then bootstrap, vote for a founder, or ask again after a pause."""
+        bootstrap = self.bootstrap
+        while (yield from self._ask_all_targets()):
+            if bootstrap.targets_only_self:
+                self._exit(
+                    f"-join names only this node itself, {self._host.settings.join}: omit -join to"
+                    " bootstrap a new cluster, or give the address of a node in an existing cluster"
+                )
+                return
+            conflict = self._check_data_conflict()
+            if bootstrap.may_bootstrap:
+                cluster = f"{self._identity.cluster_id:016x}"
+                self._turn.log_info("bootstrapping a new cluster", cluster=cluster)
+                bootstrap.bootstrap()
+                return
+            vote = bootstrap.next_founder_vote
+            if vote is not None:
+                # A node votes by durably adopting the founder's node id as its cluster id.
+                self._warn_if_data_is_ignored(bootstrap.initial_data_of(vote))
+                self._backoff.reset()
+                yield partial(self._persist_cluster_id, vote)
+                delay_us = 0
+            else:
+                self.wait_reason = conflict or self._describe_missing()
+                reasons = dict.fromkeys(self._failure_reasons.values())
+                self._log_failure(conflict or "; ".join(reasons))
+                delay_us = self._backoff.next_delay_us()
+            bootstrap.begin_round()
+            yield from self._pause(delay_us)
+
+    def _ask_all_targets(self) -> Task[bool]:
+        """Record why each target does not admit this node; return False if the node must exit."""
+        self._failure_reasons, self._first_other_target = {}, ""
+        for position, target in enumerate(self._targets):
+            if position:
+                yield from self._pause(0)
+            address, failure = yield from self._ask_leader(target)
+            reason = failure if isinstance(failure, str) else self._reason_to_retry(failure)
+            if reason is None:
+                assert isinstance(failure, ErrorReply), "only an error can be permanent"
+                self._exit(_describe_refusal(address, failure))
+                return False
+            if reason:
+                self._failure_reasons[address] = reason
+                self._first_other_target = self._first_other_target or target
+        return True
+
+    def _pause(self, delay_us: Micros) -> Task[None]:
+        """Wait before the next probe, and longer while a leader sends this node a snapshot."""
+        yield from self._sleeper.sleep(delay_us)
+        # The handshake of another JOIN would replace the link, and the transfer would lose a chunk.
+        while self._is_receiving_snapshot():
+            self.wait_reason = "it is receiving a snapshot from its leader"
+            yield from self._sleeper.sleep(RESPONSE_TIMEOUT_US)
+
+    def _is_receiving_snapshot(self) -> bool:
         leader_seen_at = self._status.leader_seen_at
-        if (
+        return (
             self._status.snapshot_arriving is not None
             and leader_seen_at is not None
             and self._turn.now - leader_seen_at < RESPONSE_TIMEOUT_US
-        ):
-            self.wait_reason = "it is receiving a snapshot from its leader"
-            self._timer.set_in(RESPONSE_TIMEOUT_US)
-        else:
-            self._probe_target()
+        )
 
-    def _probe_target(self) -> None:
-        """Connect to the current target and send `INFO raft`."""
-        self._probe = Probe(self._host, self._current_target)
-        start_task(self._handle_replies(self._probe))
-
-    def _handle_replies(self, probe: Probe) -> Task[None]:
-        while not probe.is_closed:
-            reply = yield from probe.next_reply()
-            if isinstance(reply, str):
-                self._try_next_target(reply)
-            else:
-                yield from self._on_response(reply)
-
-    def _on_response(self, reply: Reply) -> Task[None]:
-        """Handle the current target's reply to `INFO raft` or to `JOIN`.
-
-        A target that responds is alive, so an operator's declaration that it is dead (an exclusion)
-        is cancelled. `result` is None unless the reply is to `INFO raft`.
-        """
-        result = parse_probe_result(reply)
-        self.bootstrap.record_response(self._current_target)
-        if self._current_target in self.bootstrap.excluded_targets:
-            self._clear_exclusions()
-            self._reply_to_bootstrap_command(
-                ErrorReply(f"ERR {self._current_target} is running; nothing was changed")
-            )
-        if result is not None:
-            self._target_info = result
-            self._identity.learn_host(self._probe.local_address)
-            yield from self._handle_probe_result(result)
-        elif isinstance(reply, ErrorReply):
-            self._on_error_reply(reply)
-        else:  # JOIN or RAFT REPLACE returned OK, so the leader will send its configuration
-            self._probe.close()
-            self._timer.set_in(RESPONSE_TIMEOUT_US)
-
-    def _try_next_target(self, reason: str) -> None:
-        """Record why this attempt failed, and move to the next target or end the round."""
-        self._probe.close()
-        if reason:
-            self._failure_reasons[self._current_target] = reason
-            self._first_other_target = self._first_other_target or self._targets[self._target_index]
-        self._target_index = (self._target_index + 1) % len(self._targets)
-        self._current_target = self._targets[self._target_index]
-        if self._target_index:
-            self._timer.set_in(0)
-        else:
-            self._end_round()
-
-    def _end_round(self) -> None:
-        """Act on a finished round: bootstrap, vote for a founder, or retry with backoff.
-
-        A node votes by durably adopting the founder's node id as its cluster id. The founder
-        creates the cluster once all nodes have voted for it.
-        """
-        bootstrap, reasons = self.bootstrap, self._failure_reasons
-        self._first_other_target = ""
-        if bootstrap.targets_only_self:
-            self._stop()
-            self._host.stop(
-                EXIT_FAILED,
-                f"-join names only this node itself, {self._host.settings.join}: omit -join to"
-                " bootstrap a new cluster, or give the address of a node in an existing cluster",
-            )
-            return
-        if conflict := bootstrap.data_conflict:
+    def _check_data_conflict(self) -> str:
+        """Return how the targets' initial data differs, and exit soon if it stays that way."""
+        if conflict := self.bootstrap.data_conflict:
             self._last_conflict = conflict
             self._conflict_timer.set_if_earlier(self._turn.now + _CONFLICT_STOP_DELAY_US)
-        elif not bootstrap.missing_targets:
+        elif not self.bootstrap.missing_targets:
             self._conflict_timer.set(None)
-        if bootstrap.may_bootstrap:
-            self._turn.log_info(
-                "bootstrapping a new cluster", cluster=f"{self._identity.cluster_id:016x}"
-            )
-            bootstrap.bootstrap()
-            return
-        vote = bootstrap.next_founder_vote
-        if vote is not None:
-            self._warn_if_data_is_ignored(bootstrap.initial_data_of(vote))
-            self._backoff_us = self._limits.dial_backoff_min_us
-            self._persist_cluster_id(vote, self._begin_round)
-            return
-        self.wait_reason = conflict or self._describe_missing()
-        self._log_failure(conflict or "; ".join(dict.fromkeys(reasons.values())))
-        self._timer.set_in(with_jitter(self._host.rng, self._backoff_us))
-        self._backoff_us = min(self._backoff_us * 2, self._limits.dial_backoff_max_us)
-        reasons.clear()
-        bootstrap.begin_round()
+        return conflict
 
     def _stop_for_conflict(self) -> None:
-        self._stop()
-        self._host.stop(EXIT_FAILED, self._last_conflict)
+        self._exit(self._last_conflict)
 
     def _data_that_differs(self, other: InitialData | None) -> InitialData | None:
         """Return what this node has imported or restored, unless `other` is the same."""
@@ -311,12 +278,6 @@ class Joiner:
             f" start, send RAFT FOUND WITHOUT {dead}"
         )
 
-    def _begin_round(self) -> None:
-        """Clear the results of the last round, and start a new one immediately."""
-        self._failure_reasons.clear()
-        self.bootstrap.begin_round()
-        self._timer.set_in(0)
-
     def _log_failure(self, reason: str) -> None:
         """Log why joining has failed. A repeated reason is logged with exponential backoff."""
         is_new_reason = reason != self._logged_reason
@@ -336,48 +297,101 @@ class Joiner:
         remedy = {"remedy": self._remedy} if self._remedy else {}
         log("cannot join yet, trying again", target=target, reason=reason, **remedy)
 
-    def _handle_probe_result(self, result: ProbeResult) -> Task[None]:
-        """Send JOIN if the probed node belongs to a cluster; otherwise move to the next target.
+    # --- one target --------------------------------------------------------------
 
-        A blank target takes part in choosing a founder, unless it is the only target and is another
-        node. Before JOIN is sent, this node must have stored the target's cluster id durably.
+    def _ask_leader(self, address: str) -> Task[tuple[str, ErrorReply | str]]:
+        """Ask to join, and follow redirects. Return only after a failure, and with its address."""
+        while True:
+            self._probe = probe = Probe(self._host, address)
+            reply = yield from self._ask(probe)
+            probe.close()
+            if isinstance(reply, str):
+                return address, reply
+            if isinstance(reply, ErrorReply):
+                leader = errors.parse_leader_address(reply)
+                if leader is None or parse_address(leader) is None or leader == address:
+                    return address, reply
+                address = leader
+                yield from self._pause(0)
+            else:  # the leader will send its configuration, and `finish` then cancels this task
+                yield from self._pause(RESPONSE_TIMEOUT_US)
+
+    def _ask(self, probe: Probe) -> Task[Reply | str]:
+        """Ask one node to admit this one. Return its last reply, or why there is none."""
+        reply = yield from self._next_reply(probe)
+        info = parse_probe_result(reply)
+        if info is None:
+            return reply
+        self._identity.learn_host(probe.local_address)
+        if (obstacle := self._check_target(probe.address, info)) is not None:
+            return obstacle
+        if not self._is_replacement and info.cluster_id != self._identity.cluster_id:
+            self._warn_if_data_is_ignored(info.initial_data)
+            yield partial(self._persist_cluster_id, info.cluster_id)
+            if probe.is_closed:
+                return probe.failure
+        if not self._host.disk_space.has_space:
+            # A member with a full disk would never catch up, and the operator would not see why.
+            return "the disk is full: free some space, or lower -diskreserve"
+        own_address = str(self._identity.peer_address)
+        self._turn.log_info("asking to join", target=probe.address, address=own_address)
+        probe.send_request(b"JOIN", own_address.encode(), self._identity.settings.name.encode())
+        reply = yield from self._next_reply(probe)
+        while (old_id := self._find_member_to_replace(info, reply)) is not None:
+            self._send_replace(probe, old_id)
+            reply = yield from self._next_reply(probe)
+        return reply
+
+    def _next_reply(self, probe: Probe) -> Task[Reply | str]:
+        """Wait for a reply. It disproves an operator's declaration that its sender is dead."""
+        reply = yield from probe.next_reply()
+        if not isinstance(reply, str):
+            self.bootstrap.record_response(probe.address)
+            if probe.address in self.bootstrap.excluded_targets:
+                self._clear_exclusions()
+                self._reply_to_bootstrap_command(
+                    ErrorReply(f"ERR {probe.address} is running; nothing was changed")
+                )
+        return reply
+
+    def _check_target(self, address: str, info: ProbeResult) -> str | None:
+        """Return why a node must not get a JOIN, or None. The reason is empty for this node itself.
+
+        A blank target is recorded for the choice of a founder, unless it is the only target and is
+        another node.
         """
-        is_self = result.node_id == self._identity.node_id
-        if self._is_replacement and result.is_blank:
-            self._try_next_target("" if is_self else "it has not joined a cluster yet")
-        elif self._is_replacement:
-            self._send_join()  # another shard redirects it, and another cluster cannot admit it
-        elif result.is_blank and self._current_target not in self._targets:
+        is_self = info.node_id == self._identity.node_id
+        blank_reason = "" if is_self else _STILL_BLANK
+        if self._is_replacement:  # another shard redirects it, and another cluster cannot admit it
+            return blank_reason if info.is_blank else None
+        if info.is_blank and address not in self._targets:
             # A redirect has led to this blank node, which may even be this node itself, if it was
             # the leader before it lost its data.
-            self._try_next_target("the node that it reports as the leader has no data")
-        elif result.is_blank and (len(self._targets) > 1 or is_self):
-            self._handle_blank_node(result, is_self=is_self)
-        elif result.cluster_id == NO_CLUSTER:
-            self._try_next_target("it has not joined a cluster yet")
-        elif self._may_belong_to_missing_shard(result):
-            self._try_next_target(
+            return "the node that it reports as the leader has no data"
+        if info.is_blank and (len(self._targets) > 1 or is_self):
+            if info.node_id is None:
+                return "it is still starting"
+            self.bootstrap.record_blank(address, info)
+            return blank_reason
+        return self._check_cluster(info)
+
+    def _check_cluster(self, info: ProbeResult) -> str | None:
+        """Return why this node must not join the probed node's cluster, or None if it may."""
+        if info.cluster_id == NO_CLUSTER:
+            return _STILL_BLANK
+        if self._may_belong_to_missing_shard(info):
+            return (
                 "its cluster lacks a shard, to which this node may belong; to join this shard now,"
                 " list one of its nodes first in -join"
             )
-        elif result.cluster_id == self._identity.cluster_id:
-            self._send_join()
-        elif (
-            own := self._data_that_differs(result.initial_data)
-        ) is not None and own.origin is DataOrigin.RESTORED:
-            self._try_next_target(
+        own = self._data_that_differs(info.initial_data)
+        has_other_backup = own is not None and own.origin is DataOrigin.RESTORED
+        if has_other_backup and info.cluster_id != self._identity.cluster_id:
+            return (
                 "it belongs to a cluster whose data would replace the backup that was restored on"
                 " this node: stop that cluster and move its directories away, or delete this node's"
             )
-        else:
-            self._warn_if_data_is_ignored(result.initial_data)
-            yield from wait_for(
-                lambda resume: self._persist_cluster_id(result.cluster_id, lambda: resume(None))
-            )
-            if self._probe.is_closed:
-                self._try_next_target(self._probe.failure)
-            else:
-                self._send_join()
+        return None
 
     def _may_belong_to_missing_shard(self, result: ProbeResult) -> bool:
         """Return whether this node must not join the probed node's shard yet (invariant 4)."""
@@ -388,22 +402,8 @@ class Joiner:
             and result.member_named(self._identity.settings.name) is None
         )
 
-    def _handle_blank_node(self, result: ProbeResult, *, is_self: bool) -> None:
-        """Record a blank target for the bootstrap decision, and move to the next target.
-
-        `is_self` means that the target is this node itself.
-        """
-        if result.node_id is None:
-            self._try_next_target("it is still starting")
-            return
-        self.bootstrap.record_blank(self._current_target, result)
-        self._try_next_target("" if is_self else "it has not joined a cluster yet")
-
-    def _persist_cluster_id(self, cluster_id: ClusterId, on_durable: Callable[[], None]) -> None:
-        """Make the cluster id durable, then call `on_durable` unless joining has ended by then.
-
-        `steps` store the id, and make the log durable up to `end_offset`.
-        """
+    def _persist_cluster_id(self, cluster_id: ClusterId, resume: Callable[[None], None]) -> None:
+        """Make the cluster id durable, then resume the task unless joining has ended by then."""
         steps = self._log.operations_for_cluster(cluster_id)
         end_offset = self._log.end
 
@@ -411,70 +411,39 @@ class Joiner:
             self._log.synced(end_offset)
             self._identity.cluster_id = cluster_id
             if not self._is_stopped:
-                on_durable()
+                resume(None)
 
         self._host.disk_queue.submit(steps, on_written)
 
-    def _send_join(self) -> None:
-        """Send JOIN to the current target, unless this node's disk is full."""
-        if not self._host.disk_space.has_space:
-            # A member with a full disk would never catch up, and the operator would not see why.
-            self._try_next_target("the disk is full: free some space, or lower -diskreserve")
-        else:
-            address = str(self._identity.peer_address)
-            self._turn.log_info("asking to join", target=self._current_target, address=address)
-            self._probe.send_request(
-                b"JOIN", address.encode(), self._identity.settings.name.encode()
-            )
-
-    def _on_error_reply(self, error: ErrorReply) -> None:
-        """Follow a redirect, retry after a transient error, or exit after a permanent one."""
-        message, leader = error.message, errors.parse_leader_address(error)
+    def _reason_to_retry(self, error: ErrorReply) -> str | None:
+        """Describe an error for the operator, or return None if asking again cannot help."""
+        message, name = error.message, self._identity.settings.name
+        if message.startswith("NOAUTH"):
+            return f"it asks for a password: {SECRET_REMEDY}"
         if (
-            leader is not None
-            and parse_address(leader) is not None
-            and leader != self._current_target
-        ):
-            self._probe.close()
-            self._current_target = leader
-            self._timer.set_in(0)
-        elif message.startswith("NOAUTH"):
-            self._try_next_target(f"it asks for a password: {SECRET_REMEDY}")
-        elif (
-            leader is not None
+            errors.parse_leader_address(error) is not None
             or message.startswith(_TRANSIENT_ERROR_PREFIXES)
             or error == NOTHING_TO_REPLACE  # somebody has just removed the old member
         ):
-            self._try_next_target(message)
-        elif (old_id := self._find_member_to_replace(error)) is not None:
-            self._send_replace(old_id)
-        elif "unknown subcommand 'REPLACE'" in message:
-            name = self._identity.settings.name
-            self._try_next_target(
-                f"its release is too old to replace {name}: upgrade it, or send LEAVE {name}"
-            )
-        elif error == errors.TLS_REQUIRED:
-            self._stop()
-            remedy = "start this node with -tls-cert, -tls-key and -tls-ca too"
-            self._host.stop(EXIT_FAILED, f"{self._current_target} uses TLS: {remedy}")
-        else:
-            self._stop()
-            self._host.stop(EXIT_FAILED, f"{self._current_target} refused the JOIN: {message}")
+            return message
+        if "unknown subcommand 'REPLACE'" in message:
+            return f"its release is too old to replace {name}: upgrade it, or send LEAVE {name}"
+        return None
 
-    def _find_member_to_replace(self, error: ErrorReply) -> NodeId | None:
+    def _find_member_to_replace(self, info: ProbeResult, reply: Reply | str) -> NodeId | None:
         """Return the member whose place this node may take, if that is why JOIN was rejected."""
         settings = self._identity.settings
-        member = self._target_info.member_named(settings.name)
+        member = info.member_named(settings.name)
         if (
             settings.repairs
-            and error == name_taken_error(settings.name)
+            and reply == name_taken_error(settings.name)
             and member is not None
             and member.peer_address == str(self._identity.peer_address)
         ):
             return member.node_id
         return None
 
-    def _send_replace(self, old_id: NodeId) -> None:
+    def _send_replace(self, probe: Probe, old_id: NodeId) -> None:
         """Ask the leader to replace the member that had this node's name and address."""
         new_id = self._identity.node_id
         self._turn.log_warning(
@@ -483,11 +452,22 @@ class Joiner:
             old=f"{old_id:016x}",
             new=f"{new_id:016x}",
         )
-        self._probe.send_request(b"RAFT", b"REPLACE", b"%016x" % old_id, b"%016x" % new_id)
+        probe.send_request(b"RAFT", b"REPLACE", b"%016x" % old_id, b"%016x" % new_id)
+
+    def _exit(self, message: str) -> None:
+        self._stop()
+        self._host.stop(EXIT_FAILED, message)
 
     def _stop(self) -> None:
-        """Stop probing: cancel the retry timer, and close the current connection."""
+        """Cancel the task, whether it waits for the disk, a timer or a reply."""
         self._is_stopped = True
-        self._timer.set(None)
+        self._sleeper.close()
         self._conflict_timer.set(None)
-        self._probe.close()
+        if self._probe is not None:
+            self._probe.close()
+
+
+def _describe_refusal(address: str, error: ErrorReply) -> str:
+    if error == errors.TLS_REQUIRED:
+        return f"{address} uses TLS: start this node with -tls-cert, -tls-key and -tls-ca too"
+    return f"{address} refused the JOIN: {error.message}"

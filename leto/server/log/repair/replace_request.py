@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from leto.resp import OK, ErrorReply, Reply
 from leto.server.addresses import parse_address
 from leto.server.host.host import EXIT_NOT_A_MEMBER, Host
-from leto.server.host.randomness import with_jitter
+from leto.server.host.randomness import Backoff
 from leto.server.host.secret import SECRET_REMEDY
 from leto.server.host.tasks import Task, sleep
 from leto.server.log import errors
@@ -73,13 +73,12 @@ class ReplaceRequest:
         failures = yield from self._ask_all_after(0)
         if failures is not None:
             self._on_waiting()
-        backoff_us = limits.dial_backoff_min_us
+        backoff = Backoff(host.rng, limits.dial_backoff_min_us, limits.dial_backoff_max_us)
         while failures is not None:
             if failures != self._state.wait_reason:
                 self._state.wait_reason = failures
                 host.turn.log_warning("repair: not replaced yet, trying again", reason=failures)
-            failures = yield from self._ask_all_after(with_jitter(host.rng, backoff_us))
-            backoff_us = min(backoff_us * 2, limits.dial_backoff_max_us)
+            failures = yield from self._ask_all_after(backoff.next_delay_us())
 
     def _ask_all_after(self, delay_us: int) -> Task[str | None]:
         """Ask each address once. Return why all have failed, or None if the request has ended."""
