@@ -202,4 +202,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The nodes of {{ $labels.job }} have different data."
-          remedy: "`leto status` names the node and the first keys. The node copies the data of the majority automatically; `RAFT COMPARE` shows whether all nodes agree again."
+          remedy: "`leto status` names the node, the keys or fields, and the remedy. A key-value node that differs from a majority copies its data automatically. A replicated object is never replaced: correct or roll back the program before the nodes take snapshots. `RAFT COMPARE` shows whether all nodes agree again."

@@ -5,7 +5,7 @@ their results with `decode_response`. That interface has no log time, so `now_ms
 stores no description of the types.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from struct import Struct
 from typing import Final
 
@@ -46,12 +46,18 @@ class BytesAdapter:
 
     def restore(self, content: bytes) -> None:
         """Replace all fields with the contents of a snapshot."""
-        reader = StateReader(self.machine)
-        offset = 0
-        while offset < len(content):
-            size = int.from_bytes(content[offset : offset + _SIZE.size], "big")
-            offset += _SIZE.size + size
-            if offset > len(content):
-                raise SnapshotUnreadable("the snapshot ends in the middle of a record")
-            reader.read(content[offset - size : offset])
-        reader.finish()
+        self.restore_lines(_split_lines(content))
+
+    def restore_lines(self, lines: Iterable[bytes]) -> None:
+        """Replace all fields with the records of `snapshot_lines`."""
+        StateReader(self.machine).read_all(lines)
+
+
+def _split_lines(content: bytes) -> Iterator[bytes]:
+    offset = 0
+    while offset < len(content):
+        size = int.from_bytes(content[offset : offset + _SIZE.size], "big")
+        offset += _SIZE.size + size
+        if offset > len(content):
+            raise SnapshotUnreadable("the snapshot ends in the middle of a record")
+        yield content[offset - size : offset]

@@ -89,7 +89,9 @@ class DescribedCommandTable(CommandTable):
             return None
         # A schema lacks the defaults that factories make, so ask the classes.
         with suppress(NotPlain):
-            returned = Translator(translator.route[::-1]).arguments(name, [], arguments)
+            returned = Translator(translator.route[::-1]).arguments(
+                translator.command_name(name), [], arguments
+            )
             values = self._entries[name].decode(returned, DESCRIBED_TYPES_LEVEL)
             _, passed = self.decode_call(body)
             if all(is_identical(value, values.get(key, value)) for key, value in passed.items()):
@@ -151,19 +153,22 @@ class DescribedCommandTable(CommandTable):
             raise
         if translated is None:
             return super()._execute(body)
-        entry, _, translator = translated
+        entry, _, has_same_result = translated
         arguments = entry.signature.take_positional_only(keywords)
         # An older call is translated only if the log goes on to a level that has schemas.
         result_level = level if is_described else min(level, LAST_UNDESCRIBED_LEVEL)
         response = self._run(
             entry, arguments, keywords, entry.codecs[result_level].result, self._prefix
         )
-        if not translator.has_same_result(entry.name):
+        if not has_same_result:
             self._on_other_result_type()
         return response
 
-    def _translate(self, body: bytes) -> tuple[CommandEntry, dict[str, Any], Translator] | None:
-        """Return a call's command and plain arguments, or None if it is to be read as it is."""
+    def _translate(self, body: bytes) -> tuple[CommandEntry, dict[str, Any], bool] | None:
+        """Return a call's command, its plain arguments, and whether its result has kept its type.
+
+        Return None if the call is to be read as it is.
+        """
         schema_id, content = split_schema_id(body)
         translator = (
             self.schemas.translator(schema_id)
@@ -173,16 +178,17 @@ class DescribedCommandTable(CommandTable):
         if translator is None or self._context.level < TAGGED_VALUES_LEVEL:
             return None
         name, positional, *keywords = from_bytes(content)
-        entry = self._find_entry(name)
+        entry = self._find_entry(translator.command_name(name))
         if name not in translator.writer.results:
             return None
         try:
-            return entry, translator.arguments(name, positional, dict(*keywords)), translator
+            arguments = translator.arguments(name, positional, dict(*keywords))
         except Incompatible as error:
             if schema_id:
                 raise
             self.schemas.untranslated = str(error)
             return None
+        return entry, arguments, translator.has_same_result(name)
 
 
 def _unreadable(command_name: str, error: NotPlain) -> Exception:

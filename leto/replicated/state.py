@@ -9,7 +9,7 @@ snapshot gets its initial value. A field that is missing from the program must h
 value in the snapshot, because data would be lost otherwise.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from leto.replicated.changes import FrozenView
@@ -101,6 +101,12 @@ class StateReader:
                     f"{type(self._machine).__name__} has no field {path!r}, but the stored state has"
                     " data for that field. To remove a field, first empty it with a command"
                 )
+
+    def read_all(self, lines: Iterable[bytes]) -> None:
+        """Call `read` for each line of a whole snapshot, and then `finish`."""
+        for line in lines:
+            self.read(line)
+        self.finish()
 
     def _add_chunk(self, path: str, chunk: object) -> None:
         stored_type, undo_log = (

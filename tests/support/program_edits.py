@@ -119,9 +119,13 @@ edit("returned record: reorder fields", RETURNED, ANN, USERS, "    mail: str = '
 edit("union: rename a class", UNION, BOTH, "[(type(x) is Payout, x.cents) for x in m.items]", "Payout", "Refund")
 edit("parameter: rename a positional one", BANK, MOVE, CASH, "source", "payer")
 edit("named tuple: rename a field", *EDITS["named tuple: reorder fields"][0], "lon", "lng")
-edit("record: rename and move a field", USER, ANN, USERS, "    mail: str = ''\n", "", "#", "mail: str = ''", "mail", "email")
+edit("record: rename and move a field", USER, ANN, USERS, "    mail: str = ''\n", "", "#", "mail: str = ''", "mail", "email", calls2=["m.put(User('bob'))"])
 edit("field: remove a used one", BANK, MOVE, "m.limit", "money: dict[str, int]", "", "self.money", "{}")
 edit("command: add without since", BANK, MOVE, CASH, "#", "@command\n    def reset(self) -> None: self.limit = 0", calls2=["m.reset()"])
+edit("record: remove a required field", USER, ANN, "[u.age for u in m.items]", "    name: str\n", "", "name='ann', ", "")
+edit("record: replace a field", USER, ANN, "[u.age for u in m.items]", "    mail: str = ''\n", "", "#", "town: str = ''", "mail='a@b', ", "")
+edit("record: change a default in a body", USER.replace("append(item)", "append(User(item.name))"), ANN, USERS, "= 0", "= 18")
+edit("machine: rename a nested one", "class App(Machine):\n    jobs: Queue[str]", ["m.jobs.put('a')"], "m.jobs.waiting", "jobs", "tasks")
 # fmt: on
 
 # Each row of the manual's table: its edits, with a word that the message about each one contains.
@@ -160,6 +164,7 @@ ROWS = {
             "enum: rename a member",
             "field: rename",
             "machine: rename the class",
+            "machine: rename a nested one",
             "parameter: rename",
             "union: rename a class",
             "parameter: rename a positional one",
@@ -180,7 +185,8 @@ ROWS = {
             "field: dict to SortedDict",
         ]
     ),
-    "Remove a field of a record": {"record: remove a field": None},
+    "Remove a record's field that has a default": {"record: remove a field": None},
+    "Remove a record's field that has no default": {"record: remove a required field": "User.name"},
     "Remove anything that no stored value or call uses": dict.fromkeys(
         ["union: drop an unused member", "field: remove an unused one"]
     ),
@@ -202,7 +208,13 @@ ROWS = {
         "type: str to list[str]": "User.mail",
     },
     "Add a validator that rejects stored values": {"record: stricter validator": "too young"},
-    "Rename a field, and also move it": {"record: rename and move a field": "User.mail"},
+    "Remove a record's field, and add a similar one elsewhere": {
+        "record: replace a field": "User.mail",
+        "record: rename and move a field": "User.mail",
+    },
+    "Change the default of a record that a command creates": {
+        "record: change a default in a body": "User.age"
+    },
     "Change what a command stores": {"command: change the body": "field money"},
     "Change what a command returns": {"command: change the body and result": "(move in entr"},
 }

@@ -8,4 +8,5 @@ the schema of its *writer*, and a *reader* with another schema resolves the two 
   accordingly. `scalars` has the rules for the types without members, and `unions` the tags.
 - `snapshots` translates the chunks of fields.
 - `history` holds the schemas that a node knows, and which one was derived from which.
+  `record_edits` finds further edits for its warnings.
 """

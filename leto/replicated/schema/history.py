@@ -6,6 +6,7 @@ replays them gets the same data as one that took a snapshot after each deploy.
 
 from collections.abc import Iterator
 
+from leto.replicated.schema import record_edits
 from leto.replicated.schema.model import Incompatible, Schema
 from leto.replicated.schema.translation import Translator
 
@@ -18,12 +19,15 @@ class SchemaHistory:
         first: The first schema of the log, if known. Its program has read the data from before
             `DESCRIBED_TYPES_LEVEL`, which has no schema, and so has decided what that data means.
         untranslated: Why some of that data was read with this program's types instead.
+        edited_defaults: The edits since the translated data that could explain a difference.
     """
 
     def __init__(self, own: Schema) -> None:
         self.own = own
         self.first: Schema | None = None
         self.untranslated: str | None = None
+        self.edited_defaults: dict[str, None] = {}
+        self._other_edits: dict[str, None] = {}
         self._schemas = {own.id: own}
         self._parents: dict[str, str] = {}  # empty for the first schema
         self._newest_id = ""  # the parent of a schema that is not in the log yet
@@ -84,7 +88,16 @@ class SchemaHistory:
             if writer_id not in self._schemas:
                 raise Incompatible("the log lacks the description of its types")
             self._translators[writer_id] = self.between(writer_id, self.own.id)
+            versions = self._schemas[writer_id], self.own
+            self.edited_defaults |= dict.fromkeys(record_edits.edited_defaults(*versions))
+            self._other_edits |= dict.fromkeys(record_edits.irreversible_removals(*versions))
         return self._translators[writer_id]
+
+    def note_replaced(self, schema_id: str) -> None:
+        """Note which schema this host had before it was started with this program."""
+        if self.own.id in self._ancestors(schema_id, self._parents):
+            edits = record_edits.fields_after_rollback(self._schemas[schema_id], self.own)
+            self._other_edits |= dict.fromkeys(edits)
 
     def translator_without_schema(self) -> Translator | None:
         """Return the translator for data without a schema, or None if it is read as it is."""
@@ -111,13 +124,17 @@ class SchemaHistory:
             schema_id = parents.get(schema_id, self._newest_id)
         return list(ancestors)
 
+    def losses(self) -> list[str]:
+        """Describe the data that the translations have lost, perhaps without intention."""
+        return [loss for translator in self._translators.values() for loss in translator.losses]
+
     def notices(self) -> Iterator[str]:
         """Yield what the programmer should know about the translations so far."""
+        yield from (*self.losses(), *self.edited_defaults, *self._other_edits)
         for translator in self._translators.values():
             for place, name in translator.renamed.items():
                 yield f"{place} was renamed to {name}"
-            for place in translator.returned:
-                yield f"{place} was removed and added again, and has its old values"
+            yield from map(record_edits.describe_returned, translator.returned)
             for place in translator.dropped:
                 yield f"{place} was removed, although it has values"
         if self.untranslated is not None:

@@ -5,7 +5,7 @@ and its type, or in an enum, its value. That rule compares consecutive versions 
 field that is removed in one deploy would pass its data to one that a later deploy adds.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -76,6 +76,15 @@ def match_members(versions: Sequence[Version]) -> Match:
             else:
                 added[member.name] = new.schema, member
     return Match({source: read[name] for name, source in sources.items()}, added, unclear, returned)
+
+
+def rename_command(name: str, renamed_fields: Iterable[tuple[str, str]]) -> str:
+    """Return the new name of a nested machine's command, from the old and new paths of fields."""
+    path, _, method = name.rpartition(".")
+    for old, new in renamed_fields:
+        if old.startswith(f"{path}.") and old.count(".") == new.count("."):
+            return ".".join([*new.split(".")[: name.count(".")], method])
+    return name
 
 
 def _has_returned(writer: Version, new: Version, member: Member) -> bool:

@@ -5,7 +5,8 @@ A *shape* describes the plain data of one annotation:
     ("scalar", name)        a type without members, such as "int" or "Decimal"
     ("literal", value...)   one of these JSON scalars
     ("any",)                a value with its own type tag; see `leto.replicated.tagged`
-    ("list", element)       any sequence or set, except for
+    ("list", element)       any sequence or set, except for the next three
+    ("list", element, AS_TUPLE)   a tuple of any length; older schemas lack the mark
     ("deque", element)      which may have a limit
     ("tuple", element...)   a tuple of fixed length
     ("dict", key, value)    a list of pairs
@@ -31,6 +32,7 @@ Plain: TypeAlias = Any
 
 ANY: Final[Shape] = ("any",)
 NONE: Final[Shape] = ("scalar", "None")
+AS_TUPLE: Final[Shape] = ("scalar", "as tuple")
 FIELDS: Final = "the machine"
 """The name of the definition whose members are the machine's fields."""
 
@@ -180,7 +182,7 @@ class Schema:
     def _expand(self, shape: Shape, visited: list[Shape]) -> Plain:
         """Replace each reference with its members, or with a number if it was expanded before."""
         if shape[0] in CONTAINERS:
-            return [shape[0], *[self._expand(part, visited) for part in shape[1:]]]
+            return [shape[0], *[self._expand(part, visited) for part in parts_of_shape(shape)]]
         if shape[0] in ("scalar", "literal"):
             return shape
         if shape in visited:
@@ -214,11 +216,24 @@ def subclasses_key(class_name: str) -> str:
     return f"the subclasses of {class_name}"
 
 
+def parts_of_shape(container: Shape) -> Shape:
+    """Return the shapes of a container's keys and elements."""
+    return container[1:2] if container[0] == "list" else container[1:]
+
+
+def format_place(definition: Shape, member_name: str) -> str:
+    """Format a member of a definition for a message."""
+    owner = format_shape(definition)
+    if owner == FIELDS:
+        return f"the field {member_name}"
+    return f"{owner[:-1]}{member_name})" if owner.endswith("()") else f"{owner}.{member_name}"
+
+
 def format_shape(shape: Shape) -> str:
     """Format a shape like an annotation. This is also its name as a member of a union."""
     if shape[0] in CONTAINERS:
         name = "dict" if shape[0] == "object" else shape[0]
-        return f"{name}[{', '.join(map(format_shape, shape[1:]))}]"
+        return f"{name}[{', '.join(map(format_shape, parts_of_shape(shape)))}]"
     if shape[0] == "literal":
         return f"Literal{list(shape[1:])}"
     return "Any" if shape == ANY else str(shape[1]).rstrip("'")  # see `reflection`

@@ -12,7 +12,7 @@ import dataclasses
 import sys
 import typing
 from collections import Counter, deque
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, Flag
 from inspect import Parameter
@@ -32,6 +32,7 @@ from leto.replicated.machine import Machine, machine_type_variables, walk_fields
 from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.schema.model import (
     ANY,
+    AS_TUPLE,
     BARE,
     CONVERTS,
     FIELDS,
@@ -174,6 +175,8 @@ class _Describer:
         if issubclass(cls, Mapping):
             kind = "object" if self._is_in_model else "dict"
             return kind, self.shape(first), self.shape(int if cls is Counter else second)
+        if cls in (tuple, Sequence) and not self._is_in_model:
+            return "list", self.shape(first), AS_TUPLE
         return "deque" if cls is deque and not self._is_in_model else "list", self.shape(first)
 
     def _union(self, union: Type) -> Shape:

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from leto.levels import TAGGED_VALUES_LEVEL
+from leto.replicated.encoding import to_bytes
 from leto.replicated.schema.history import SchemaHistory
 from leto.replicated.schema.model import FIELDS, Incompatible, Member, Plain, Schema
 
@@ -32,13 +33,19 @@ class FieldTranslator:
                 yield "" if path in self._fields else path, chunk
         elif _has_same_chunks(self._fields[path], self._targets[path]):
             yield self._translate(path, chunk)
-        else:
+        elif self._fields[path].detail:
             _join(self._joined.setdefault(path, []), chunk)
+        else:
+            self._joined[path] = chunk  # a value has only one chunk
 
     def finish(self) -> Iterator[tuple[str, Plain]]:
         """Yield the remaining paths and chunks."""
         for path, content in self._joined.items():
-            yield self._translate(path, content)
+            own_path, own_content = self._translate(path, content)
+            if _has_duplicates_in_set(own_content, _collection_kinds(self._targets[path])):
+                loss = f"the field {own_path} now has a set, which drops the stored duplicates"
+                self._translator.losses[loss] = None
+            yield own_path, own_content
         for path in self._targets if self._is_described else ():
             if path not in self._seen_paths:  # an empty collection has no chunks
                 with suppress(Incompatible):  # then there is no data to lose
@@ -62,10 +69,22 @@ class FieldTranslator:
 
 def _has_same_chunks(written: Member, read: Member) -> bool:
     """Return whether each of the writer's nested collections is still one of a similar kind."""
-    old, new = (
-        ["dict" in name.lower() for name in field.detail.split()] for field in (written, read)
-    )
-    return old == new[: len(old)]
+    old, new = _collection_kinds(written), _collection_kinds(read)
+    return old == new[: len(old)] and ("set" in old or "set" not in new)
+
+
+def _collection_kinds(field: Member) -> list[str]:
+    """Return "dict", "list" or "set" for each of a field's nested collections."""
+    return [name.lower().removeprefix("sorted") for name in field.detail.split()]
+
+
+def _has_duplicates_in_set(content: Plain, kinds: list[str]) -> bool:
+    if "set" not in kinds or type(content) is not list:
+        return False
+    if kinds[0] == "set":
+        return len(set(map(to_bytes, content))) < len(content)
+    children = [pair[1] for pair in content] if kinds[0] == "dict" else content
+    return any(_has_duplicates_in_set(child, kinds[1:]) for child in children)
 
 
 def _join(content: list[Plain], chunk: Plain) -> None:

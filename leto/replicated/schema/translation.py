@@ -3,8 +3,8 @@
 It needs no classes, so a node can also find out whether another node will be able to read a call.
 
 Invariants:
-    1. The result has the meaning of the input, or `Incompatible` names the edit. The exception is
-       a field that was removed from a record, which is dropped and listed in `dropped`.
+    1. The result has the meaning of the input, or `Incompatible` names the edit. The exceptions
+       are edits that earlier releases accept. They are listed in `dropped` and `losses`.
     2. Only the data decides: an edit is no error if no value is affected.
 """
 
@@ -16,9 +16,10 @@ from typing import Final
 from leto.replicated.converters import TEXT_TYPES_BY_NAME
 from leto.replicated.encoding import to_bytes
 from leto.replicated.pydantic_support import UNSET
-from leto.replicated.schema.matching import Match, Version, match_members
+from leto.replicated.schema.matching import Match, Version, match_members, rename_command
 from leto.replicated.schema.model import (
     ANY,
+    AS_TUPLE,
     CONTAINERS,
     CONVERTS,
     ENUMS,
@@ -33,7 +34,9 @@ from leto.replicated.schema.model import (
     Schema,
     Shape,
     command_key,
+    format_place,
     format_shape,
+    parts_of_shape,
     subclasses_key,
 )
 from leto.replicated.schema.scalars import BUILTIN_TYPES, NO_VALUE, convert_scalar
@@ -48,6 +51,7 @@ class Translator:
 
     Attributes:
         dropped: The removed fields that have had another value than their default.
+        losses: Descriptions of the data that was lost, perhaps without intention.
         renamed: The new name of each member that was taken to be renamed.
         returned: The members that were removed and added again.
     """
@@ -58,6 +62,7 @@ class Translator:
         self.returned: list[str] = []
         self.route, self.writer, self.reader = route, route[0], route[-1]
         self.dropped: dict[str, None] = {}
+        self.losses: dict[str, None] = {}
         self.renamed: dict[str, str] = {}
         self._matches: dict[tuple[Shape, Shape], Match] = {}
         self._unchanged: dict[tuple[Shape, Shape], bool] = {}
@@ -78,10 +83,10 @@ class Translator:
             last = Version(self.reader, self.reader.definitions[read[1]])
             match = match_members([first, *self._versions_between(written, read), last])
             self._matches[written, read] = match
-            self.returned += [_place(written, name) for name in match.returned]
+            self.returned += [format_place(written, name) for name in match.returned]
             for name, target in match.targets.items():
                 if name != target.name:
-                    self.renamed[_place(written, name)] = target.name
+                    self.renamed[format_place(written, name)] = target.name
         return self._matches[written, read]
 
     def _versions_between(self, *shapes: Shape) -> list[Version]:
@@ -93,21 +98,28 @@ class Translator:
 
     # --- commands ---
 
+    def command_name(self, name: str) -> str:
+        """Return the reader's name for a command, which differs if its machine was renamed."""
+        if name in self.reader.results or "." not in name:
+            return name
+        targets = self.match(("ref", FIELDS), ("ref", FIELDS)).targets
+        return rename_command(name, [(path, field.name) for path, field in targets.items()])
+
     def arguments(
         self, name: str, positional: list[Plain], keywords: dict[str, Plain]
     ) -> dict[str, Plain]:
         """Translate a call's arguments, and add the defaults that the reader does not share."""
-        shape = "ref", command_key(name)
-        if name not in self.reader.results:
+        shape, read = ("ref", command_key(name)), ("ref", command_key(self.command_name(name)))
+        if read[1] not in self.reader.definitions:
             raise Incompatible(f"there is no command {name}")
         parameters = self.writer.definitions[shape[1]].by_name
         passed = dict(zip(parameters, positional, strict=False)) | keywords
-        match, arguments = self.match(shape, shape), {}
+        match, arguments = self.match(shape, read), {}
         for parameter in parameters.values():
-            target, place = match.targets.get(parameter.name), _place(shape, parameter.name)
+            target, place = match.targets.get(parameter.name), format_place(shape, parameter.name)
             is_passed = parameter.name in passed
             if target is None:
-                _check_clear(match, shape, parameter.name)
+                self._note_if_unclear(match, shape, parameter.name)
                 if is_passed and not parameter.has_value(passed[parameter.name]):
                     raise Incompatible(f"{shape[1]} has no parameter {parameter.name}")
             elif is_passed:
@@ -116,18 +128,17 @@ class Translator:
                 )
             else:
                 arguments |= self.default(parameter, target, place)
-        return arguments | self._added_members(match, shape)
+        return arguments | self._added_members(match, read)
 
     def has_same_result(self, name: str) -> bool:
         """Return whether both versions encode the results of a command in the same way."""
-        written, read = self.writer.results[name], self.reader.results[name]
+        written, read = self.writer.results[name], self.reader.results[self.command_name(name)]
         return self.writer.fingerprint(written) == self.reader.fingerprint(read)
 
     def result(self, name: str, plain: Plain) -> Plain:
-        """Translate the result of a command."""
-        written, read = (
-            Member(name, schema.results[name]) for schema in (self.writer, self.reader)
-        )
+        """Translate the result of a command, which has this `name` in the reader's schema."""
+        results = {self.command_name(old): shape for old, shape in self.writer.results.items()}
+        written, read = Member(name, results[name]), Member(name, self.reader.results[name])
         return self.member(plain, written, read, f"the result of {command_key(name)}")
 
     def default(self, written: Member, read: Member, place: str) -> dict[str, Plain]:
@@ -153,11 +164,11 @@ class Translator:
         if schema is not self.reader and not first.is_required:
             if schema.id not in self._from_later:
                 self._from_later[schema.id] = Translator(self.route[self.route.index(schema) :])
-            return self._from_later[schema.id].default(first, target, _place(read, name))
+            return self._from_later[schema.id].default(first, target, format_place(read, name))
         if target.is_required and not (
             self._has_classes and self.reader.definitions[read[1]].extra
         ):
-            raise Incompatible(f"{_place(read, name)} has no default, and the data lacks it")
+            raise Incompatible(f"{format_place(read, name)} has no default, and the data lacks it")
         return {}
 
     # --- values ---
@@ -200,16 +211,28 @@ class Translator:
         elif old in _MAPPINGS and new in _MAPPINGS:
             convert = self._mapping
         elif ("scalar", "JSON") in (written, read):  # `Any` in a model, which pydantic validates
-            return plain
+            convert = self._json
         elif old in _SINGLE_VALUES and new in _SINGLE_VALUES:
             convert = self._single_value
         else:
             convert = self._sequence
         return convert(plain, written, read)
 
+    def _json(self, plain: Plain, written: Shape, _read: Shape) -> Plain:
+        if written[0] != "literal" and (name := format_shape(written)) not in (
+            "JSON",
+            *BUILTIN_TYPES,
+        ):
+            self.losses[f"a {name} is now Any in a model, where it has only the types of JSON"] = (
+                None
+            )
+        return plain
+
     def _single_value(self, plain: Plain, written: Shape, read: Shape) -> Plain:
         if read[0] != "ref":
             if (value := convert_scalar(plain, written, read)) is not NO_VALUE:
+                if type(plain) is int and type(value) is float and value != plain:
+                    self.losses["an int is now a float, which rounds numbers above 2**53"] = None
                 return value
         elif written[0] == "ref":
             return self._enum(plain, written, read)
@@ -275,17 +298,15 @@ class Translator:
                 self.reader.names_by_tag.get(tag),
             )
             return content if is_undescribed else self._value(content, shape, read)
-        if shape[0] == "scalar":
-            return plain
-        value = self._to_any(content, shape, read)
-        return {tag: value} if tag == "tuple" else value
+        return plain if shape[0] == "scalar" else self._to_any(content, shape, read)
 
     def _to_any(self, plain: Plain, written: Shape, read: Shape) -> Plain:
         if written[0] in _MAPPINGS:
             return {"dict": self._value(plain, written, ("dict", ANY, ANY))}
         if written[0] in CONTAINERS:
             elements = self._value(plain, written, ("list", ANY))
-            return {"tuple": elements} if written[0] == "tuple" else elements
+            is_tuple = written[0] == "tuple" or written[-1] == AS_TUPLE
+            return {"tuple": elements} if is_tuple else elements
         if written[0] == "scalar" and (cls := TEXT_TYPES_BY_NAME.get(written[1])):
             return {f"{cls.__module__}:{cls.__name__}": plain}
         if written[0] == "literal" or written[1] in BUILTIN_TYPES:
@@ -364,14 +385,22 @@ class Translator:
                 fields[target.name] = self._field(value, member, target, read)
                 continue
             if not new.extra:
-                _check_clear(match, written, name)
+                self._note_if_unclear(match, written, name)
             if not member.has_value(value):
-                self.dropped[_place(written, name)] = None
+                self.dropped[format_place(written, name)] = None
         return fields
+
+    def _note_if_unclear(self, match: Match, written: Shape, name: str) -> None:
+        if name in match.unclear:
+            loss = (
+                f"{format_place(written, name)} is gone, and {match.unclear[name]} is new, but does"
+                " not get its values. To rename it, keep its position and type"
+            )
+            self.losses[loss] = None
 
     def _field(self, plain: Plain, written: Member, read: Member, record: Shape) -> Plain:
         try:
-            return self.member(plain, written, read, _place(record, read.name))
+            return self.member(plain, written, read, format_place(record, read.name))
         except Incompatible:
             is_model = self._has_classes and self.reader.kind_of(record) == Kind.MODEL
             if is_model and _is_self_explanatory(self.writer, written.shape):
@@ -406,7 +435,7 @@ def _is_self_explanatory(schema: Schema, shape: Shape) -> bool:
     if schema.kind_of(shape) == Kind.UNTAGGED_UNION:
         parts = [member.shape for member in schema.alternatives(shape).members]
     elif shape[0] in ("list", "tuple", "object"):
-        parts = list(shape[1:])
+        parts = list(parts_of_shape(shape))
     else:
         return shape[0] in ("scalar", "literal")
     return all(_is_self_explanatory(schema, part) for part in parts)
@@ -438,22 +467,6 @@ def _element_shapes(schema: Schema, shape: Shape, length: int) -> Sequence[Shape
             return [member.shape for member in schema.definitions[shape[1]].members]
         case _:
             return None
-
-
-def _check_clear(match: Match, written: Shape, name: str) -> None:
-    if name in match.unclear:
-        raise Incompatible(
-            f"{_place(written, name)} is gone, and {match.unclear[name]} is new, but has another"
-            " position or type. If that is a rename, keep both; if not, remove the one and add the"
-            " other in separate deploys"
-        )
-
-
-def _place(definition: Shape, member_name: str) -> str:
-    owner = format_shape(definition)
-    if owner == FIELDS:
-        return f"the field {member_name}"
-    return f"{owner[:-1]}{member_name})" if owner.endswith("()") else f"{owner}.{member_name}"
 
 
 def _cannot_become(plain: Plain, written: Shape, read: Shape) -> Incompatible:

@@ -2,6 +2,7 @@
 
 from leto.replicated.schema.model import (
     ANY,
+    AS_TUPLE,
     BARE,
     ENUMS,
     UNIONS,
@@ -12,6 +13,7 @@ from leto.replicated.schema.model import (
     Plain,
     Schema,
     Shape,
+    parts_of_shape,
 )
 from leto.replicated.schema.scalars import NO_VALUE, convert_scalar, shape_of_scalar
 
@@ -55,7 +57,7 @@ def _score(plain: Plain, schema: Schema, shape: Shape) -> int:
         if type(plain) is not (list if kind == "list" else dict):
             return 0
         return all(
-            _score(part, schema, shape[-1])
+            _score(part, schema, parts_of_shape(shape)[-1])
             for part in (plain.values() if isinstance(plain, dict) else plain)
         )
     if shape[0] != "ref" or kind == Kind.NAMED_TUPLE:
@@ -90,6 +92,6 @@ def unwrap_any(plain: Plain, schema: Schema) -> tuple[Shape, Plain]:
         return ("list", ANY) if type(plain) is list else shape_of_scalar(plain), plain
     tag, content = split_tag(plain)
     if tag in ("tuple", "dict"):
-        return ("list", ANY) if tag == "tuple" else ("dict", ANY, ANY), content
+        return ("list", ANY, AS_TUPLE) if tag == "tuple" else ("dict", ANY, ANY), content
     name = schema.names_by_tag.get(tag)
     return ("scalar", tag.rpartition(":")[2]) if name is None else ("ref", name), content

@@ -45,6 +45,7 @@ class CheckResult:
     keys: tuple[bytes, ...] = ()
     fields: tuple[str, ...] = ()  # those of a replicated object that differ
     is_rewritten: bool = False  # the nodes differ from their own past, and not from each other
+    edits: tuple[str, ...] = ()  # the edits of the program that may be the cause
 
     def __str__(self) -> str:
         """Describe the result for operators."""
@@ -55,6 +56,8 @@ class CheckResult:
         difference = f"keys {keys}" if keys else "data other than keys"
         if self.fields:
             difference = f"{'fields' if self.fields[1:] else 'field'} {', '.join(self.fields)}"
+        if self.edits:
+            difference += f" ({'; '.join(self.edits)})"
         if self.is_rewritten:
             return f"replaying the log has changed the data of {names}: {difference}"
         return (
@@ -77,7 +80,7 @@ class CheckResult:
                 " with an empty data directory"
             )
         return (
-            "a command differs between the hosts, or is not deterministic. Correct the program."
+            "a command or a default differs between the hosts, or is not deterministic. Correct it."
             " If the data still differs, make a node with the right data the leader and send it"
             " SNAPSHOT; then remove each wrong node, and start it with an empty data directory"
         )

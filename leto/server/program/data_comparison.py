@@ -246,6 +246,7 @@ class DataComparison:
             has_majority=has_majority,
             fields=tuple(dict.fromkeys(fields)),
             is_rewritten=is_rewritten,
+            edits=tuple(self._machine.commands.schemas.edited_defaults),
         )
 
     def check_invariants(self) -> None:

@@ -133,6 +133,8 @@ class Deployment:
         self._agreed_id = self._agreed_id or schema_id
         if names:
             self.hosts = {name: self.hosts.get(name, self._agreed_id) for name in names[1:]}
+            if names[0] == self.own_name and not self.has_previewed(index):
+                self._schemas.note_replaced(self.hosts.get(self.own_name, schema_id))
             self.hosts[names[0]] = schema_id
             if set(self.hosts.values()) == {schema_id}:
                 self._agreed_id = schema_id

@@ -236,7 +236,7 @@ class ReplicatedMachine(SessionMachine):
         """Apply VERSION: raise the program version. The first one also sets the initial state."""
         self._check_version(version)
         if self._context.version == 0 and state_lines:
-            self._read_state(state_lines)
+            StateReader(self.machine, self.commands.schemas).read_all(state_lines)
         self._context.version = max(self._context.version, version)
 
     def _check_version(self, version: int) -> None:
@@ -247,13 +247,6 @@ class ReplicatedMachine(SessionMachine):
                 f"the cluster already uses version {version} of the program, but this is version"
                 f" {own_version}: start the newer version"
             )
-
-    def _read_state(self, lines: list[bytes]) -> None:
-        """Replace the fields of the program's object with the state encoded in `lines`."""
-        reader = StateReader(self.machine, self.commands.schemas)
-        for line in lines:
-            reader.read(line)
-        reader.finish()
 
     # --- snapshots -----------------------------------------------------------------------
 

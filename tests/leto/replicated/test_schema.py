@@ -76,6 +76,8 @@ def test_an_enum_is_read_by_name_in_every_place(annotation, value):
         ("list[tuple[str, E]]", "[('a', E.A)]", "dict[str, E]", "{'a': E.A}"),
         ("str", "'a'", "Word | None", "Word.A"),
         ("dict[tuple[int, int], date]", "{(1, 2): date.min}", "dict", "{(1, 2): date.min}"),
+        ("list[tuple[int, ...]]", "[(1, 2)]", "list[Any]", "[(1, 2)]"),
+        ("dict[tuple[int, ...], int]", "{(1,): 2}", "dict", "{(1,): 2}"),
         ("Word", "Word.A", "str", "'a'"),
         ("Literal['a']", "'a'", "Literal['b', 'a'] = 'b'", "'a'"),
         ("int | None", "1", "str | float | None", "1.0"),

@@ -23,6 +23,7 @@ NARROWED = {"union: drop an unused member": "Fee", "union: A | None to A": "None
 def mostly_thorough(names):
     quick = (
         "union: reorder",
+        "record: replace a field",
         "parameter: remove",
         "enum: remove a used member",
         "command: change the body",
@@ -32,7 +33,10 @@ def mostly_thorough(names):
     ]
 
 
-def verdict(word):
+def verdict(name, words):
+    word = words.get(name)
+    if name in ROWS["Remove a record's field, and add a similar one elsewhere"]:
+        return pytest.warns(UserWarning, match=word)
     return pytest.raises(MachineBroken, match=re.escape(word)) if word else contextlib.nullcontext()
 
 
@@ -47,8 +51,8 @@ def versions_of(name):
 def test_the_verdict_for_given_calls(name):
     old, new, calls = versions_of(name)
 
-    with verdict(HARMFUL.get(name)):
-        check_machine(new, earlier=old, earlier_commands=calls, seeds=(), examples=1)
+    with verdict(name, HARMFUL):
+        check_machine(new, earlier=old, earlier_commands=calls, seeds=[1], events=300, examples=1)
 
 
 @pytest.mark.thorough
@@ -56,7 +60,7 @@ def test_the_verdict_for_given_calls(name):
 def test_the_verdict_for_generated_calls(name):
     old, new, _ = versions_of(name)
 
-    with verdict((HARMFUL | NARROWED).get(name)):
+    with verdict(name, HARMFUL | NARROWED):
         check_machine(new, earlier=old, seeds=(), examples=20)
 
 
@@ -75,7 +79,7 @@ def test_the_verdict_for_a_backup(name, tmp_path):
     old, new, calls = versions_of(name)
     path = backup_of(old, calls, tmp_path / "app.backup")
 
-    with verdict((HARMFUL | NARROWED).get(name)):
+    with verdict(name, HARMFUL | NARROWED):
         check_machine(new, earlier=path, seeds=(), examples=1)
     if name in NARROWED or name == "command: rename":
         check_machine(new, earlier=str(path), earlier_commands=[], seeds=(), examples=1)
@@ -101,3 +105,14 @@ def test_a_change_that_bypasses_the_methods_of_a_list_is_found(end, message):
 
     with pytest.raises(MachineBroken, match=message):
         check_machine(load(source)["App"], seeds=(), examples=5)
+
+
+@pytest.mark.parametrize("level", ["node", "server"])
+def test_a_cluster_of_both_versions_finds_a_difference_that_needs_more_calls(level):
+    source = "class App(Machine):\n x: int\n @command\n def go(self): self.x = min(self.x + 1, {})"
+    old, new = (load(source.format(limit))["App"] for limit in (3, 4))
+    options = {"earlier_commands": [encoded_calls(old).go()], "examples": 1, "level": level}
+    check_machine(old, earlier=old, seeds=[1], events=300, **options)
+
+    with pytest.raises(MachineBroken, match="with its earlier version, in a cluster"):
+        check_machine(new, earlier=old, **options)

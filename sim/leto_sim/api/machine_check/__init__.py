@@ -2,6 +2,6 @@
 
 `check` is the entry point. `trial` tests one list of commands, `other_processes` repeats it under
 other hash seeds, `long_lists` draws and shrinks long lists, and `classes` adapts classes with
-`@command` methods. `upgrades` tests two versions of a class together, and `schema_examples` stands
-in for a version of which there is only a backup.
+`@command` methods. `upgrades` tests two versions of a class together, `mixed_versions` puts both
+into a cluster, and `schema_examples` stands in for a version of which there is only a backup.
 """

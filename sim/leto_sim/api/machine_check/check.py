@@ -35,9 +35,15 @@ from leto_sim.api.machine_check.long_lists import (
     draw_long_lists,
     shrink_long_list,
 )
+from leto_sim.api.machine_check.mixed_versions import alternating_versions
 from leto_sim.api.machine_check.other_processes import HashSeedProcesses, locate_factory
 from leto_sim.api.machine_check.trial import Factory, Finding, MachineTrial, RuleBroken
-from leto_sim.api.machine_check.upgrades import UpgradeTrial, VersionedCall, check_backup
+from leto_sim.api.machine_check.upgrades import (
+    UpgradeTrial,
+    VersionedCall,
+    check_backup,
+    warn_about_losses,
+)
 from leto_sim.api.simulation import simulate, simulated
 from leto_sim.reports.text import render
 from leto_sim.runs.invariants import Invariant
@@ -121,7 +127,8 @@ def check_machine(
         watches_calls: Whether it is an error if `apply` reads a clock or a random source.
         level: The simulation level: `"node"`, or `"server"` for whole servers.
         earlier: The deployed version of a `Machine`, or the path of a backup that it has written.
-            The new version must then get the same data from its calls and from its snapshots.
+            The new version must then get the same data from its calls and from its snapshots. With
+            a class, each seed also simulates a cluster of both versions.
         earlier_commands: The calls that the earlier version makes; see `encoded_calls`. The default
             is generated calls of all its commands. Use this to leave out what is no longer used.
 
@@ -145,10 +152,19 @@ def check_machine(
         )
     skipped_in_upgrade: tuple[str, ...] = ()
     if earlier is not None and class_factory is not None:
+        mixed_name, seeds = f"{machine_name} with its earlier version", list(seeds)
+        if earlier_commands:
+            check_commands(earlier_commands)
         try:
-            skipped_in_upgrade = _check_upgrade(class_factory, earlier, earlier_commands, examples)
+            if isinstance(earlier, str | PathLike):
+                skipped_in_upgrade = check_backup(Path(earlier), class_factory, earlier_commands)
+            elif calls := _check_upgrade(class_factory, earlier, earlier_commands, examples):
+                call_text = f"{machine_name}, earlier=..."
+                for seed in seeds:  # each with a new factory, so that it can be repeated alone
+                    mixed = alternating_versions(earlier, class_factory)
+                    _check_in_clusters(mixed, mixed_name, call_text, calls, [seed], events, level)
         except RuleBroken as broken:
-            message = broken.finding.render(f"{machine_name} with its earlier version")
+            message = broken.finding.render(mixed_name)
             raise MachineBroken(message, finding=broken.finding) from None
     if commands is None and class_factory is not None:
         commands = call_strategy(class_factory)
@@ -178,20 +194,21 @@ def check_machine(
 
 def _check_upgrade(
     newer: ClassFactory,
-    earlier: ClassFactory | str | PathLike[str],
+    earlier: ClassFactory,
     earlier_commands: Sequence[bytes] | None,
     examples: int,
-) -> tuple[str, ...]:
-    """Raise `RuleBroken` if a deploy would fail; return the reasons for any skipped tests."""
-    if earlier_commands:
-        check_commands(earlier_commands)
-    if isinstance(earlier, str | PathLike):
-        return check_backup(Path(earlier), newer, earlier_commands)
+) -> Sequence[bytes]:
+    """Raise `RuleBroken` if a deploy would fail; return the earlier version's tested calls."""
     findings: list[Finding] = []
+    old_calls: dict[bytes, None] = {}
+    losses: dict[str, None] = {}
 
     def reveals_failure(calls: Sequence[VersionedCall]) -> bool:
+        old_calls.update({call.body: None for call in calls if not call.is_new})
+        trial = UpgradeTrial(earlier, newer)
         try:
-            UpgradeTrial(earlier, newer).run(calls)
+            trial.run(calls)
+            losses.update(trial.losses)
         except RuleBroken as broken:
             findings.append(broken.finding)
             return True
@@ -212,7 +229,8 @@ def _check_upgrade(
         _search(calls, examples, reveals_failure, reveals_failure)
     if findings:
         raise RuleBroken(min(findings, key=lambda finding: finding.size))
-    return ()
+    warn_about_losses(losses)
+    return list(old_calls)
 
 
 def _search(

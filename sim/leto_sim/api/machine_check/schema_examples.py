@@ -56,7 +56,7 @@ def _examples(schema: Schema, shape: Shape, enclosing: tuple[Shape, ...]) -> lis
             return _SCALARS.get(name, _TEXTS)
         case ("literal", *values):
             return values
-        case ("list" | "deque", element):
+        case ("list" | "deque", element, *_):
             return [_examples(schema, element, enclosing)]
         case ("tuple" | "dict" | "object" as kind, *parts):
             rows = _rows([_examples(schema, part, enclosing) for part in parts])

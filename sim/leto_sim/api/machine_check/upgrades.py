@@ -19,6 +19,7 @@ from leto.replicated import Call
 from leto.replicated.call_format import command_name_of, outcome_without_own_names, schema_prefix
 from leto.replicated.digests import Digests, differing_fields, digest_fields
 from leto.replicated.schema.model import Incompatible
+from leto.replicated.schema.record_edits import irreversible_removals
 from leto.resp import Request
 from leto.server.program.replicated_machine import VERSION, ReplicatedMachine
 from leto.server.program.session_machine import NAMED, ProgramTooOld
@@ -43,12 +44,17 @@ class VersionedCall(NamedTuple):
 
 
 class UpgradeTrial:
-    """A test of one list of calls on two versions of a class. Raises `RuleBroken`."""
+    """A test of one list of calls on two versions of a class. Raises `RuleBroken`.
+
+    Attributes:
+        losses: The data that real nodes would drop with a warning.
+    """
 
     def __init__(self, earlier: ClassFactory, newer: ClassFactory) -> None:
         factories = {_OLD: earlier, _NEW: newer}
         self._nodes = {name: ReplicatedMachine(factory()) for name, factory in factories.items()}
         self._spares = {name: ReplicatedMachine(factory()) for name, factory in factories.items()}
+        self.losses: dict[str, None] = {}
         self._logged_calls: list[bytes] = []
 
     def run(self, calls: Iterable[VersionedCall]) -> None:
@@ -71,8 +77,8 @@ class UpgradeTrial:
             return  # it uses something new, so it is refused until the deploy has finished
         self._logged_calls.append(call.body)
         old, new = self._apply((NAMED, b"%d" % len(self._logged_calls), body))
-        commands = self._nodes[_NEW].commands
-        translator = commands.schemas.translator(self._nodes[_OLD].commands.schemas.own.id)
+        commands = self._nodes[_OLD if call.is_new else _NEW].commands
+        translator = commands.schemas.translator(caller.commands.schemas.own.id)
         is_compared = translator.has_same_result(name) or any(map(commands.is_failure, (old, new)))
         old, new = outcome_without_own_names(old), outcome_without_own_names(new)
         if is_compared and old != new:
@@ -95,11 +101,15 @@ class UpgradeTrial:
     def _compare_data(self) -> None:
         """Check that the new version gets the same data from the log as from a snapshot."""
         restored, replayed = self._restore(_OLD, _NEW), self._nodes[_NEW]
+        schemas = replayed.commands.schemas
+        self.losses |= dict.fromkeys(restored.commands.schemas.losses() + schemas.losses())
         for path in differing_fields(_digests_of(restored), _digests_of(replayed)):
             values = [_format_field(node, path) for node in (restored, replayed)]
-            raise self._error(
-                DETERMINISTIC, f"the same calls give the field {path} another value", *values
-            )
+            texts = [
+                f"the same calls give the field {path} another value",
+                *schemas.edited_defaults,
+            ]
+            raise self._error(DETERMINISTIC, "; ".join(texts), *values)
         self._restore(_NEW, _OLD)
 
     def _restore(self, writer: str, reader: str) -> ReplicatedMachine:
@@ -136,6 +146,8 @@ def check_backup(path: Path, newer: ClassFactory, calls: Sequence[bytes] | None)
             for name in translator.writer.results if calls is None else map(command_name_of, calls):
                 for arguments in example_arguments(translator.writer, name):
                     translator.arguments(name, [], arguments)
+            if edit := next(irreversible_removals(translator.writer, translator.reader), None):
+                raise RuleBroken(Finding(rule=READS_OTHER_VERSION, what=edit, commands=()))
     except SnapshotUnreadable as error:
         raise ValueError(f"{path} is not a backup of a Machine: {error}") from error
     except (ProgramTooOld, Incompatible) as error:
@@ -145,11 +157,18 @@ def check_backup(path: Path, newer: ClassFactory, calls: Sequence[bytes] | None)
             else f"it cannot apply a call that the backup's program may have logged: {error}"
         )
         raise RuleBroken(Finding(rule=READS_OTHER_VERSION, what=what, commands=())) from error
+    warn_about_losses(node.commands.schemas.losses())
     if not node.deployment.hosts:
         reason = f"{path} is from a release of Leto that did not describe its types"
-        warnings.warn(f"{reason}, so this test cannot detect most edits", stacklevel=4)
+        warnings.warn(f"{reason}, so this test cannot detect most edits", stacklevel=3)
         return (f"edited types and commands: {reason}",)
     return ("edited bodies of commands: a backup has no code",)
+
+
+def warn_about_losses(losses: Iterable[str]) -> None:
+    """Give the caller of `check_machine` the warnings that real nodes would log."""
+    for loss in losses:
+        warnings.warn(f"the deploy loses data: {loss}", stacklevel=4)
 
 
 def _read_snapshot(path: Path) -> bytes:

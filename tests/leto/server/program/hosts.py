@@ -66,9 +66,13 @@ class Host:
 
     def run(self, *expressions):
         """Evaluate calls such as `m.put(1)`, and return their results."""
-        commands = SimpleNamespace(
-            **{name: functools.partial(self.call, name) for name in self.machine.commands.names()}
-        )
+        commands = SimpleNamespace()
+        for name in self.machine.commands.names():
+            *path, method = name.split(".")
+            owner = commands
+            for field in path:
+                owner = vars(owner).setdefault(field, SimpleNamespace())
+            setattr(owner, method, functools.partial(self.call, name))
         return [eval(text, self.scope | {"m": commands}) for text in expressions]
 
     def view(self, expression):
@@ -79,6 +83,11 @@ class Host:
 
     def compare(self):
         return self.world.client(self.computer, Port.PEER).execute("RAFT COMPARE")
+
+    def logged_changes(self):
+        self.world.run(600)
+        lines = self.computer.messages("the program's types have changed")
+        return "\n".join(line["change"] for line in lines)
 
     @property
     def difference(self):

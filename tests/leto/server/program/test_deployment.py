@@ -1,5 +1,7 @@
 """Programs whose types change over several deploys, with hosts that are down or new."""
 
+import re
+
 import pytest
 
 from leto.server.program import Refused
@@ -234,3 +236,66 @@ def test_a_pruned_schema_is_announced_again_and_keeps_its_place():
     assert (
         ReplicatedMachine(load(sources[2])["App"]()).commands.schemas.own.id == request[2].decode()
     )
+
+
+def field(annotation):
+    return f"class App(Machine):\n x: {annotation}"
+
+
+MODEL = "class Model(BaseModel, frozen=True):\n y: {} = (1,)\n"
+
+
+@pytest.mark.parametrize(
+    "old, new, expected",
+    [
+        (field("list[int] = [*range(150), 0]"), field("set[int]"), "field x now has a set"),
+        (field("tuple[int, ...] = (1, 1)"), field("SortedSet[int]"), "field x now has a set"),
+        (field("dict[int, list[int]] = {0: [1, 1]}"), field("dict[int, set[int]]"), "duplicates"),
+        (field("list[int] = [1, 2]"), field("set[int]"), "^$"),
+        (field("int = 2**53 + 1"), field("float"), "rounds"),
+        (
+            MODEL.format("tuple[int, ...]") + field("list[Model] = [Model()]"),
+            MODEL.format("Any") + field("list[Model]"),
+            "only the types of JSON",
+        ),
+        (users("age: int"), users(), "User.age was removed and had no default"),
+    ],
+)
+def test_an_edit_that_loses_something_is_logged(world, old, new, expected):
+    [host] = cluster(world, old, 1)
+    host.snapshot()
+
+    host.restart(new)
+
+    assert re.search(expected, host.logged_changes())
+
+
+@pytest.mark.parametrize("other_field", ["", "vip: bool = False"])
+def test_a_field_that_regains_its_values_is_logged(world, other_field):
+    [host] = cluster(world, users("age: int = 0"), 1)
+    host.run("m.put(User('ann', 3))")
+
+    host.restart(users())
+    host.restart(users("age: int = 0", other_field))
+
+    assert "User.age was removed and added again" in host.logged_changes()
+
+
+def test_a_random_default_factory_is_named_as_the_cause_of_a_difference(world):
+    hosts = cluster(world, users(), 2)
+    hosts[0].run("m.put(User('ann'))")
+
+    for host in hosts:
+        host.restart(users("id: UUID = field(default_factory=uuid4)"))
+
+    assert "field items (User.id is new" in str(hosts[0].compare())
+
+
+def test_a_change_that_misses_the_stored_copy_is_logged_once(world):
+    [host] = cluster(world, box("int") + "        b = self.items = [1]; self.items; b.clear()", 1)
+
+    host.run("m.put(1)", "m.put(2)")
+    world.run(1_200)
+
+    [line] = host.computer.messages("a command changed an object, but not its stored copy")
+    assert "put" == line["command"]

@@ -16,7 +16,7 @@ MANUAL = Path(__file__).parents[4] / "docs/how-to/upgrade.md"
 TABLE = {
     row[0]: list(row[1:])
     for row in re.findall(
-        r"(?m)^\| ([^|]+) " + r"\| (works|stops|refused|reported) " * 3, MANUAL.read_text()
+        r"(?m)^\| ([^|]+) " + r"\| (works|stops|refused|warns|reported) " * 3, MANUAL.read_text()
     )
 }
 
@@ -25,11 +25,17 @@ class Reported(Exception):
     pass
 
 
+class Warned(Exception):
+    pass
+
+
 def compare(hosts):
     hosts[0].world.run(200)
     hosts[0].compare()
     if hosts[0].difference:
         raise Reported(hosts[0].difference)
+    if hosts[-1].machine.commands.schemas.losses():
+        raise Warned(hosts[-1].logged_changes())
 
 
 def restart(world, old, new, *, has_snapshot):
@@ -65,16 +71,11 @@ def roll(world, old, new):
 def outcome_of(deploy, word):
     try:
         deploy()
-    except (Refused, Reported, LetoError) as error:
+    except (Refused, Reported, Warned, LetoError) as error:
         if word is None or word not in str(error):
             raise
-        return (
-            "stops"
-            if isinstance(error, LetoError)
-            else "refused"
-            if isinstance(error, Refused)
-            else "reported"
-        )
+        words = {LetoError: "stops", Refused: "refused", Reported: "reported", Warned: "warns"}
+        return next(words[kind] for kind in words if isinstance(error, kind))
     return "works"
 
 
