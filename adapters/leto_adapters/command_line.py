@@ -44,6 +44,7 @@ from leto_adapters.runtime.clock import monotonic_us
 from leto_adapters.runtime.directory import DataDirectory, DirectoryUnusable
 from leto_adapters.runtime.disk import SWITCH_INTERVAL_S
 from leto_adapters.runtime.driver import Listeners, Runtime, process_use
+from leto_adapters.runtime.event_loop import new_event_loop
 from leto_adapters.runtime.gc_control import collect_garbage_between_turns
 from leto_adapters.runtime.resources import HeapTrimmer, raise_file_limit
 from leto_adapters.runtime.watchdog import Watchdog
@@ -162,7 +163,7 @@ def run_node(
         for flag in flags_with_outer_spaces(settings):
             fields = (("flag", flag), ("remedy", "remove the space unless it is intended"))
             write(LogLine(LogLevel.WARNING, "a secret begins or ends with a space", fields))
-        runner = exit_stack.enter_context(asyncio.Runner(loop_factory=_loop_factory()))
+        runner = exit_stack.enter_context(asyncio.Runner(loop_factory=new_event_loop))
         new_watchdog = partial(Watchdog, watchdog_s, log[0]) if watchdog_s else None
         services = Services(
             tls=tls, read_secrets=read_secrets, http_sockets=http_sockets, archive=archive
@@ -303,15 +304,6 @@ def _banner_fields(
         ("peers", str(settings.peer_bind_address)),
         ("data", str(directory.path.resolve())),
     )
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
-    """Return uvloop's loop factory if uvloop is installed, otherwise asyncio's."""
-    try:
-        import uvloop  # noqa: PLC0415 - an optional dependency
-    except ImportError:
-        return asyncio.new_event_loop
-    return uvloop.new_event_loop
 
 
 def _prepare_process() -> None:

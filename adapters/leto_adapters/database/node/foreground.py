@@ -10,6 +10,7 @@ from leto_adapters.database.node.process import NodeProcess, tune_process
 from leto_adapters.database.node.runner import NodeRunner
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.errors import Failed
+from leto_adapters.runtime.event_loop import new_event_loop
 
 _RETRY_S: Final = 0.05
 
@@ -33,6 +34,7 @@ def run_in_foreground(settings: NodeSettings) -> None:
         with closing(node_lock), control.bind(directory) as listener:
             tune_process()
             process = NodeProcess(settings, settings.user_key(), is_command=True)
-            failure = asyncio.run(process.serve(listener, NodeRunner.run_until_failure))
+            with asyncio.Runner(loop_factory=new_event_loop) as runner:
+                failure = runner.run(process.serve(listener, NodeRunner.run_until_failure))
     if failure is not None:
         raise Failed(str(failure))

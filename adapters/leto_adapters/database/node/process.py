@@ -125,7 +125,7 @@ class NodeProcess:
             if request == Request.RELOAD:
                 self._reload()
             if request == Request.LOGS or (request == Request.LEAVE and self._is_stopping):
-                # Prefer the web server to somebody's shell.
+                # Prefer the web server to an interactive shell.
                 self._ranks[writer] = (fields["key"] != list(self._key), fields["since"])
                 await reader.read()
             else:
@@ -134,6 +134,9 @@ class NodeProcess:
             self._stop_unless_needed()
 
     def _reply(self, writer: asyncio.StreamWriter, *, has_records: bool) -> None:
+        self._ranks.pop(writer, None)
+        if writer.is_closing():  # uvloop would raise, and the records would be lost
+            return
         records = self.log_handler.records
         report = Report(
             key=list(self._key),
@@ -145,6 +148,5 @@ class NodeProcess:
             wait_reason=self._runner.wait_reason,
             records=[records.popleft() for _ in range(len(records))] if has_records else [],
         )
-        self._ranks.pop(writer, None)
         writer.write(json.dumps(report).encode())
         writer.close()

@@ -21,6 +21,7 @@ from leto_adapters.database.node.process import NodeProcess, tune_process
 from leto_adapters.database.node.runner import RESTART_DELAY_MAX_S, RESTART_DELAY_S, NodeRunner
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.database.node.users import UserKey
+from leto_adapters.runtime.event_loop import new_event_loop
 
 _EXIT_STILL_NEEDED: Final = 75  # a signal has stopped the node
 _EXIT_BUG: Final = 70
@@ -76,7 +77,8 @@ class Supervisor:
     def _run_child(self) -> NoReturn:
         code = _EXIT_BUG
         try:
-            code = asyncio.run(self._serve())
+            with asyncio.Runner(loop_factory=new_event_loop) as runner:
+                code = runner.run(self._serve())
         finally:
             os._exit(code)
 
