@@ -24,6 +24,8 @@ enum { PAGE_BYTES = 4096, CHILD_BITS = 8, CHILDREN = 256, ROOT_LEVEL = 4, REFERE
 enum { SQLITE_PAGE_BYTES_MIN = 512 };
 /* The cache has this many slots for the lowest inner nodes, and one for each level above. */
 enum { LOW_SLOTS = 1024, SLOTS = LOW_SLOTS + ROOT_LEVEL - 1 };
+/* Pages whose numbers are equal modulo this share a flag in `is_skipped`. */
+enum { SKIP_FLAGS = 2039 };
 
 struct {
     int (*blob_open)(void *, const char *, const char *, const char *, int64_t, int, void **);
@@ -45,6 +47,7 @@ typedef struct {
     void *blob;
     uint64_t root;
     int64_t size_bytes;
+    char is_skipped[SKIP_FLAGS];
     Node *nodes[SLOTS];
 } Reader;
 
@@ -86,8 +89,11 @@ void leto_reader_free(Reader *reader) {
     free(reader);
 }
 
-void leto_reader_begin(Reader *reader, void *store, uint64_t root, int64_t size_bytes) {
+void leto_reader_begin(Reader *reader, void *store, uint64_t root, int64_t size_bytes,
+                       const uint32_t *skipped_pages, int skipped_count) {
     pthread_mutex_lock(&reader->mutex);
+    memset(reader->is_skipped, 0, sizeof reader->is_skipped);
+    while (skipped_count--) reader->is_skipped[*skipped_pages++ % SKIP_FLAGS] = 1;
     reader->store = store;
     reader->root = root;
     reader->size_bytes = size_bytes;
@@ -157,12 +163,21 @@ static int read_page(Reader *reader, uint64_t number, char *page) {
     return 1;
 }
 
+/* Read a page for Python, even a skipped one. Return whether that has succeeded. */
+int leto_reader_page(Reader *reader, uint32_t number, char *page) {
+    pthread_mutex_lock(&reader->mutex);
+    int is_done = reader->store && read_page(reader, number, page);
+    pthread_mutex_unlock(&reader->mutex);
+    return is_done;
+}
+
 /* The application's pages may be smaller or larger than those of the store. */
 static int read_range(Reader *reader, char *buffer, int size, int64_t offset) {
     char page[PAGE_BYTES];
     while (size) {
         int start = (int)(offset % PAGE_BYTES);
         int count = size < PAGE_BYTES - start ? size : PAGE_BYTES - start;
+        if (reader->is_skipped[offset / PAGE_BYTES % SKIP_FLAGS]) return 0;
         if (!read_page(reader, offset / PAGE_BYTES, count == PAGE_BYTES ? buffer : page)) return 0;
         if (count < PAGE_BYTES) memcpy(buffer, page + start, count);
         buffer += count;
@@ -172,7 +187,7 @@ static int read_range(Reader *reader, char *buffer, int size, int64_t offset) {
     return 1;
 }
 
-/* SQLite's xRead. Python handles fields of the header, the end of the file, and damage. */
+/* SQLite's xRead. Python handles header fields, skipped pages, the end of the file, and damage. */
 int leto_read(File *file, char *buffer, int size, int64_t offset) {
     Reader *reader = file->reader;
     pthread_mutex_lock(&reader->mutex);

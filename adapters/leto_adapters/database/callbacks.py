@@ -1,4 +1,4 @@
-"""What keeps the application's callbacks from seeing the uncommitted rows of other transactions.
+"""Guards that hide the uncommitted rows of other transactions from the application's callbacks.
 
 A statement that is its own transaction reads such rows, because it returns nothing until they have
 committed. But SQLite and `sqlite3` may call the application before that.

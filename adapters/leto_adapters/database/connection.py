@@ -86,10 +86,7 @@ class Connection(sqlite3.Connection):
         self._leto_shares_barrier = False
         self._leto_has_other_databases = False
         self._leto_has_hooks = False
-        self._leto_last_state = [
-            0,
-            0,
-        ]  # `in_transaction` and `total_changes` as they were last read
+        self._leto_last_state = [0, 0]  # the last known `in_transaction` and `total_changes`
         super().__init__(*arguments, **keywords)
 
     @property

@@ -51,7 +51,7 @@ _ROLLBACK_JOURNAL_FORMAT: Final = b"\1\1"
 
 
 class Intent(Enum):
-    """What the connection knows about the call into SQLite that is in progress."""
+    """The expected effect of the call into SQLite that is in progress."""
 
     UNCHECKED = auto()  # there is none, or one that bypasses the connection's methods
     READ = auto()  # it may write all the same
@@ -133,15 +133,19 @@ class DatabaseFile:
         if self._failure is not None:
             raise self._failure
         self._failure = Conflict("another transaction has committed first: run this one again")
-        if self._group is not None and self._is_group_pending:
-            self._group.wait_for_earlier()
-            self._base = self._group.head
-        elif self.is_speculating:
-            state = self._link.request(RequestType.BARRIER)
-            self._on_barrier_passed(state)
-            if state.version_number != self._base.number:
-                raise self._failure
-        self._failure, self.is_speculating, self._is_group_pending = None, False, False
+        try:
+            if self._group is not None and self._is_group_pending:
+                self._group.wait_for_earlier()
+                self._base = self._group.head
+            elif self.is_speculating:
+                state = self._link.request(RequestType.BARRIER)
+                self._on_barrier_passed(state)
+                if state.version_number != self._base.number:
+                    raise self._failure
+            self._failure, self.is_speculating, self._is_group_pending = None, False, False
+        finally:
+            if self._failure is not None:
+                self.snapshot.end_native_reads()  # so that each further read raises it
 
     def set_lock_timeout(self, seconds: float) -> None:
         """Set how long a transaction waits for the write lock."""
@@ -187,8 +191,7 @@ class DatabaseFile:
         if self._group is not None:
             self._build_on(self._group)
         self.size_bytes = self._base.size_bytes
-        if not self._group_pages:
-            self.snapshot.begin_native_reads()
+        self.snapshot.begin_native_reads(skipped_pages=self._group_pages)
 
     def _build_on(self, group: Group) -> None:
         """Add the group's pages to a new snapshot, unless that is no longer the group's base."""

@@ -1,4 +1,4 @@
-"""What happens to the connections, and to a node in a thread, when their process forks.
+"""The handling of forks, for connections and for a node that runs in a thread.
 
 A child inherits SQLite's record of the locks on the store, but not the locks. So it closes all of
 its readers of the store, and its sockets to the node, and opens them again when it needs them. The

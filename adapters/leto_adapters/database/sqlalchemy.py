@@ -44,7 +44,7 @@ def _connect_arguments(engine: Engine) -> dict[str, Any]:
 
 
 class _Replicated(SQLiteDialect_pysqlite):
-    """What the two dialects share."""
+    """The common part of the two dialects."""
 
     def create_connect_args(self, url: URL) -> tuple[list[str], dict[str, Any]]:
         if url.host or url.username or url.port or url.database in {None, "", ":memory:"}:

@@ -27,7 +27,7 @@ _WRITE: Final = re.compile(
 
 
 class StatementKind(Enum):
-    """What a statement seems to do."""
+    """The apparent effect of a statement."""
 
     READS = auto()
     WRITES = auto()  # any of the connection's databases

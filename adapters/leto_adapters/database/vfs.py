@@ -83,7 +83,7 @@ _ffi.cdef("""
 
 
 class _Calls(threading.local):
-    """What one thread's callbacks and the code that has called SQLite pass to each other."""
+    """The values that a thread's callbacks and the caller of SQLite pass to each other."""
 
     error: BaseException | None = None  # the first one since the caller has cleared it
     opening: DatabaseFile | None = None  # the file for the connection that is being opened

@@ -7,10 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from leto_adapters import sqlite_api
 from leto_adapters.database import Conflict, NotCommitted, OutcomeUnknown
 from leto_adapters.database.node import service, writers
 from leto_adapters.database.node.proposals import DiskFull
 from leto_adapters.database.node.protocol import LockMode, ReplyType
+from leto_adapters.database.storage.store import Snapshot
 from tests.leto_adapters.database.conftest import values, wait_for
 from tests.support.database_processes import info_of
 
@@ -94,6 +96,18 @@ def test_a_transaction_waits_for_a_page_of_its_group(host):
     results = host.run_group(*inserts(1), "begin immediate; delete from t returning v; commit")
 
     assert ([[(0,)], [(0,)]], 2) == (results, len(host.proposals))
+
+
+@pytest.mark.skipif(not sqlite_api.EXTENSION.exists(), reason="there is no C compiler")
+def test_a_member_reads_committed_pages_without_python(host, monkeypatch):
+    host.connect().execute("insert into u values (zeroblob(400000))")
+    numbers, read = [], Snapshot.read
+    monkeypatch.setattr(Snapshot, "read", lambda self, n: numbers.append(n) or read(self, n))
+
+    results = host.run_group(*inserts(1), "insert into t select length(hex(v)) from u returning v")
+
+    assert ([[(0,)], [(800_000,)]], 1) == (results, len(host.proposals))
+    assert set(numbers) <= {0}
 
 
 def test_no_commit_waits_for_the_code_of_a_later_transaction(host, monkeypatch):

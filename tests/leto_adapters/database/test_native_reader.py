@@ -3,6 +3,7 @@
 import ctypes
 import sqlite3
 from contextlib import closing
+from functools import partial
 
 import pytest
 from hypothesis import given
@@ -43,8 +44,9 @@ def read_in_c(snapshot, size, offset):
 
 def read_in_python(snapshot, size, offset):
     first, start = divmod(offset, PAGE_BYTES)
+    read = partial(snapshot.tree.read, snapshot.head.root)
     try:
-        return b"".join(map(snapshot.read, range(first, page_count(offset + size))))[start:][:size]
+        return b"".join(map(read, range(first, page_count(offset + size))))[start:][:size]
     except PageDamaged:
         return None
 
@@ -78,6 +80,13 @@ def test_both_readers_return_the_same_bytes_and_reject_the_same_damage(
                 offset = number * PAGE_BYTES + start
                 assert read_in_python(snapshot, size, offset) == read_in_c(snapshot, size, offset)
         assert read_in_c(snapshot, PAGE_BYTES, PAGES_MAX * PAGE_BYTES - 1) is None
+
+        snapshot.begin_native_reads(skipped_pages=numbers[:3])
+        for number in numbers:
+            page = read_in_python(snapshot, PAGE_BYTES, number * PAGE_BYTES)
+            assert page == snapshot.native_reader.read(number)
+            expected = None if number in numbers[:3] else page
+            assert expected == read_in_c(snapshot, PAGE_BYTES, number * PAGE_BYTES)
     assert read_in_c(snapshot, PAGE_BYTES, 0) is None
 
 

@@ -56,7 +56,7 @@ class Host:
                 )
 
     def _restart(self) -> None:
-        # Whoever holds the lock may be waiting for the calling thread to end.
+        # The lock's holder may be waiting for the calling thread to end.
         if self._hosts.lock.acquire(blocking=False):
             try:
                 if self.node.is_started and self.directory.is_dir():

@@ -36,7 +36,7 @@ _NO_SIGNAL: Final[int] = getattr(socket, "MSG_NOSIGNAL", 0)
 
 @attrs.define
 class Attempts:
-    """What the attempts of one request have in common."""
+    """The state that the attempts of one request share."""
 
     deadline: float
     can_commit: bool

@@ -24,7 +24,7 @@ _STATE: Final = Struct(">QQc")
 
 
 class LockMode(Enum):
-    """What follows the id in `LOCK`. Release 0.4 takes it for a part of the id.
+    """The suffix of the id in `LOCK`. Release 0.4 takes it for a part of the id.
 
     Unless the mode is `ALONE`, the reply's `details` are the transaction's id in its series, and
     the group as a `CommitPart`. A reply without them means `ALONE`.
@@ -64,7 +64,7 @@ class ReplyType(Enum):
 
 
 class NodeState(NamedTuple):
-    """What a node reports after a request.
+    """The state that a node reports after a request.
 
     Attributes:
         cluster_id: The cluster. A restore creates a new one.

@@ -1,4 +1,4 @@
-"""What the database adds to its node's INFO and health, and so to `leto status` and the metrics."""
+"""The database's part of its node's INFO and health, and so of `leto status` and the metrics."""
 
 from collections.abc import Iterator
 from typing import Final

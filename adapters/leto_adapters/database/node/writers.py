@@ -69,7 +69,7 @@ class Writer:
 
 @attrs.define
 class _Tenure:
-    """What has happened since the grant of the lock."""
+    """The period from the grant of the lock to its release."""
 
     prefix: bytes
     group: CommitPart  # without pages, its new id is that of its base

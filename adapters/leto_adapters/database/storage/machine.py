@@ -46,7 +46,7 @@ _INCOMING_NAME: Final = "pages-incoming.partial"
 
 
 class Visible(NamedTuple):
-    """What readers can see: a store, and its last committed version."""
+    """The state that readers can see: a store, and its last committed version."""
 
     file: Path
     head: Head

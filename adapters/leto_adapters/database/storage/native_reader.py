@@ -12,6 +12,8 @@ Invariant: the C code has the store's handle only from `begin` to `end`.
 import ctypes
 import sqlite3
 import weakref
+from array import array
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
@@ -19,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from leto_adapters import sqlite_api
+from leto_adapters.database.storage.tree import PAGE_BYTES
 from leto_adapters.replicated.sqlite.readers import connect_read_only
 
 _POINTER: Final = ctypes.c_void_p
@@ -38,6 +41,7 @@ class NativeReader:
         self._library = library
         self._store_handle: int | None = None
         self._has_begun = False
+        self._page = ctypes.create_string_buffer(PAGE_BYTES)
         self.read_function = sqlite_api.address_of(library, "leto_read")
         self.address: int = library.leto_reader_new()
         if not self.address:
@@ -53,10 +57,21 @@ class NativeReader:
         self._store_handle = self._library.leto_opened_since(opened_count)
         return store
 
-    def begin(self, root: int, size_bytes: int) -> None:
-        """Serve reads from the tree with this root, whose snapshot the store has open."""
-        self._has_begun = True
-        self._library.leto_reader_begin(self.address, self._store_handle, root, size_bytes)
+    def begin(self, root: int, size_bytes: int, skipped_pages: Iterable[int]) -> None:
+        """Serve reads from the tree with this root, whose snapshot the store has open.
+
+        SQLite's reads of `skipped_pages`, and of a few others, still go to Python.
+        """
+        self._has_begun, skipped = True, array("I", skipped_pages)
+        self._library.leto_reader_begin(
+            self.address, self._store_handle, root, size_bytes, *skipped.buffer_info()
+        )
+
+    def read(self, number: int) -> bytes | None:
+        """Return a page, or None if it is damaged or the reader has not begun."""
+        if self._has_begun and self._library.leto_reader_page(self.address, number, self._page):
+            return self._page.raw
+        return None
 
     def end(self) -> None:
         """Leave all further reads to Python, and release the store."""
@@ -96,5 +111,13 @@ def _load_library() -> ctypes.PyDLL | None:
 
 def _declare_functions(library: ctypes.PyDLL) -> None:
     library.leto_opened_since.restype = library.leto_reader_new.restype = _POINTER
-    library.leto_reader_begin.argtypes = _POINTER, _POINTER, ctypes.c_uint64, ctypes.c_int64
+    library.leto_reader_begin.argtypes = (
+        _POINTER,
+        _POINTER,
+        ctypes.c_uint64,
+        ctypes.c_int64,
+        _POINTER,
+        ctypes.c_int,
+    )
+    library.leto_reader_page.argtypes = _POINTER, ctypes.c_uint32, _POINTER
     library.leto_reader_end.argtypes = library.leto_reader_free.argtypes = (_POINTER,)

@@ -12,6 +12,7 @@ can tell that from the name.
 import re
 import sqlite3
 import threading
+from collections.abc import Iterable
 from contextlib import closing
 from functools import lru_cache
 from pathlib import Path
@@ -179,13 +180,15 @@ class Snapshot:
     def read(self, number: int) -> bytes | None:
         """Return a page, or None if the snapshot has ended."""
         with self.lock:
+            if self.native_reader is not None and (page := self.native_reader.read(number)):
+                return page
             return None if self.head is None else self.tree.read(self.head.root, number)
 
-    def begin_native_reads(self) -> None:
-        """Let SQLite read this version without Python, until `end_native_reads` or `end`."""
+    def begin_native_reads(self, skipped_pages: Iterable[int] = ()) -> None:
+        """Let SQLite read all other pages without Python, until `end_native_reads` or `end`."""
         with self.lock:
             if self.native_reader is not None and self.head is not None:
-                self.native_reader.begin(self.head.root, self.head.size_bytes)
+                self.native_reader.begin(self.head.root, self.head.size_bytes, skipped_pages)
 
     def end_native_reads(self) -> None:
         """Make SQLite call Python for each page again."""
