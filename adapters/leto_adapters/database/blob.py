@@ -48,6 +48,7 @@ class Blob:
 
     def close(self) -> None:
         """Close the blob."""
+        self._connection._leto_blobs.discard(self)
         self._connection._close_without_waiting(self._blob.close)
 
     def __del__(self) -> None:

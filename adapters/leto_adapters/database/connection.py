@@ -22,7 +22,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
-from functools import cache, wraps
+from functools import cache, partial, wraps
 from typing import Any, Final, Self, TypeVar, cast
 
 from leto_adapters.database.blob import Blob
@@ -82,6 +82,8 @@ class Connection(sqlite3.Connection):
         self._leto_file: DatabaseFile = calls.opening
         self._leto_lock = threading.RLock()
         self._leto_unfinished: dict[int, weakref.ref[Cursor]] = {}  # by `id`
+        self._leto_blobs = weakref.WeakSet[Blob]()
+        self._leto_file.has_open_readers = partial(any, (self._leto_unfinished, self._leto_blobs))
         self._leto_deferred_closes: list[Callable[[], None]] = []
         self._leto_shares_barrier = False
         self._leto_has_other_databases = False
@@ -160,9 +162,13 @@ class Connection(sqlite3.Connection):
         if file.is_locked or file.intent is not _UNCHECKED:
             return False
         # It could copy uncommitted rows to a temporary or an attached table, even in a trigger.
-        with closing(sqlite3.Cursor(self)) as databases:
-            self._call(Intent.READ, databases.execute, "pragma database_list")
-            return len(databases.fetchall()) == 1
+        text_factory, self.text_factory = self.text_factory, bytes
+        try:
+            with closing(sqlite3.Cursor(self)) as databases:
+                self._call(Intent.READ, databases.execute, "pragma database_list")
+                return len(databases.fetchall()) == 1
+        finally:
+            self.text_factory = text_factory
 
     def _close_without_waiting(self, close: Callable[[], None]) -> None:
         """Close a cursor or a blob now, or else when the connection can enter SQLite again."""
@@ -259,7 +265,8 @@ class Connection(sqlite3.Connection):
                 Intent.READ if readonly else Intent.WRITE,
                 lambda: blobopen(*arguments, readonly=readonly, **keywords),
             )
-            return cast("sqlite3.Blob", Blob(self, blob))
+            self._leto_blobs.add(proxy := Blob(self, blob))
+            return cast("sqlite3.Blob", proxy)
 
     def deserialize(self, data: Any, /, *, name: str = "main") -> None:  # noqa: ANN401
         """Load an attached database. The main one would silently stop being replicated."""
@@ -356,10 +363,21 @@ class Cursor(sqlite3.Cursor):
         self._leto_may_have_statement = True
         connection._call(intent, method, sql, parameters)
         if file.is_writing and not connection.in_transaction:
-            self._leto_rows = deque(connection._call(intent, super().fetchall))  # this commits
+            self._commit_statement(intent)
         elif file.is_locked and self.description is not None:
             connection._leto_unfinished[id(self)] = weakref.ref(self)
         return self
+
+    def _commit_statement(self, intent: Intent) -> None:
+        """Buffer the rows of a write that is its own transaction, which commits at its end."""
+        connection = self.connection
+        try:
+            self._leto_rows = deque(connection._call(intent, super().fetchall))
+        except Exception:
+            # The error of a conversion may quote a row, so it too must wait for the commit.
+            if connection._leto_file.is_writing:
+                connection._call(intent, super().execute, "")
+            raise
 
     def _can_speculate(self, sql: str) -> bool:
         if "returning" in sql.lower() and shows_rows_to_application(self):

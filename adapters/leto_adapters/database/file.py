@@ -72,12 +72,14 @@ class DatabaseFile:
         has_passed_barrier: Whether any read barrier was passed since the connection reset this.
         is_speculating: Whether the statement may have read what is uncommitted or outdated.
         snapshot: The reader of the store.
+        has_open_readers: Returns whether a cursor or a blob may read on after a commit.
     """
 
     def __init__(self, directory: Path, link: Link, *, is_stale: bool) -> None:
         self.intent = Intent.UNCHECKED
         self.has_passed_barrier = False
         self.snapshot = Snapshot(create_native_reader())
+        self.has_open_readers = lambda: False
         self.size_bytes = 0
         self._directory = directory
         self._link = link
@@ -95,7 +97,7 @@ class DatabaseFile:
         self._cached_counter = b""
         self.is_speculating = False
         self._group: Group | None = None  # set while the transaction can join it
-        self._group_pages: dict[int, bytes] = {}  # those of `_base` that the snapshot lacks
+        self._newer_pages: dict[int, bytes] = {}  # those of `_base` that the snapshot lacks
         self._is_group_pending = False
 
     @property
@@ -171,6 +173,8 @@ class DatabaseFile:
     def _begin(self) -> None:
         """Begin a snapshot that has every commit from before the call."""
         self._overlay.clear()  # in case a signal has interrupted `unlock`
+        if self._failure is not None and self._new_id is not None:  # or `end_call`
+            self._release_write_lock()
         self._failure = None
         if self._new_id is None and self.intent is Intent.SPECULATIVE_WRITE:
             self._take_write_lock(LockMode.WITHOUT_BARRIER)
@@ -187,18 +191,18 @@ class DatabaseFile:
         except sqlite3.OperationalError:  # the node has just replaced its store
             self._pass_barrier()
             self._base = self._begin_snapshot()
-        self._group_pages = {}
+        self._newer_pages = {}
         if self._group is not None:
             self._build_on(self._group)
         self.size_bytes = self._base.size_bytes
-        self.snapshot.begin_native_reads(skipped_pages=self._group_pages)
+        self.snapshot.begin_native_reads(skipped_pages=self._newer_pages)
 
     def _build_on(self, group: Group) -> None:
         """Add the group's pages to a new snapshot, unless that is no longer the group's base."""
         if self._base.version_id == group.earlier.new_id:
             self._is_group_pending = False  # it is empty, or has just committed
         elif self._base.version_id == group.earlier.base_id:
-            self._base, self._group_pages = group.head, dict(group.earlier.pages)
+            self._base, self._newer_pages = group.head, dict(group.earlier.pages)
         else:
             self._group, self._is_group_pending = None, False
 
@@ -226,12 +230,18 @@ class DatabaseFile:
         return state.version_number
 
     def _release_write_lock(self) -> None:
-        self._link.notify(RequestType.UNLOCK)
+        # Forget the lock first, because a signal's handler may raise in `notify`. The next
+        # transaction would then use this one's id, and take another commit for its own.
         if self._is_group_pending:  # a cursor that is still open has read nothing of the group
-            self._base, self._group_pages = self.snapshot.head or self._base, {}
+            self._base, self._newer_pages = self.snapshot.head or self._base, {}
             self._cached_id = None
         self._new_id = self._group = None
         self.is_speculating = self._is_group_pending = False
+        try:
+            self._link.notify(RequestType.UNLOCK)
+        except BaseException:
+            self._link.close()  # this too releases the lock
+            raise
 
     def _find_version_id(self, state: NodeState, number: int) -> bytes | None:
         with suppress(sqlite3.Error), self.snapshot.lock, closing(Snapshot()) as snapshot:
@@ -293,7 +303,7 @@ class DatabaseFile:
             return page
         if number >= page_count(self._base.size_bytes):
             return EMPTY_PAGE
-        if (page := self._group_pages.get(number)) is None:
+        if (page := self._newer_pages.get(number)) is None:
             return self._stored_page(number)
         if self._is_group_pending and self._must_wait_for(number, page):
             self.confirm()
@@ -370,13 +380,23 @@ class DatabaseFile:
             self._group = None
         self._cached_id = None
         self._failure = Conflict("the commit has failed while this cursor or blob was open")
-        self.snapshot.end()  # it would keep a large transaction in the store's WAL
+        kept_pages = self._keep_or_end_snapshot()
         self._base = self._send_overlay(self._new_id, frees_pages=frees_pages)
         self._cached_id, self._cached_counter = self._base.version_id, header[_CHANGE_COUNTER]
-        self._group_pages, self.has_passed_barrier = {}, True
+        self._newer_pages, self.has_passed_barrier = kept_pages, True
         self.is_speculating = self._is_group_pending = False
         self._new_id = self._failure = self._group = None  # the node has released the write lock
         self._overlay.clear()
+
+    def _keep_or_end_snapshot(self) -> dict[int, bytes]:
+        """Return the pages that open readers need beside the snapshot, or else end it.
+
+        The store may never have the new version, because later members of the group change it.
+        """
+        if len(self._overlay) <= PAGES_PER_PART and self.has_open_readers():
+            return self._newer_pages | self._overlay_pages(self._overlay.numbers())
+        self.snapshot.end()  # it would keep the transaction in the store's WAL
+        return {}
 
     def _frees_pages(self, header: bytes) -> bool:
         """Return whether the transaction shrinks the file, or adds to its list of free pages."""
@@ -385,7 +405,7 @@ class DatabaseFile:
         free_count = header[_FREE_PAGE_COUNT]  # big-endian, so it compares like a number
         if not any(free_count):
             return False
-        old_header = self._group_pages.get(0) or self.snapshot.read(0) or header
+        old_header = self._newer_pages.get(0) or self.snapshot.read(0) or header
         return free_count > old_header[_FREE_PAGE_COUNT]
 
     def _send_overlay(self, new_id: bytes, *, frees_pages: bool) -> Head:

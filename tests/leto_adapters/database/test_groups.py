@@ -258,6 +258,71 @@ def test_a_writer_that_knows_no_groups_runs_between_two(host, monkeypatch):
     assert [[(0,)], [(1,)], [(2,)]] == results
 
 
+def test_writers_that_commit_alone_do_not_cost_their_host_its_turn(host):
+    alone = "insert into u values (zeroblob(400000))"
+
+    results = host.run_group(*inserts(1), alone, f"with w as (select 1) {alone}", *inserts(2))
+
+    assert [[(0,)], [], [], [(1,)], [(2,)]] == results
+    assert 1 == len({writer.lock_owner for writer in host.queued[:5]})
+
+
+@pytest.mark.parametrize("end", ["commit", "release outer"])
+@pytest.mark.parametrize("reader", ["cursor", "blob"])
+def test_a_reader_that_outlasts_its_commit_keeps_its_version(host, reader, end):
+    db, content = host.connect(), b"x" * 20_000
+    db.executemany("insert into u values (?)", [[content]] * 4)
+    db = host.connect()  # with an empty cache
+    db.executescript("savepoint outer; insert into u values ('own')")
+    rows = db.execute("select v from u") if reader == "cursor" else None
+    blob = None if rows else db.blobopen("u", "v", 4, readonly=True)
+
+    db.execute(end)
+    host.connect().execute("delete from u")
+
+    if rows:
+        assert [*[(content,)] * 4, ("own",)] == rows.fetchall()
+    else:
+        assert content == blob.read()
+
+
+def test_no_error_of_a_conversion_shows_a_lost_row(host):
+    host.lose_next_group()
+
+    results = host.run_group(DOOMED, "update t set v = v returning v || x'ff'")
+
+    assert [Conflict, []] == results
+
+
+def test_the_text_factory_sees_only_the_applications_rows(host):
+    db, seen = host.connect(), []
+    db.text_factory = seen.append
+
+    db.execute("insert into t values (1)")
+
+    assert ([], seen.append) == (seen, db.text_factory)
+
+
+@pytest.mark.parametrize("was_sent", [False, True])
+def test_a_signal_during_the_release_of_the_lock_loses_no_later_commit(host, was_sent):
+    def notify_once(*arguments):
+        del link.notify
+        if was_sent:
+            link.notify(*arguments)
+        raise sqlite3.InterfaceError  # as a signal's handler might
+
+    db = host.connect()
+    values(db)
+    link = db._leto_file._link
+    link.notify = notify_once
+    results = host.run_group((db, "delete from u where v = 1"), *inserts(1))
+
+    db.execute("insert into u values ('later')")
+
+    assert [sqlite3.InterfaceError, [(0,)]] == results
+    assert [("later",)] == host.connect().execute("select v from u").fetchall()
+
+
 def test_the_comparisons_of_checksums_add_few_entries_to_sparse_commits(host):
     def last_index():
         return int(info_of(host.cluster.addresses[0])["last_log_index"])

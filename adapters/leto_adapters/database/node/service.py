@@ -258,7 +258,9 @@ class _Session:
             verdict = await propose(self._node, part, timeout_s)
         except DiskFull as failure:
             verdict = await self._commit_in_reserve(part, timeout_s, failure)
-        if verdict != Verdict.STAGED.value:
+        if verdict == Verdict.COMMITTED.value:
+            self._unlock(Stage.COMMITTED_ALONE)
+        elif verdict != Verdict.STAGED.value:
             self._unlock()
         return verdict
 

@@ -44,6 +44,7 @@ class Stage(Enum):
     RUNNING = auto()
     JOINED = auto()  # it waits for the commit of its pages
     ROLLED_BACK = auto()
+    COMMITTED_ALONE = auto()
     GONE = auto()  # it may commit by itself
 
 
@@ -184,8 +185,7 @@ class WriterQueue:
         return True
 
     async def _run_writers(self, request: LockRequest, prefix: bytes) -> None:
-        head = self._machine.visible.head
-        tenure = _Tenure(prefix, _empty_group(head.number, head.version_id, head.size_bytes))
+        tenure = _Tenure(prefix, self._group_on_current_version())
         due_count, end_at = len(self._waiting), self._loop.time() + _TENURE_S
         while (writer := self._next_writer()) is not None:
             if tenure.position >= due_count and self._loop.time() >= end_at:
@@ -196,11 +196,17 @@ class WriterQueue:
             else:
                 await self._run_writer(request, tenure, writer)
                 if writer.stage not in {Stage.JOINED, Stage.ROLLED_BACK}:
-                    await self._propose(tenure, tenure.group.new_id)  # see `series`
-                    return
+                    await self._propose(tenure, tenure.group.new_id)
+                    if writer.stage is not Stage.COMMITTED_ALONE:
+                        return  # see `series`
+                    tenure.group = self._group_on_current_version()
             if tenure.has_failed:
                 return
         await self._propose(tenure, request.owner)
+
+    def _group_on_current_version(self) -> CommitPart:
+        head = self._machine.visible.head
+        return _empty_group(head.number, head.version_id, head.size_bytes)
 
     async def _run_writer(self, request: LockRequest, tenure: _Tenure, writer: Writer) -> None:
         """Admit a writer, wait until its transaction has ended, and merge its pages."""
