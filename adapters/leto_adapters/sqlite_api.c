@@ -196,3 +196,112 @@ int leto_read(File *file, char *buffer, int size, int64_t offset) {
     pthread_mutex_unlock(&reader->mutex);
     return is_done ? 0 : file->read_in_python(file, buffer, size, offset);
 }
+
+/* --- The rollback journal, which stays in memory while it is small; see database/vfs.py ----- */
+
+enum { JOURNAL_BYTES_MAX = 64 << 10 };
+enum { SQLITE_NOMEM = 7, SQLITE_NOTFOUND = 12, SQLITE_IOERR_SHORT_READ = 522 };
+
+typedef struct Journal Journal;
+typedef int OpenFunction(void *vfs, const char *name, Journal *, int flags, int *out_flags);
+
+/* SQLite's `sqlite3_io_methods`. */
+typedef struct {
+    int version;
+    int (*close)(Journal *);
+    int (*read)(Journal *, char *, int, int64_t);
+    int (*write)(Journal *, const char *, int, int64_t);
+    int (*truncate)(Journal *, int64_t);
+    int (*sync)(Journal *, int);
+    int (*size)(Journal *, int64_t *);
+    void *locking[3]; /* SQLite never locks a journal */
+    int (*control)(Journal *, int, void *);
+    int (*sector_size)(Journal *);
+    int (*characteristics)(Journal *);
+} JournalMethods;
+
+/* A `sqlite3_file`. It is smaller than that of the default VFS, which can replace it. */
+struct Journal {
+    const JournalMethods *methods;
+    char *content;
+    int size_bytes;
+    int flags;
+    void *vfs;
+    OpenFunction *open;
+};
+
+/* Turn the journal into a temporary file of the default VFS. After an error, it is unchanged. */
+static int journal_move_to_disk(Journal *journal) {
+    Journal old = *journal;
+    int error = old.open(old.vfs, NULL, journal, old.flags, NULL);
+    if (!error && (error = journal->methods->write(journal, old.content, old.size_bytes, 0)))
+        journal->methods->close(journal);
+    if (error) *journal = old;
+    else free(old.content);
+    return error;
+}
+
+static int journal_close(Journal *journal) {
+    free(journal->content);
+    return 0;
+}
+
+static int journal_read(Journal *journal, char *buffer, int size, int64_t offset) {
+    int64_t available = journal->size_bytes - offset;
+    memset(buffer, 0, size);
+    if (available > 0)
+        memcpy(buffer, journal->content + offset, available < size ? available : size);
+    return available < size ? SQLITE_IOERR_SHORT_READ : 0;
+}
+
+static int journal_write(Journal *journal, const char *data, int size, int64_t offset) {
+    if (offset + size > JOURNAL_BYTES_MAX) {
+        int error = journal_move_to_disk(journal);
+        return error ? error : journal->methods->write(journal, data, size, offset);
+    }
+    if (offset > journal->size_bytes)
+        memset(journal->content + journal->size_bytes, 0, offset - journal->size_bytes);
+    memcpy(journal->content + offset, data, size);
+    if (offset + size > journal->size_bytes) journal->size_bytes = (int)(offset + size);
+    return 0;
+}
+
+static int journal_truncate(Journal *journal, int64_t size_bytes) {
+    if (size_bytes < journal->size_bytes) journal->size_bytes = (int)size_bytes;
+    return 0;
+}
+
+static int journal_sync(Journal *journal, int flags) {
+    (void)journal;
+    (void)flags;
+    return 0;
+}
+
+static int journal_size(Journal *journal, int64_t *result) {
+    *result = journal->size_bytes;
+    return 0;
+}
+
+static int journal_control(Journal *journal, int operation, void *argument) {
+    (void)journal;
+    (void)operation;
+    (void)argument;
+    return SQLITE_NOTFOUND;
+}
+
+static int journal_no_property(Journal *journal) {
+    (void)journal;
+    return 0;
+}
+
+/* Open a journal. If it grows, it calls `open` with that VFS and those flags. */
+int leto_journal_open(Journal *journal, OpenFunction *open, void *vfs, int flags) {
+    static const JournalMethods methods = {
+        1, journal_close, journal_read, journal_write, journal_truncate, journal_sync,
+        journal_size, {NULL}, journal_control, journal_no_property, journal_no_property,
+    };
+    char *content = malloc(JOURNAL_BYTES_MAX);
+    if (!content) return SQLITE_NOMEM;
+    *journal = (Journal){&methods, content, 0, flags, vfs, open};
+    return 0;
+}

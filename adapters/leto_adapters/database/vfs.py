@@ -2,7 +2,7 @@
 
 It is a copy of the default VFS, which on a simulated host is the simulator's. Temporary and
 attached databases remain ordinary files. The rollback journal is an anonymous temporary file,
-because only savepoints need it.
+because only savepoints need it. With the C extension, a small journal stays in memory.
 
 This uses cffi and not ctypes. A signal handler can raise an exception in any callback. ctypes then
 returns an undefined value, which SQLite may take for success, but cffi returns a chosen error.
@@ -26,7 +26,8 @@ import cffi
 
 from leto_adapters.database.errors import NotCommitted
 from leto_adapters.database.file import SHARED, DatabaseFile, Intent, SnapshotOutdated
-from leto_adapters.sqlite_api import function_address
+from leto_adapters.database.storage.native_reader import find_library
+from leto_adapters.sqlite_api import address_of, function_address
 
 Pointer: TypeAlias = Any
 
@@ -268,13 +269,24 @@ def _is_journal(name: Pointer) -> bool:
     return bool(name) and _ffi.string(name).endswith(_JOURNAL_NAMES)
 
 
+def _journal_opener(default: Pointer) -> Callable[[Pointer], int]:
+    """Return the function that opens a rollback journal in a handle."""
+    flags = _OPEN_ANONYMOUS_JOURNAL
+    if (library := find_library()) is None:
+        return lambda handle: default.open(default, _ffi.NULL, handle, flags, _ffi.NULL)
+    address = address_of(library, "leto_journal_open")
+    open_in_memory = _ffi.cast("int(*)(file*, void*, vfs*, int)", address)
+    return lambda handle: open_in_memory(handle, default.open, default, flags)
+
+
 def _register_copy(default: Pointer) -> str:
     """Register a copy of the default VFS, and return its name."""
+    open_journal = _journal_opener(default)
 
     def open_file(_vfs: Pointer, name: Pointer, handle: Pointer, flags: int, out: Pointer) -> int:
         handle.methods = _ffi.NULL
         if _is_journal(name):
-            return int(default.open(default, _ffi.NULL, handle, _OPEN_ANONYMOUS_JOURNAL, out))
+            return open_journal(handle)
         if calls.opening is None or not flags & _OPEN_MAIN_DB:
             return int(default.open(default, name, handle, flags, out))
         open_files[handle], calls.opening = calls.opening, None

@@ -11,6 +11,7 @@ from leto_adapters.database import Conflict, NotCommitted, overlay
 from leto_adapters.database.file import DatabaseFile
 from leto_adapters.database.node.link import Link
 from leto_adapters.database.node.protocol import RequestType
+from tests.leto_adapters.database.conftest import values
 
 ALL = "select * from t order by id"
 
@@ -376,3 +377,24 @@ def test_ctrl_c_in_a_callback_is_raised_and_damages_nothing(cluster, monkeypatch
     other.execute("update t set v = v + 10")
     assert rows(db, "select distinct v from t") in ([(10,)], [(11,)])
     assert rows(db) == rows(other)
+
+
+@pytest.mark.parametrize("journal_mode", ["delete", "truncate", "persist"])
+def test_a_rollback_works_whether_the_journal_is_small_or_large(cluster, journal_mode):
+    db, rows = cluster.connect(), [bytes([number]) * 3000 for number in range(40)]
+    db.executescript(f"pragma journal_mode = {journal_mode}; pragma cache_size = 1; delete from t")
+    with db:
+        db.execute("begin")
+        db.executemany("insert into t (rowid, v) values (?, ?)", enumerate(rows))
+    update = "update t set v = zeroblob(3000) where rowid < ?"
+
+    for count in (2, *range(13, 19), 40):  # a journal of 16 pages moves to the disk
+        db.execute("begin")
+        db.execute(update, [1])
+        db.execute("savepoint inner")
+        db.execute(update, [count])
+        db.execute("rollback to inner")
+        assert rows == values(db)
+        db.execute(update, [count])
+        db.rollback()
+        assert rows == values(db)

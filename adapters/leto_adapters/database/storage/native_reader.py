@@ -82,10 +82,15 @@ class NativeReader:
 
 def create_native_reader() -> NativeReader | None:
     """Return a reader, or None if the pages must be read in Python."""
+    library = find_library()
+    return None if library is None else NativeReader(library)
+
+
+def find_library() -> ctypes.PyDLL | None:
+    """Return the C code, or None if it is missing or cannot be used with the default VFS."""
     # Another VFS, such as that of a simulated host, may be written in Python. `end` would then hold
     # the interpreter lock while it waits for a read that needs it.
-    library = _load_library() if sqlite_api.default_vfs_name() == "unix" else None
-    return None if library is None else NativeReader(library)
+    return _load_library() if sqlite_api.default_vfs_name() == "unix" else None
 
 
 @cache
