@@ -5,6 +5,7 @@
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 /* --- SQLite's table of functions; see sqlite_api.py ---------------------------------------- */
 
@@ -33,6 +34,9 @@ struct {
     int (*blob_bytes)(void *);
     int (*blob_read)(void *, void *, int, int);
     int (*blob_close)(void *);
+    void *(*mutex_alloc)(int);
+    int (*mutex_try)(void *);
+    void (*mutex_leave)(void *);
     uint64_t (*xxh3)(const void *, size_t, uint64_t);
 } leto_functions;
 
@@ -304,4 +308,37 @@ int leto_journal_open(Journal *journal, OpenFunction *open, void *vfs, int flags
     if (!content) return SQLITE_NOMEM;
     *journal = (Journal){&methods, content, 0, flags, vfs, open};
     return 0;
+}
+
+/* --- SQLite's global mutexes during a fork; see database/forks.py --------------------------- */
+
+/* The numbers of SQLITE_MUTEX_STATIC_MAIN, MEM, OPEN, PRNG, LRU, PMEM and VFS1. */
+static const int GLOBAL_MUTEXES[] = {2, 3, 4, 5, 6, 7, 11};
+enum { GLOBAL_MUTEX_COUNT = sizeof GLOBAL_MUTEXES / sizeof *GLOBAL_MUTEXES };
+/* The wait ends after a few seconds, in case a holder needs the thread that is forking. */
+enum { FORK_ATTEMPTS_MAX = 20000, FORK_PAUSE_NS = 100000 };
+
+static void *global_mutexes[GLOBAL_MUTEX_COUNT];
+static __thread int held_count;
+
+static void release_global_mutexes(void) {
+    while (held_count) leto_functions.mutex_leave(global_mutexes[--held_count]);
+}
+
+/* Take all of them or none, because SQLite documents no order for them. */
+static void take_global_mutexes(void) {
+    for (int attempt = 0; attempt < FORK_ATTEMPTS_MAX; attempt++) {
+        while (leto_functions.mutex_try(global_mutexes[held_count]) == 0)
+            if (++held_count == GLOBAL_MUTEX_COUNT) return;
+        release_global_mutexes();
+        nanosleep(&(struct timespec){.tv_nsec = FORK_PAUSE_NS}, NULL);
+    }
+}
+
+/* Make each fork wait until no other thread holds a mutex that the child will need. */
+void leto_register_fork_handlers(void) {
+    if (global_mutexes[0]) return;
+    for (int index = 0; index < GLOBAL_MUTEX_COUNT; index++)
+        global_mutexes[index] = leto_functions.mutex_alloc(GLOBAL_MUTEXES[index]);
+    pthread_atfork(take_global_mutexes, release_global_mutexes, release_global_mutexes);
 }

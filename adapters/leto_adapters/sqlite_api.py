@@ -24,6 +24,9 @@ _OPTIONAL_POSITIONS: Final = {
     "blob_close": 122,
     "blob_open": 123,
     "blob_read": 124,
+    "mutex_alloc": 130,
+    "mutex_leave": 133,
+    "mutex_try": 134,
     "blob_reopen": 176,
     "auto_extension": 192,
 }

@@ -34,7 +34,7 @@ def test_the_extension_finds_the_functions_that_a_python_hides():
     addresses = sqlite_api._addresses.__wrapped__()
 
     assert sqlite_api._belong_to_sqlite3(addresses)
-    assert 10 == len(set(addresses.values()))
+    assert 13 == len(set(addresses.values()))
     assert EXPORTED == addresses or not all(EXPORTED.values())
 
 

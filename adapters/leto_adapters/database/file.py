@@ -23,6 +23,7 @@ Invariants:
 
 import os
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing, suppress
 from enum import Enum, auto
 from pathlib import Path
@@ -74,6 +75,8 @@ class DatabaseFile:
         snapshot: The reader of the store.
         has_open_readers: Returns whether a cursor or a blob may read on after a commit.
     """
+
+    has_open_readers: Callable[[], bool]
 
     def __init__(self, directory: Path, link: Link, *, is_stale: bool) -> None:
         self.intent = Intent.UNCHECKED

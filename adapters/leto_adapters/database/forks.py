@@ -4,6 +4,10 @@ A child inherits SQLite's record of the locks on the store, but not the locks. S
 its readers of the store, and its sockets to the node, and opens them again when it needs them. The
 parent's transactions and cursors continue.
 
+For that, the child needs SQLite's global mutexes, which another thread of the parent may hold. So
+the C extension takes them around each fork. Python code could not, because a thread that has the
+interpreter lock may wait for one.
+
 `subprocess` does not run these functions, unless it is given a `preexec_fn`. Nor does uWSGI, so
 under that server each use of the database first checks whether the process is still the same.
 """

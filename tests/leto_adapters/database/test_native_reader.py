@@ -2,6 +2,8 @@
 
 import ctypes
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 from functools import partial
 
@@ -142,3 +144,27 @@ def test_a_transaction_reads_the_pages_that_it_has_spilled(cluster, pages_read_i
 
     assert [(b"x" * 100_000,)] * 3 == db.execute("select v from t").fetchall()
     assert pages_read_in_python
+
+
+FORK_BESIDE_QUERIES = """
+import os, signal, sys, threading
+os.register_at_fork(after_in_child=lambda: signal.alarm(20))
+from leto_adapters.database import connect
+
+COUNT = "with recursive n (i) as (select 1 union all select lower(i) from n) select count(*) from n"
+db = connect(sys.argv[1])
+db.execute("select * from t").fetchall()
+for _ in range(2):
+    other = connect(sys.argv[1], check_same_thread=False)
+    threading.Thread(target=other.execute, args=[COUNT], daemon=True).start()
+for _ in range(30):
+    if os.waitpid(os.fork() or os._exit(0), 0)[1]:
+        os._exit(1)
+os._exit(0)
+"""
+
+
+def test_the_child_of_a_fork_runs_although_other_threads_were_in_sqlite(cluster):
+    command = [sys.executable, "-c", FORK_BESIDE_QUERIES, cluster.directories[0]]
+
+    assert 0 == subprocess.run(command, check=False).returncode

@@ -26,7 +26,10 @@ from leto_adapters.replicated.sqlite.readers import connect_read_only
 
 _POINTER: Final = ctypes.c_void_p
 # In the order of the structure `leto_functions`.
-_BLOB_FUNCTIONS: Final = ("blob_open", "blob_reopen", "blob_bytes", "blob_read", "blob_close")
+_SQLITE_FUNCTIONS: Final = (
+    *("blob_open", "blob_reopen", "blob_bytes", "blob_read", "blob_close"),
+    *("mutex_alloc", "mutex_try", "mutex_leave"),
+)
 
 
 class NativeReader:
@@ -102,7 +105,7 @@ def _load_library() -> ctypes.PyDLL | None:
         _declare_functions(library)
         xxhash = ctypes.CDLL(import_module("xxhash._xxhash").__file__)
         functions = [
-            *map(sqlite_api.function_address, _BLOB_FUNCTIONS),
+            *map(sqlite_api.function_address, _SQLITE_FUNCTIONS),
             sqlite_api.address_of(xxhash, "XXH3_64bits_withSeed"),
         ]
         auto_extension = sqlite_api.function_address("auto_extension")
@@ -110,6 +113,7 @@ def _load_library() -> ctypes.PyDLL | None:
             (_POINTER * len(functions)).in_dll(library, "leto_functions")[:] = [*functions]
             register = ctypes.CFUNCTYPE(ctypes.c_int, _POINTER)(auto_extension)
             register(library.leto_on_connection_opened)
+            library.leto_register_fork_handlers()
             return library
     return None
 
