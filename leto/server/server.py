@@ -73,7 +73,7 @@ class Server(ServerLoop):
             from leto.kv.lua import Sandbox  # noqa: PLC0415
             from leto.kv.machine import KeyValueMachine  # noqa: PLC0415
             from leto.server.keys.frontend import KeyValueFrontend  # noqa: PLC0415
-            from leto.server.keys.request_names import REDIS_REQUESTS  # noqa: PLC0415
+            from leto.server.keys.request_names import redis_requests  # noqa: PLC0415
 
             if machine is None:
                 turn_us = None if clock is None else lambda: clock() - host.turn.now
@@ -81,7 +81,11 @@ class Server(ServerLoop):
             assert isinstance(machine, KeyValueMachine), "unsupported kind of state machine"
             forwards = settings.writes is WriteMode.FORWARD
             log = ReplicatedLog.create(
-                host, machine, REDIS_REQUESTS, forwards_writes=forwards, on_reply=show_answer
+                host,
+                machine,
+                redis_requests(machine),
+                forwards_writes=forwards,
+                on_reply=show_answer,
             )
             frontend, result_checksum = (
                 KeyValueFrontend(host, log, machine, process_use, clock),

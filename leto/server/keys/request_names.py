@@ -4,14 +4,24 @@ A name has only declared command names, and never a client's keys or values.
 """
 
 from collections import Counter
+from functools import partial
 from itertools import islice
 from typing import Final
 from zlib import crc32
 
-from leto.kv import TRANSACTION, decode_requests, find_command, unwrap_envelope
+from leto.kv import (
+    TRANSACTION,
+    KeyValueMachine,
+    command_for,
+    decode_requests,
+    find_command,
+    may_grow,
+    unwrap_envelope,
+)
+from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.errors import script_limit_exceeded
 from leto.kv.lua.limits import TOO_MANY_STEPS
-from leto.kv.requests.envelope import OUTCOME
+from leto.kv.requests.envelope import OUTCOME, split_database
 from leto.kv.script_effects import has_script
 from leto.resp import ErrorReply, Request
 from leto.server.log.request_kinds import RequestKinds
@@ -44,6 +54,31 @@ def _runaway_error_for(request: Request) -> ErrorReply | None:
     return script_limit_exceeded(TOO_MANY_STEPS.reason) if has_script(request) else None
 
 
-REDIS_REQUESTS: Final = RequestKinds(
-    describe=describe_request, kind_of=kind_of_request, runaway_error_for=_runaway_error_for
-)
+def _data_bytes_of(machine: KeyValueMachine, request: Request) -> int:
+    """Return the size of a write's keys, except for those that the write itself may enlarge."""
+    db_index, request = split_database(request)
+    request = unwrap_envelope(request)
+    if request[0] == TRANSACTION:
+        queued = islice(decode_requests(request[2]), _SAMPLED_COMMANDS_MAX)
+        return sum([_data_bytes_of(machine, each) for each in queued])
+    command, data = command_for(request), machine.data
+    if isinstance(command, ErrorReply) or data is None:
+        return 0
+    keyspace, adds_data = dict(data.keyspaces()).get(db_index), may_grow(request)
+    if keyspace is None:
+        return 0
+    return sum(
+        keyspace.memory_bytes_of(key)
+        for key, access in keys_with_access(command, request) or ()
+        if (access.startswith("RO") or not adds_data) and keyspace.get(key) is not None
+    )
+
+
+def redis_requests(machine: KeyValueMachine) -> RequestKinds:
+    """Return what flow control must know about the requests to this machine."""
+    return RequestKinds(
+        describe=describe_request,
+        kind_of=kind_of_request,
+        data_bytes_of=partial(_data_bytes_of, machine),
+        runaway_error_for=_runaway_error_for,
+    )

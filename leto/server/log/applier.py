@@ -175,7 +175,9 @@ class Applier:
             self.running_index = None
         self._overload.applied_at = self._turn.now
         if self.is_mid_entry or self._window.applying_count:
-            self._window.on_entry_applied(self._overload.entry_us)
+            self._window.on_entry_applied(
+                self._overload.entry_us, is_shedding=self._overload.has_shed_slow_writes
+            )
             self._overload.on_long_entry_applied()
             self._was_last_entry_long = self.is_mid_entry and self._overload.is_busy
         self._entry_in_progress, self.is_mid_entry = None, False
@@ -248,9 +250,8 @@ class Applier:
                 elif not is_read:
                     reply = yield from self._finish(request, result.steps)
                 elif pending.is_unresolved():
-                    reply = yield from self._finish(
-                        request, self._limit_read(result.steps, replies)
-                    )
+                    steps = self._slow_reads.end_if_runaway(pending, request, result.steps)
+                    reply = yield from self._finish(request, self._limit_read(steps, replies))
                     is_large = True
                 else:
                     break  # the reads have timed out

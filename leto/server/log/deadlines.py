@@ -99,22 +99,25 @@ class ReplyDeadlines:
             if oldest_at <= now - self._reply_timeout_us:
                 self._batches.drop_abandoned()
             return
-        cutoff = overload.start_limit.cutoff(oldest_at, overload.hold_max_us * is_forwarded)
+        margin_us = overload.hold_max_us * is_forwarded
+        cutoff = overload.start_limit.cutoff(oldest_at, margin_us)
         if self._batches.window.is_active:
-            self._reject_late_slow_writes(oldest_at)
+            self._reject_late_slow_writes(oldest_at, margin_us)
         if oldest_at <= cutoff:
             self._reject_unsent(cutoff)
 
-    def _reject_late_slow_writes(self, oldest_at: Micros) -> None:
+    def _reject_late_slow_writes(self, oldest_at: Micros, margin_us: Micros) -> None:
         """Reject the old writes of the kinds that have been slow, which also spares the others."""
         limit, is_slow = self._overload.slow_start_limit, self._batches.window.is_slow
-        cutoff = limit.cutoff(oldest_at)
+        # A write that needs an entry of its own may take any time, and so may those ahead of it.
+        shedding_margin_us = self._reply_timeout_us // 8 if self._batches.window.size == 1 else 0
+        cutoff = limit.cutoff(oldest_at, margin_us, shedding_margin_us)
         late = {
             pending: pending.received_at
             for pending in self._batches.open_batch.pending_replies
             if pending.received_at <= cutoff and any(map(is_slow, pending.requests))
         }
-        if late and limit.cutoff(min(late.values())) == cutoff:
+        if late and limit.cutoff(min(late.values()), margin_us, shedding_margin_us) == cutoff:
             self._batches.reject_unsent_if(
                 lambda write: self._give_up_on(write, limit) if write in late else None
             )

@@ -105,7 +105,7 @@ class Forwarder:
                 return
             sealed = batches.seal(status.current_term)
             if batches.open_batch.command_count:
-                self._overload.on_backlog()
+                self._overload.on_writes_left_behind(batches.window)
             if sealed.needs_preparation:
                 self._overload.on_scripts_forwarded(sealed.append_timeout_ms * 1000)
             self._last_sent_batch_id, self._sent_on_connection = sealed.batch_id, None

@@ -24,7 +24,7 @@ from leto.resp import Request
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log.request_kinds import OPAQUE_REQUESTS, RequestKinds
-from leto.server.log.window import ENTRY_TARGET_US
+from leto.server.log.window import ENTRY_TARGET_US, WriteWindow
 from leto.server.settings import Limits, OverloadPolicy
 
 _NEVER: Final = -(1 << 62)
@@ -60,11 +60,16 @@ class StartLimit:
         """Return whether a request has run out of time in the queue with this oldest arrival."""
         return oldest_at <= self._backlog_end
 
-    def cutoff(self, oldest_at: Micros, margin_us: Micros = 0) -> Micros:
-        """Return the latest arrival time of the requests to reject in such a queue."""
+    def cutoff(
+        self, oldest_at: Micros, margin_us: Micros = 0, shedding_margin_us: Micros = 0
+    ) -> Micros:
+        """Return the latest arrival time of the requests to reject in such a queue.
+
+        The margins lower the normal limit, and the one while shedding.
+        """
         cutoff = self._turn.now - self._age_max_us + margin_us
         if oldest_at <= cutoff or self.is_shedding(oldest_at):
-            return self._turn.now - self._shedding_age_max_us
+            return self._turn.now - self._shedding_age_max_us + shedding_margin_us
         return cutoff
 
 
@@ -75,7 +80,7 @@ class OverloadControl:
         policy: What happens to a request that waits behind other work. CONFIG SET changes it.
         start_limit: The limit for all requests; by default 3.6 s, or 1.5 s while shedding.
         slow_start_limit: The limit for the writes that the window counts, which need more time
-            themselves; by default 3 s, or 0.5 s while shedding.
+            themselves; by default 3 s, or 1 s while shedding.
         hold_max_us: How long a busy leader keeps a forwarded batch before it sends it back.
         applied_at: When the last entry was applied.
         backlog_at: When work last had to wait for other work.
@@ -91,7 +96,7 @@ class OverloadControl:
         self.policy = limits.overload_policy
         timeout_us = limits.reply_within_us
         self.start_limit = StartLimit(turn, timeout_us * 9 // 10, timeout_us * 3 // 8)
-        self.slow_start_limit = StartLimit(turn, timeout_us * 3 // 4, timeout_us // 8)
+        self.slow_start_limit = StartLimit(turn, timeout_us * 3 // 4, timeout_us // 4)
         self.hold_max_us = timeout_us // 16
         self.applied_at: Micros = _NEVER
         self.backlog_at: Micros = _NEVER
@@ -189,6 +194,12 @@ class OverloadControl:
         if waited_us >= self.reply_timeout_us // 4:
             self._note_overloaded()
 
+    def on_writes_left_behind(self, window: WriteWindow) -> None:
+        """Record that the last batch could not hold all queued writes."""
+        self.on_backlog()
+        if window.has_long_queue:
+            self._saturated_at = self._turn.now
+
     def on_slow_writes_queued(self, waited_us: Micros) -> None:
         """Record that the window holds writes back, the oldest of them for this long."""
         if waited_us >= self.reply_timeout_us // 4 or self.is_saturated:
@@ -238,8 +249,13 @@ class OverloadControl:
 
     @property
     def is_saturated(self) -> bool:
-        """True from when slow writes have queued for a second until that queue has ended."""
+        """True from when the queue of slow writes is long, or a second old, until it has ended."""
         return self.is_busy and self._turn.now - self._saturated_at < self.reply_timeout_us // 2
+
+    @property
+    def has_shed_slow_writes(self) -> bool:
+        """True if slow writes have run out of time within about the last reply timeout."""
+        return self.slow_start_limit.is_shedding(self._turn.now - self.reply_timeout_us)
 
     @property
     def may_shed_load(self) -> bool:

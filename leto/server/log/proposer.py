@@ -406,7 +406,7 @@ class Proposer:
             own_batch = self._batches.seal(term)
             bytes_max -= own_batch.size_bytes
             if self._batches.open_batch.command_count:
-                self._overload.on_backlog()
+                self._overload.on_writes_left_behind(self._batches.window)
         if self._forwarded_queue:
             self._take_forwarded(forwarded, bytes_max)
         self._forwarded_first = bool(self._forwarded_queue)

@@ -192,7 +192,7 @@ class ReadBatcher:
             if isinstance(reply, bytes) and len(reply) <= LONG_BYTES:  # the common case
                 size_bytes += len(reply)
             elif isinstance(reply, Incremental) or is_large_reply(reply):
-                self._slow_reads.on_slow_read()
+                self._slow_reads.on_slow_read(request)
                 if replies and not _is_in_write_batch(pending):
                     must_end_turn = isinstance(reply, Incremental)
                     break
@@ -227,6 +227,9 @@ class ReadBatcher:
         if len(pending.requests) > 1:
             pending.split_off(1, self._turn.now)
         pending.mark_result_final()
+        if isinstance(reply, Incremental) and not isinstance(reply, IncrementalAggregate):
+            request = pending.requests[0]
+            reply = Incremental(self._slow_reads.end_if_runaway(pending, request, reply.steps))
         steps = _resolve_in_steps(pending, reply, self.reply_bytes_max)
         self._slow_reads.run(pending, steps)
 

@@ -4,7 +4,7 @@ Each client's reads stop after one step of work. But a thousand clients could ea
 same turn, which would delay the heartbeats, and could share the processor until all of them have
 timed out. So after one slow read, the other reads of that turn wait in a FIFO queue, and so do all
 reads while too many slow ones are unfinished. Of those, the oldest gets most of the steps, so that
-it finishes in time.
+it finishes in time. A command that has not been slow since the queue was last empty skips it.
 """
 
 from collections.abc import Iterator
@@ -14,14 +14,17 @@ from typing import Final
 import attrs
 
 from leto.raft.types import Micros
+from leto.resp import ErrorReply, Reply, Request
 from leto.server.host.background import BackgroundJobs
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
+from leto.server.log.batches import APPEND_TIMEOUT_MS
 from leto.server.log.overload import OverloadControl
-from leto.server.log.pending import PendingRead
+from leto.server.log.pending import PendingRead, PendingReply
 from leto.steps import Steps
 
+_SCRIPT_TIME_MAX_US: Final = APPEND_TIMEOUT_MS * 1000  # as for a script that writes
 _RUNNING_MAX: Final = 8
 _WOKEN_MIN: Final = 4  # reads per turn; the number doubles while all of them are fast
 _POLL_INTERVAL_US: Final = 10_000
@@ -62,20 +65,50 @@ class SlowReadLimiter:
         self._background = background
         self._running: list[_RunningRead] = []  # oldest first; `_run_all` runs while there are any
         self._slow_turn_number = 0  # the last turn in which a read was slow
+        self._slow_names: set[str] = set()  # of the commands that have been slow in this backlog
         # The waiting reads, oldest first. The value is True once a read has been woken.
         self._waiting: dict[PendingRead, bool] = {}
         self._woken_count = _WOKEN_MIN
         self._timer = Timer(timers, self._wake_oldest)
 
-    def on_slow_read(self) -> None:
+    def on_slow_read(self, request: Request) -> None:
         """Record that a read has used up the work of this turn, or needs several turns."""
         self.is_limiting, self._slow_turn_number = True, self._turn.number
+        self._slow_names.add(self._overload.kinds.describe(request))
 
     def run(self, read: PendingRead, steps: Iterator[None]) -> None:
         """Run the `steps` that resolve a read in the background, unless it ends otherwise."""
         if not self._running:
             self._background.add(self._run_all())
         self._running.append(_RunningRead(read, steps, is_queued=bool(self._running)))
+
+    def end_if_runaway(
+        self, read: PendingReply, request: Request, steps: Steps[Reply]
+    ) -> Steps[Reply]:
+        """Return the steps of one request of `read`, with a time limit if they might never end."""
+        error = self._overload.kinds.runaway_error_for(request)
+        return steps if error is None else self._limit_time(read, steps, error)
+
+    def _limit_time(
+        self, read: PendingReply, steps: Steps[Reply], error: ErrorReply
+    ) -> Steps[Reply]:
+        """Run the steps, or return `error`. The time beside other slow work does not count."""
+        overload, timeout_us = self._overload, self._overload.reply_timeout_us
+        used_us, last_step_at = 0, self._turn.now
+        while True:
+            if not self._running or (self._running[0].read is read and not overload.entry_us):
+                used_us += self._turn.now - last_step_at
+            last_step_at = self._turn.now
+            # Forestall the timeout, after which a client would repeat the request.
+            is_nearly_due = read.received_at <= overload.timeout_cutoff(timeout_us * 19 // 20)
+            if used_us >= (timeout_us // 2 if is_nearly_due else _SCRIPT_TIME_MAX_US):
+                return error
+            try:
+                next(steps)
+            except StopIteration as end:
+                reply: Reply = end.value
+                return reply
+            yield
 
     def _run_all(self) -> Steps[None]:
         step_number = 0
@@ -103,19 +136,14 @@ class SlowReadLimiter:
         self._running.remove(running)
 
     def _check_oldest(self, running: _RunningRead) -> None:
-        """Report a long read. End it if its turn has come too late, or if it may never end."""
-        read, overload, timeout_us = running.read, self._overload, self._overload.reply_timeout_us
+        """Report a long read. End it if its turn has come too late."""
+        read, overload = running.read, self._overload
         if not running.name:
             running.name = overload.kinds.describe(read.requests[0])
             running.oldest_since = self._turn.now
             if running.is_queued:
                 self._reject_if_late(read)
-        duration_us = self._turn.now - running.oldest_since
-        overload.on_slow_work(running.name, duration_us)
-        is_nearly_due = read.received_at <= overload.timeout_cutoff(timeout_us * 19 // 20)
-        has_had_its_time = duration_us >= (timeout_us // 2 if is_nearly_due else timeout_us)
-        if has_had_its_time and (error := overload.kinds.runaway_error_for(read.requests[0])):
-            read.reject(error)
+        overload.on_slow_work(running.name, self._turn.now - running.oldest_since)
 
     def _reject_if_late(self, read: PendingRead) -> None:
         overload, waiting_since = self._overload, read.waiting_since
@@ -129,10 +157,14 @@ class SlowReadLimiter:
         """Return whether a read may run now. If not, its connection is flushed in a later turn."""
         is_full = self._is_full()
         if is_full or self._slow_turn_number == self._turn.number:
+            if self._slow_names.isdisjoint(map(self._overload.kinds.describe, read.requests)):
+                return True
             self._waiting[read] = False
             self._timer.set_if_earlier(self._turn.now + (_POLL_INTERVAL_US if is_full else 0))
             return False
         self.is_limiting = False
+        if not (self._running or self._waiting):
+            self._slow_names.clear()
         return True
 
     def _is_full(self) -> bool:

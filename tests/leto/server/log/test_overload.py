@@ -350,22 +350,39 @@ def test_a_pipeline_that_is_split_over_entries_keeps_its_order(world):
     slow = Slow(world, 3)
     (client,) = slow.clients(1, node=1)
     slow.keep_busy([client], [SCAN_LIST] * 6, SECOND // 10)
+    client.execute("LTRIM backlog 0 2999")
     entry_count = len(slow.nodes[0].applied)
-    removal = (b"LREM", b"jobs", b"1", b"job")
+    removal = (b"LREM", b"backlog", b"1", b"x")
 
-    slow.send(client, *[removal] * 500, (b"LLEN", b"jobs"), (b"INCR", b"n"))
+    slow.send(client, *[removal] * 500, (b"LLEN", b"backlog"), (b"INCR", b"n"))
     world.run(100)
 
-    assert [*[1] * 100, *[0] * 400, 0, 1] == client.received()
-    assert 2 < len(slow.nodes[0].applied) - entry_count < 12  # the window doubles
+    assert [*[1] * 500, 2_500, 1] == client.received()
+    assert 2 < len(slow.nodes[0].applied) - entry_count < 16  # the window grows
 
 
-def test_a_saturated_node_leaves_further_pipelines_in_their_sockets(world):
+@pytest.mark.parametrize("begin,end", [([], []), ([(b"MULTI",)], [(b"EXEC",)])])
+def test_a_slow_command_does_not_limit_the_same_command_on_small_keys(world, begin, end):
+    slow = Slow(world, 2)
+    (client,) = slow.clients(1, node=1)
+    slow.send(slow.admin, *begin, *[SCAN_LIST] * 10, *end)
+    world.run(100)
+    entry_count = len(slow.nodes[0].applied)
+
+    slow.send(client, *[*begin, (b"LREM", b"jobs", b"1", b"job"), *end] * 100)
+    world.run(100)
+
+    assert 1 == len(slow.nodes[0].applied) - entry_count
+    assert 0 == world.client(slow.nodes[0]).execute("LLEN jobs")
+
+
+@pytest.mark.parametrize("scan_count,after_us", [(30, 1_150_000), (45, 100_000)])
+def test_a_saturated_node_leaves_further_pipelines_in_their_sockets(world, scan_count, after_us):
     slow = Slow(world, 1)
     (machine,), clients = slow.nodes, slow.clients(10)
     slow.keep_busy([slow.admin], [SCAN_LIST] * 6, SECOND // 10)
-    slow.send(slow.admin, *[SCAN_LIST] * 40)
-    slow.run(3 * SECOND // 2)
+    slow.send(slow.admin, *[SCAN_LIST] * scan_count)
+    slow.run(after_us)
 
     for client in clients:
         slow.send(client, *[(b"INCR", b"n")] * 1_000)

@@ -10,6 +10,7 @@ from leto.server import Limits, OverloadPolicy
 from leto.server.log import errors
 from leto.server.world import OutputBacklog
 
+WRITE = (b"SET", b"a", b"1")
 SORT = (b"SORT", b"ids", b"LIMIT", b"0", b"1")
 POLLING_SCRIPT = (b"EVAL_RO", b"while not redis.call('LPOS', 'ids', 'x') do end", b"0")
 
@@ -78,7 +79,7 @@ def test_a_slow_read_before_a_write_does_not_see_it_and_holds_up_no_other_write(
 
 @pytest.mark.parametrize("policy", OverloadPolicy)
 def test_a_runaway_script_ends_with_the_error_for_too_many_steps(world, policy):
-    machine = node_with_list(world, 5_000, 50_000, policy)
+    machine = node_with_list(world, 5_000, 100_000, policy)
     client, other = world.client(machine), world.client(machine)
 
     send(client, POLLING_SCRIPT, (b"SET", b"a", b"1"))
@@ -87,6 +88,43 @@ def test_a_runaway_script_ends_with_the_error_for_too_many_steps(world, policy):
 
     error, reply = client.received()
     assert (True, OK, [OK]) == ("too many steps" in error.message, reply, other.received())
+
+
+def test_a_runaway_script_does_not_fail_the_other_scripts_of_its_pipeline(world):
+    client, short = (
+        world.client(node_with_list(world, 5_000, 40_000)),
+        (b"EVAL_RO", b"return 1", b"0"),
+    )
+
+    send(client, WRITE, short, POLLING_SCRIPT, short, WRITE)
+    world.settle()
+
+    first, error, last = [reply for reply in client.received() if reply != OK]
+    assert (1, True, 1) == (first, "too many steps" in error.message, last)
+
+
+@pytest.mark.parametrize("scan_count,seconds", [(0, 8), (400, 10)])
+def test_with_the_policy_wait_a_script_has_eight_seconds_of_its_own(world, scan_count, seconds):
+    machine = node_with_list(world, 5_000, 250_000, OverloadPolicy.WAIT)
+    client, other, sent_at = world.client(machine), world.client(machine), world.now_us
+
+    send(client, POLLING_SCRIPT)
+    send(other, (b"MULTI",), *[(b"LREM", b"ids", b"0", b"x")] * scan_count, (b"EXEC",))
+    world.step_until(client.received)
+
+    assert seconds <= (world.now_us - sent_at) // 1_000_000 < seconds + 4
+
+
+def test_other_commands_do_not_queue_behind_many_slow_reads(world):
+    machine = node_with_list(world, 20_000, 50_000)
+    reader, *sorters = [world.client(machine) for _ in range(20)]
+    for client in sorters:
+        send(client, SORT)
+
+    send(reader, (b"LLEN", b"ids"))
+    world.run(5_000)
+
+    assert ([errors.OVERLOADED], [20_000]) == (sorters[-1].received(), reader.received())
 
 
 def test_an_abandoned_script_frees_its_interpreter_at_once(world):

@@ -44,6 +44,17 @@ def test_slow_commits_lead_to_longer_entries(commit_ms, size):
     assert size == window.size
 
 
+@pytest.mark.parametrize("is_shedding,size", [(False, 32), (True, 8)])
+def test_the_window_opens_quickly_for_writes_that_turn_out_to_be_cheap(is_shedding, size):
+    window = WriteWindow(turn := Turn())
+    apply_slow_writes(window, turn, 20)
+
+    window.on_batch_committed(window.fit(QUEUE), turn.now)
+    window.on_entry_applied(0, is_shedding=is_shedding)
+
+    assert size == window.size
+
+
 def test_slow_writes_that_a_full_batch_leaves_behind_do_not_count_as_fast():
     batches = WriteBatcher(turn := Turn(), Limits(batch_bytes_max=10), 1)
     apply_slow_writes(batches.window, turn, 20)
