@@ -1,7 +1,8 @@
 """Objects that releases 0.4 and 0.5 have stored open completely, and survive later edits.
 
 Each release wrote its directory by running this file with that directory as its argument. It has a
-snapshot, and entries after it. In `object-0.5`, these include a comparison of the data.
+snapshot, and entries after it. In `object-0.5`, which has command level 9, and in
+`object-level-10`, these include a comparison of the data.
 """
 
 import contextlib
@@ -64,7 +65,7 @@ def ask(address, line):
         return connection.recv(1000)
 
 
-@pytest.mark.parametrize("release, heap_size", [("0.4", 6), ("0.5", 4)])
+@pytest.mark.parametrize("release, heap_size", [("0.4", 6), ("0.5", 4), ("level-10", 4)])
 def test_the_object_is_complete_before_and_after_an_edit(release, heap_size, tmp_path):
     shutil.copytree(Path(__file__).with_name(f"object-{release}"), tmp_path / "a")
 
