@@ -3,8 +3,8 @@
 One node holds 100,000 records and compares them, while a caller keeps changing them. The delay of a
 call is the processor time of the node's thread until it returns, so other load hardly affects it.
 
-With `--against PYTHON`, this installation and the other one also take turns to run the three nodes
-of `replicated_calls`, and the result is the ratio of their processor times for a call.
+With `--against PYTHON`, this installation and the other one also take turns to run each command of
+`replicated_workloads` on three nodes. The result is the ratio of their processor times for a call.
 """
 
 import asyncio
@@ -12,11 +12,14 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
 
 import attrs
 
+from benchmarks.speed import replicated_workloads
 from benchmarks.support import report
 from benchmarks.support.client import HOST
 from benchmarks.support.processes import free_ports
@@ -52,23 +55,23 @@ class Costs:
     """The delays of the calls during a comparison, and the ratio of each round."""
 
     delays_s: tuple[float, float]  # the median and the longest
-    ratios: list[float]
+    ratios: dict[str, list[float]]  # by workload
 
     @property
     def violations(self) -> list[str]:
         """The limits that were exceeded."""
-        is_slower = bool(self.ratios) and median(self.ratios) > RATIO_MAX
-        return ["a call was held up"] * (self.delays_s[1] > DELAY_MAX_S) + [
-            "calls are slower"
-        ] * is_slower
+        slower = [
+            f"{name} is slower"
+            for name, ratios in self.ratios.items()
+            if median(ratios) > RATIO_MAX
+        ]
+        return ["a call was held up"] * (self.delays_s[1] > DELAY_MAX_S) + slower
 
     def lines(self) -> list[str]:
         """Format the results as a table."""
         rows = [["call during a comparison", *map(report.seconds, self.delays_s)]]
-        if self.ratios:
-            rows.append(
-                ["ratio of processor time", *(f"{pick(self.ratios):.2f}" for pick in (median, max))]
-            )
+        for name, ratios in self.ratios.items():
+            rows.append([f"ratio for {name}", f"{median(ratios):.2f}", f"{max(ratios):.2f}"])
         return report.table(["", "median", "highest"], rows)
 
 
@@ -90,13 +93,29 @@ async def measure_delays(directory: str, record_count: int) -> tuple[float, floa
     return median(delays), max(delays)
 
 
-def measure_call(python: str, directory: Path | None) -> float:
-    """Return the processor time of a call in an installation."""
-    worker = Path(__file__).with_name("replicated_calls_worker.py")
+@contextmanager
+def start_worker(python: str, directory: Path | None) -> Iterator[Callable[[str], float]]:
+    """Start three nodes of an installation, and yield a function that measures a workload."""
+
+    def measure(workload: str) -> float:
+        print(workload, file=worker.stdin, flush=True)
+        return float(worker.stdout.readline())
+
+    addresses, pipe = [f"{HOST}:{port}" for port in free_ports(3)], subprocess.PIPE
     with tempfile.TemporaryDirectory(dir=directory) as root:
-        addresses = [f"{HOST}:{port}" for port in free_ports(3)]
-        output = subprocess.check_output([python, "-I", worker, "leto", root, "200", *addresses])  # noqa: S603
-    return float(output.split()[-1])
+        arguments = [python, "-I", replicated_workloads.__file__, root, *addresses]
+        with subprocess.Popen(arguments, stdin=pipe, stdout=pipe, text=True) as worker:  # noqa: S603
+            measure("counter")  # waits for the nodes, and warms them up
+            yield measure
+
+
+def measure_ratios(against: str, directory: Path | None, rounds: int) -> dict[str, list[float]]:
+    """Return this installation's time for a call divided by the other's, in each round."""
+    with start_worker(sys.executable, directory) as own, start_worker(against, directory) as other:
+        return {
+            name: [own(name) / other(name) for _ in range(rounds)]
+            for name in replicated_workloads.WORKLOADS
+        }
 
 
 def main() -> int:
@@ -110,12 +129,9 @@ def main() -> int:
     def measure() -> Costs:
         with tempfile.TemporaryDirectory(dir=chosen.directory) as root:
             delays_s = asyncio.run(measure_delays(root, chosen.records))
-        ratios = [
-            measure_call(sys.executable, chosen.directory)
-            / measure_call(chosen.against, chosen.directory)
-            for _ in range(chosen.rounds if chosen.against else 0)
-        ]
-        return Costs(delays_s, ratios)
+        if chosen.against is None:
+            return Costs(delays_s, {})
+        return Costs(delays_s, measure_ratios(chosen.against, chosen.directory, chosen.rounds))
 
     return report.run(measure, as_json=chosen.json, within_s=900)
 

@@ -9,7 +9,7 @@ Modules, in reading order:
 - `values` has the rules for supported types. `codec`, `converters` and `tagged` convert values to
   plain data (JSON types and bytes), `encoding` serializes plain data, and `exceptions` serializes
   exceptions. `pydantic_support` has what both need for pydantic, and `union_order` warns about
-  ambiguous unions.
+  ambiguous unions. `direct_copies` validates simple values without serializing them.
 - `changes` rolls back a command that raises, and `side_effects` detects changes to state that is
   not replicated. `mutable_parts` finds lists and dicts inside frozen values, and `working_copies`
   protects those. `copiers` copies and validates large values quickly. `aliases` follows changes to

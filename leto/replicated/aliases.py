@@ -55,7 +55,7 @@ class FieldAlias:
 
     def __init__(self, source: object, machine: object, name: str) -> None:
         self.source, self._machine, self._name = source, machine, name
-        self._stored = vars(machine)[name]
+        self._stored = machine.__dict__[name]
         self._content = content_of(source)
 
     def update(self, running: WorkingCopies) -> None:
@@ -76,6 +76,8 @@ class FieldAlias:
 
 def _has_same_content(source: Any, stored: Any) -> bool:
     """Compare without `==`, which may ignore fields. Shared parts are skipped in C."""
+    if type(stored) is type(source) is list and not any(map(is_not, source, stored)):
+        return len(source) == len(stored)
     if type(stored) in (str, int):
         return bool(source == stored)
     if isinstance(source, dict) and isinstance(stored, dict):

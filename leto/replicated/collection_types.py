@@ -83,6 +83,12 @@ class CollectionType(ABC):
             running.watch_source(value)
         return stored
 
+    to_heap_element = to_element
+
+    def to_elements(self, values: Iterable[object], undo_log: UndoLog) -> Iterable[object]:
+        """Apply `to_element` to each value."""
+        return map(self.to_element, values, repeat(undo_log))
+
     def move_or_copy(self, value: Any, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
         """Return the result of `to_stored`, but do not validate the machine's own data again.
 
@@ -158,12 +164,12 @@ class ListType(CollectionType):
 
     def to_stored(self, value: Any, undo_log: UndoLog, _old: object = MISSING) -> Any:  # noqa: ANN401 - a collection
         stored = self.empty(undo_log)
-        stored.fill(map(self.element.to_element, self._elements_of(value), repeat(undo_log)))
+        stored.fill(self.element.to_elements(self._elements_of(value), undo_log))
         return stored
 
     def _elements_of(self, value: object) -> Iterable[object]:
         """Return the elements of an assigned value, in an order that is the same on all nodes."""
-        return self._require(value, list | tuple)  # type: ignore[no-any-return]  # just checked
+        return self._require(value, (list, tuple))  # type: ignore[no-any-return]  # just checked
 
     def encode_chunks(self, stored: Any, view: FrozenView) -> Chunks:  # noqa: ANN401 - a collection
         return _encode_content(None, (), self.element, view.take(stored), view)

@@ -309,6 +309,10 @@ class SharedList(list[T]):
         """Return what this list stores for `value`."""
         return cast("T", self.stored_type.element.to_element(value, self.undo_log))
 
+    def prepare_removal(self, index: SupportsIndex) -> T:
+        """Return the element that the caller is about to remove from `index`."""
+        return self[index]
+
     def _record_removal(self, index: SupportsIndex) -> None:
         """Record how to put back the element at `index`, unless `list` will reject that index."""
         self.undo_log.prepare_change(self)

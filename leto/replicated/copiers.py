@@ -29,6 +29,8 @@ from leto.replicated.values import codec_of, substitute_type_variables
 MISSING: Final = object()
 """The substitute for an old value if there is none."""
 
+_SHORT_LENGTH_MAX: Final = 32  # validating so few scalars is faster than finding the new ones
+
 Elements: TypeAlias = Any
 """A list, a tuple, or a view of a dict's keys or values."""
 
@@ -145,6 +147,8 @@ class _SequenceCopier(_CompositeCopier):
     def normalize(self, value: Any, old: Any) -> Any:  # noqa: ANN401 - a list or tuple
         if value is old or type(value) is not self._class or type(old) is not self._class:
             return super().normalize(value, old)
+        if self._element.scalar_type in (int, str) and len(value) <= _SHORT_LENGTH_MAX:
+            return self._class(map(SCALARS[self._element.scalar_type], value))
         replacements = self._element.normalize_new(value, old)
         if self._class is tuple and not replacements:
             return value

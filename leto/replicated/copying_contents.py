@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Self, SupportsIndex, TypeVar, cast
 
 from leto.replicated.changes import UndoLog
 from leto.replicated.contents import SharedDict, SharedList, isolated
+from leto.replicated.mutable_parts import ATOMIC_TYPES
 from leto.replicated.type_protocols import CollectionRules
 from leto.replicated.working_copies import RUNNING_COMMAND
 
@@ -108,8 +109,15 @@ class CopyingList(SharedList[T]):
 
     def pop(self, index: SupportsIndex = -1) -> T:
         if self:
-            self[index]  # puts the working copy in place, so that the original is not returned
-        value = super().pop(index)
+            self.prepare_removal(index)
+        return super().pop(index)
+
+    def prepare_removal(self, index: SupportsIndex) -> T:
+        """Put the working copy in place, so that the original does not leave the list."""
+        value = list.__getitem__(self, index)
+        if type(value) is tuple and ATOMIC_TYPES.issuperset(map(type, cast("Any", value))):
+            return value  # the usual entry of a heap, which needs no copy
+        value = self[index]
         if (running := RUNNING_COMMAND.get()) is not None:
             running.mark_removed(value)
         return value

@@ -101,6 +101,8 @@ class DescribedCommandTable(CommandTable):
     def decode_result(self, command_name: str, response: bytes) -> Any:  # noqa: ANN401 - any result
         """Decode a response, which another version may have stored for an idempotency key."""
         codecs = self._entries[command_name].codecs
+        if response == b"[null]":
+            return codecs[LAST_UNDESCRIBED_LEVEL].result.decode(None)
         if response[1:-1].isdigit() and codecs[DESCRIBED_TYPES_LEVEL].result.kind is int:
             return int(response[1:-1])  # common enough to do without the JSON parser
         plain = decode_response(response)
@@ -129,16 +131,18 @@ class DescribedCommandTable(CommandTable):
     def _execute(self, body: bytes) -> bytes:
         if body[:PREFIX_LENGTH] != self._prefix:
             return self._execute_translated(body)
-        name, encoded_args, *encoded_kwargs = from_bytes(body[PREFIX_LENGTH:])
-        entry = self._entries[name]
-        codecs = entry.codecs[DESCRIBED_TYPES_LEVEL]
+        plain = from_bytes(body[PREFIX_LENGTH:])
+        entry = self._entries[plain[0]]
+        codecs, arguments = entry.codecs[DESCRIBED_TYPES_LEVEL], plain[1]
         try:
-            arguments = list(map(call, codecs.decoders, encoded_args))
-            keywords = (
-                entry.decode(encoded_kwargs[0], DESCRIBED_TYPES_LEVEL) if encoded_kwargs else {}
-            )
+            if len(arguments) == 1:  # several times as fast as `map`
+                arguments[0] = codecs.decoders[0](arguments[0])
+            else:
+                arguments = list(map(call, codecs.decoders, arguments))
+            has_keywords = plain[-1] is not plain[1]
+            keywords = entry.decode(plain[2], DESCRIBED_TYPES_LEVEL) if has_keywords else {}
         except NotPlain as error:
-            raise _unreadable(name, error) from error
+            raise _unreadable(entry.name, error) from error
         return self._run(entry, arguments, keywords, codecs.result, self._prefix)
 
     def _execute_translated(self, body: bytes) -> bytes:

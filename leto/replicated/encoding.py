@@ -8,7 +8,7 @@ JSON has no binary type, and encodings such as base64 are slow and large. The pl
 """
 
 import json
-from typing import Any, Final
+from typing import Any, Final, cast
 
 _BYTES_PLACEHOLDER: Final = "\0"  # JSON escapes it, so the first zero byte ends the JSON
 
@@ -22,10 +22,12 @@ def _raise_has_bytes(_value: object) -> object:
     raise _HasBytes
 
 
-_ENCODER: Final = json.JSONEncoder(
-    ensure_ascii=False, separators=(",", ":"), default=_raise_has_bytes
-)
-_DECODER: Final = json.JSONDecoder()
+# `json` builds this encoder for each value, and wraps the scanner in two more functions. For a
+# typical call, that takes longer than the conversion.
+_encode_json: Final = cast("Any", json.encoder).c_make_encoder(
+    None, _raise_has_bytes, json.encoder.encode_basestring, None, ":", ",", *(False, False, True)
+)  # the flags are sort_keys, skipkeys and allow_nan
+_scan_json: Final = cast("Any", json.JSONDecoder()).scan_once
 
 
 def to_bytes(plain: object) -> bytes:
@@ -35,21 +37,25 @@ def to_bytes(plain: object) -> bytes:
         TypeError: The data contains something other than JSON values and bytes.
     """
     try:
-        return _ENCODER.encode(plain).encode("utf-8", "surrogatepass")
+        return "".join(_encode_json(plain, 0)).encode("utf-8", "surrogatepass")
     except _HasBytes:
         return _encode_with_bytes(plain)
 
 
 def from_bytes(data: bytes) -> Any:  # noqa: ANN401 - plain data
     """Deserialize the output of `to_bytes`, replacing each placeholder with its bytes."""
+    if 0 in data:
+        return _decode_with_bytes(data)
+    text = data.decode("utf-8", "surrogatepass")
+    try:
+        plain, end = _scan_json(text, 0)
+    except StopIteration:
+        return json.loads(text)  # which skips white space, or explains the error
+    return plain if end == len(text) else json.loads(text)
+
+
+def _decode_with_bytes(data: bytes) -> object:
     json_end = data.find(0)
-    if json_end < 0:
-        text = data.decode("utf-8", "surrogatepass")
-        if text[:1] == "[" and text[-1] == "]":  # `decode` would search for white space twice
-            plain, end = _DECODER.raw_decode(text)
-            if end == len(text):
-                return plain
-        return _DECODER.decode(text)
     offset = json_end + 1
 
     def resolve_placeholder(json_object: dict[str, Any]) -> object:

@@ -3,7 +3,10 @@
 The functions of `heapq` are written in C, and change a list without calling its methods, so neither
 the undo log nor a snapshot would notice. Copying each list before each command would make a push
 cost as much as the heap. Instead, the program's own modules get versions of these functions that
-record the O(log n) positions which they may change. For any other list, they call the original.
+record how to undo their change. For any other list, they call the original.
+
+An operation moves one element along a path between the root and a leaf, and shifts the others on
+that path. So the element and the leaf suffice to undo it, even if a comparison has raised.
 
 The standard library and installed packages keep the original functions.
 """
@@ -13,8 +16,6 @@ import heapq
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import repeat
-from operator import gt, lt
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -22,98 +23,115 @@ from weakref import WeakKeyDictionary
 from leto.levels import EXACT_EFFECTS_LEVEL
 from leto.replicated.contents import SharedList
 from leto.replicated.side_effects import unwrap_function, walk_code_objects
-from leto.replicated.value_types import ValueType
-from leto.replicated.working_copies import RUNNING_COMMAND, is_command_below
+from leto.replicated.working_copies import RUNNING_COMMAND
 
 # ruff: noqa: ANN401 - a heap holds values of any type
 
 _LIBRARY_PACKAGES: Final = sys.stdlib_module_names | {"leto", "leto_sim", "leto_adapters"}
 _OPERATIONS: Final = ("heapify", "heappush", "heappop", "heapreplace", "heappushpop")
+_get_stored: Final[Any] = list.__getitem__  # makes no working copy
 _UPDATED_MODULES: Final[dict[str, object]] = {}
 _MODULE_COUNTS: Final = WeakKeyDictionary[type, int]()  # at the last update for each class
 
 
 class _HeapFunction:
-    """A function of `heapq` that records its changes. Like a builtin, it never becomes a method."""
+    """A function of `heapq`. The method for its operation replaces it, and records the changes.
 
-    def __init__(self, name: str, operation: str) -> None:
-        self.__name__ = name
+    Like a builtin, a bound method gets no further `self` if a program stores it in a class.
+    """
+
+    def __init__(self, name: str) -> None:
         self._original = getattr(heapq, name)
-        self._tracked: Callable[..., object] = getattr(self, f"_{operation}")
-        self._precedes: Callable[[Any, Any], object] = gt if name.endswith("_max") else lt
+        self._is_max = name.endswith("_max")
 
-    def __call__(self, heap: Any, /, *items: object) -> object:
-        if isinstance(heap, SharedList):
-            heap.undo_log.prepare_change(heap)
-            if not is_command_below(EXACT_EFFECTS_LEVEL):
-                return self._tracked(heap, *items)
-        return self._original(heap, *items)
-
-    def _heapify(self, heap: SharedList[Any]) -> None:
-        heap.record_full_copy()
+    def heapify(self, heap: Any, /) -> None:
+        if _is_tracked(heap):
+            heap.record_full_copy()
         self._original(heap)
 
-    def _heappush(self, heap: SharedList[Any], item: object) -> None:
-        element = _to_element(heap, item)
-        leaf = len(heap) + 1
-        _record(heap, [(leaf >> height) - 1 for height in range(1, leaf.bit_length())])
-        self._original(heap, element)
+    def heappush(self, heap: Any, item: object, /) -> None:
+        if _is_tracked(heap):
+            item = heap.stored_type.element.to_heap_element(item, heap.undo_log)
+            heap.undo_log.record(heap, _undo_push, heap, item)
+        self._original(heap, item)
 
-    def _heappop(self, heap: SharedList[Any]) -> object:
-        if heap:
-            self._prepare_removal(heap, len(heap) - 1)
-        return _note_removed(self._original(heap))
+    def heappop(self, heap: Any, /) -> object:
+        if _is_tracked(heap) and heap:
+            get = _get_stored.__get__(heap)
+            leaf, root = self._find_leaf(get, len(heap) - 1), heap.prepare_removal(0)
+            heap.undo_log.record(heap, _undo_pop, heap, root, get(-1), leaf)
+        return self._original(heap)
 
-    def _heapreplace(self, heap: SharedList[Any], item: object) -> object:
-        element = _to_element(heap, item)
-        if heap:
-            self._prepare_removal(heap, len(heap))
-        return _note_removed(self._original(heap, element))
+    def heapreplace(self, heap: Any, item: object, /) -> object:
+        if _is_tracked(heap):
+            item = heap.stored_type.element.to_heap_element(item, heap.undo_log)
+            if heap:
+                leaf = self._find_leaf(_get_stored.__get__(heap), len(heap))
+                heap.undo_log.record(heap, _undo_replace, heap, heap.prepare_removal(0), item, leaf)
+        return self._original(heap, item)
 
-    def _heappushpop(self, heap: SharedList[Any], item: object) -> object:
-        return self._heapreplace(heap, item) if heap and self._precedes(heap[0], item) else item
+    def heappushpop(self, heap: Any, item: Any, /) -> object:
+        if not _is_tracked(heap):
+            return self._original(heap, item)
+        replaces = heap and (item < heap[0] if self._is_max else heap[0] < item)
+        return self.heapreplace(heap, item) if replaces else item
 
-    def _prepare_removal(self, heap: SharedList[Any], new_length: int) -> None:
-        """Record the last element, and the path on which `heapq` moves elements to the root."""
-        heap[0]  # puts the working copy in place, so that the original is not returned
-        get, precedes = list.__getitem__, self._precedes
-        path, child = [len(heap) - 1, 0], 1
-        while child < new_length:
-            if child + 1 < new_length and not precedes(get(heap, child), get(heap, child + 1)):
-                child += 1
-            path.append(child)
-            child = 2 * child + 1
-        _record(heap, path)
-
-
-def _to_element(heap: SharedList[Any], item: object) -> object:
-    """Normalize an item. Unlike `append`, a heap without a type has always taken mutable ones."""
-    element_type = heap.stored_type.element
-    if isinstance(element_type, ValueType) and element_type.codec.kind is Any:
-        return element_type.to_stored_untyped(item)
-    return heap.to_element(item)
+    def _find_leaf(self, get: Callable[[int], Any], length: int) -> int:
+        """Return the end of the path on which `heapq` will move elements towards the root."""
+        right = 2  # the position of the right child
+        if self._is_max:
+            while right < length:
+                right += right if get(right) < get(right - 1) else right + 2
+        else:
+            while right < length:
+                right += right if get(right - 1) < get(right) else right + 2
+        return right - 1 if right == length else right // 2 - 1
 
 
-def _record(heap: SharedList[Any], positions: list[int]) -> None:
-    elements = list(map(list.__getitem__, repeat(heap), positions))
-    heap.undo_log.record(heap, _restore, heap, len(heap), positions, elements)
+def _is_tracked(heap: object) -> bool:
+    """Return whether a change to `heap` must be recorded; raise `ReadOnly` if none is allowed."""
+    if not isinstance(heap, SharedList):
+        return False
+    running = RUNNING_COMMAND.get()
+    if heap.undo_log.is_open and (running is None or running.level >= EXACT_EFFECTS_LEVEL):
+        return True
+    heap.undo_log.prepare_change(heap)
+    return False
 
 
-def _restore(heap: list[object], length: int, positions: list[int], elements: list[object]) -> None:
-    list.append(heap, None)  # the place of the last element, if one was popped
-    list.__delitem__(heap, slice(length, None))
-    for position, element in zip(positions, elements, strict=True):
-        list.__setitem__(heap, position, element)
+def _undo_push(heap: list[object], pushed: object) -> None:
+    position, displaced = len(heap) - 1, list.pop(heap)
+    while position and displaced is not pushed:
+        position = (position - 1) // 2
+        displaced = _exchange(heap, position, displaced)
 
 
-def _note_removed(element: object) -> object:
-    if (running := RUNNING_COMMAND.get()) is not None:
-        running.mark_removed(element)
-    return element
+def _undo_pop(heap: list[object], root: object, last: object, leaf: int) -> None:
+    if heap:
+        _undo_replace(heap, root, last, leaf)
+    list.append(heap, last)
+
+
+def _undo_replace(heap: list[object], root: object, replacement: object, leaf: int) -> None:
+    # The object may occur several times, but it has risen only past other ones.
+    position = leaf
+    while position and _get_stored(heap, position) is not replacement:
+        position = (position - 1) // 2
+    while position:
+        parent = (position - 1) // 2
+        list.__setitem__(heap, position, _get_stored(heap, parent))
+        position = parent
+    list.__setitem__(heap, 0, root)
+
+
+def _exchange(heap: list[object], position: int, element: object) -> object:
+    old = _get_stored(heap, position)
+    list.__setitem__(heap, position, element)
+    return old
 
 
 _FUNCTIONS: Final = {
-    name: _HeapFunction(name, operation)
+    name: getattr(_HeapFunction(name), operation)
     for operation in _OPERATIONS
     for name in (operation, f"{operation}_max", f"_{operation}_max")
     if hasattr(heapq, name)

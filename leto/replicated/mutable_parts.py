@@ -20,7 +20,8 @@ from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.tagged import is_union
 from leto.replicated.values import check_immutable, parts_of, substitute_type_variables
 
-_ATOMS: Final = (str, bytes, int, float, type(None), Enum)
+ATOMIC_TYPES: Final = frozenset[type]((str, bytes, int, float, type(None)))
+_ATOMS: Final = (*ATOMIC_TYPES, Enum)
 
 
 @attrs.frozen

@@ -35,6 +35,7 @@ class SortableType(ValueType):
         super().__init__(annotation, level)
         self.sort_key = sort_key
         self.signature = annotation, sort_key
+        self._needs_only_codec = False
 
     def to_element(self, value: object, _undo_log: UndoLog, _old: object = MISSING) -> Any:  # noqa: ANN401 - any value
         """Normalize a value, and raise `NotPlain` if it would have no fixed place in the order."""

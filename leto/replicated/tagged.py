@@ -35,7 +35,6 @@ from leto.replicated.codec import (
 from leto.replicated.pydantic_support import is_pydantic_model, read_model, write_model
 
 _TUPLE, _DICT = "tuple", "dict"
-_UNTAGGED_TYPES: Final = {*SCALARS, bytes}
 _FIRST_SPELLINGS: Final[dict[Type, Type]] = {}
 
 
@@ -74,8 +73,10 @@ class _TagHooks:
     def write_any(self, value: Any) -> Any:  # noqa: ANN401 - anything
         """Encode a value annotated as `Any`, tagged with its type unless JSON preserves that."""
         value_type = type(value)
-        if value_type in _UNTAGGED_TYPES:
-            return self._codec_of(value_type).encode(value)
+        if value_type in SCALARS:
+            return SCALARS[value_type](value)
+        if value_type is bytes:
+            return value
         if isinstance(value, list):
             return [self.write_any(item) for item in value]
         if value_type is tuple:

@@ -1,4 +1,4 @@
-"""What a collection or a working copy needs from the type that has created it.
+"""The interfaces through which collections and working copies use their stored types.
 
 `value_types`, `collection_types` and `sorted_types` implement and document these members.
 """

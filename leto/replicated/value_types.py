@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from copy import deepcopy
+from itertools import repeat
 from typing import Any
 
 from leto.levels import EXACT_EFFECTS_LEVEL, PARTIAL_COPIES_LEVEL
@@ -10,6 +11,7 @@ from leto.replicated.aliases import ValueAlias
 from leto.replicated.changes import FrozenView, TrackedCollection, UndoLog
 from leto.replicated.codec import NotPlain, Type, format_type, format_value
 from leto.replicated.copiers import MISSING, copier_of
+from leto.replicated.direct_copies import copy_untyped
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.mutable_parts import has_mutable_part, may_have_mutable_part
 from leto.replicated.union_order import check_union_order
@@ -62,14 +64,28 @@ class ValueType:
 
     to_element = to_stored
 
-    def to_stored_untyped(self, value: object) -> object:
-        """Return a value of `Any` in normalized form, even if it is mutable."""
+    def to_elements(self, values: Iterable[object], undo_log: UndoLog) -> Iterable[object]:
+        """Apply `to_element` to each value."""
+        if self._needs_only_codec:
+            return map(self.codec.normalize, values)
+        return map(self.to_element, values, repeat(undo_log))
+
+    def to_heap_element(self, value: object, undo_log: UndoLog) -> object:
+        """Normalize a pushed value. Unlike `append`, a heap of `Any` also takes mutable ones."""
+        if self._needs_only_codec:
+            return self.codec.normalize(value)
+        if self.codec.kind is not Any:
+            return self.to_stored(value, undo_log)
         stored = self._copy_checked(value)
         if stored is not value and (running := RUNNING_COMMAND.get()):
             running.aliases[id(stored)] = ValueAlias(value, stored, self._copy_checked)
         return stored
 
     def _copy_checked(self, value: object) -> object:
+        try:
+            return copy_untyped(value)
+        except Exception:  # noqa: BLE001, S110 - the codec decides
+            pass
         return self.codec.decode(from_bytes(to_bytes(self.codec.encode(value))))
 
     # --- values with mutable parts ---
@@ -165,13 +181,19 @@ class ValueType:
         """Estimate the serialized size of encoded values, counting only strings and bytes."""
         if self.codec.kind in (int, float, bool):
             return 0
-        return sum(map(len if self.codec.kind in (str, bytes) else _string_bytes, encoded))
+        return sum(map(len, encoded)) if self.codec.kind in (str, bytes) else _string_bytes(encoded)
 
 
-def _string_bytes(plain: object) -> int:
-    """Return the total length of all strings and bytes in plain data."""
-    if isinstance(plain, str | bytes):
-        return len(plain)
-    if isinstance(plain, dict):
-        plain = plain.values()
-    return sum(map(_string_bytes, plain)) if isinstance(plain, Iterable) else 0
+def _string_bytes(encoded: Iterable[Any]) -> int:
+    """Return the total length of all strings and bytes in some plain data."""
+    total, parts = 0, list(encoded)
+    for part in parts:  # grows meanwhile, which is faster than a recursion
+        if type(part) is int:
+            continue
+        if isinstance(part, (str, bytes)):
+            total += len(part)
+        elif isinstance(part, dict):
+            parts += part.values()
+        elif hasattr(part, "__iter__"):
+            parts += part
+    return total

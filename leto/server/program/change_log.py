@@ -16,7 +16,7 @@ Invariants:
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
-from itertools import count, islice, pairwise, repeat
+from itertools import islice
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeAlias
 
@@ -31,7 +31,7 @@ CHANGES_BYTES_MAX: Final = 16 << 20  # the newest change is kept even if it is l
 END_OF_ENTRY: Final = (1 << 31) - 1
 """The call number in the position that follows all calls of an entry, before any recovery."""
 
-_CHECKED_RECORDS_MAX: Final = 100  # by `check_invariants`, which runs often
+_CHECKED_GROUPS_MAX: Final = 20  # by `check_invariants`, which runs often
 _CALL_BITS: Final = 20  # below the tag; the whole number stays exact in JavaScript
 _CLUSTER_TAGS: Final = range(1 << 11, 1 << 26)  # above `END_OF_ENTRY`, and below all epochs
 
@@ -52,6 +52,22 @@ class CallRecord(NamedTuple):
     response: bytes
 
 
+class _Group(NamedTuple):
+    """Consecutive calls of one entry. They get a `CallRecord` only when a consumer asks for it."""
+
+    last: Position
+    time_ms: int
+    bodies: Sequence[bytes]
+    responses: Sequence[bytes]
+
+    def record_at(self, offset: int) -> CallRecord:
+        position = self.last[0], self.last[1] - len(self.bodies) + 1 + offset
+        return CallRecord(position, self.time_ms, self.bodies[offset], self.responses[offset])
+
+    def size_of_first(self, count: int) -> int:
+        return sum(map(len, self.bodies[:count])) + sum(map(len, self.responses[:count]))
+
+
 class ChangeLog:
     """A bounded buffer of executed calls.
 
@@ -67,7 +83,7 @@ class ChangeLog:
 
     def __init__(self) -> None:
         self.origin_ms = 0
-        self._records = deque[CallRecord]()
+        self._groups = deque[_Group]()
         self.restart_after((0, END_OF_ENTRY))
 
     def end_of_entry(self, index: Index) -> Position:
@@ -95,8 +111,8 @@ class ChangeLog:
 
     def restart_after(self, position: Position) -> None:
         """Discard all records, because the machine's state was replaced by that at `position`."""
-        self._records.clear()
-        self._size_bytes = 0
+        self._groups.clear()
+        self._call_count = self._size_bytes = 0
         self._start = self.committed = self.executed = position
 
     def begin_entry(self, index: Index, epoch: int) -> None:
@@ -117,32 +133,35 @@ class ChangeLog:
 
     def append(self, record: CallRecord) -> None:
         """Add a committed call, and drop the oldest ones if the buffer is full."""
-        self._records.append(record)
-        self.committed = record.position
-        self._size_bytes += len(record.body) + len(record.response)
-        self._drop_excess()
+        self._add(_Group(record.position, record.time_ms, [record.body], [record.response]))
 
     def append_executed(
         self, time_ms: int, bodies: Sequence[bytes], responses: Sequence[bytes]
     ) -> None:
         """Assign positions to a group of calls that were committed at once, and add them."""
         index, call_number = self.executed
-        positions = zip(repeat(index), count(call_number + 1))
-        # `tuple.__new__` is three times as fast as the constructor of a named tuple.
-        fields = zip(positions, repeat(time_ms), bodies, responses)
-        self._records.extend(map(tuple.__new__, repeat(CallRecord), fields))
-        self.committed = self.executed = index, call_number + len(bodies)
-        self._size_bytes += sum(map(len, bodies)) + sum(map(len, responses))
-        self._drop_excess()
+        self.executed = index, call_number + len(bodies)
+        self._add(_Group(self.executed, time_ms, bodies, responses))
 
-    def _drop_excess(self) -> None:
-        records = self._records
-        while len(records) > CHANGES_MAX or (
-            self._size_bytes > CHANGES_BYTES_MAX and len(records) > 1
-        ):
-            oldest = records.popleft()
-            self._size_bytes -= len(oldest.body) + len(oldest.response)
-            self._start = oldest.position
+    def _add(self, group: _Group) -> None:
+        self._groups.append(group)
+        self.committed = group.last
+        self._call_count += len(group.bodies)
+        self._size_bytes += group.size_of_first(len(group.bodies))
+        while self._call_count > CHANGES_MAX:
+            self._drop_oldest(self._call_count - CHANGES_MAX)
+        while self._size_bytes > CHANGES_BYTES_MAX and self._call_count > 1:
+            self._drop_oldest(1)
+
+    def _drop_oldest(self, count_max: int) -> None:
+        """Drop up to `count_max` calls of the oldest group."""
+        last, time_ms, bodies, responses = group = self._groups.popleft()
+        count = min(count_max, len(bodies))
+        self._start = last[0], last[1] - len(bodies) + count
+        self._call_count -= count
+        self._size_bytes -= group.size_of_first(count)
+        if count < len(bodies):
+            self._groups.appendleft(_Group(last, time_ms, bodies[count:], responses[count:]))
 
     def is_in_current_epoch(self, position: Position) -> bool:
         """Return whether a consumer's stored position belongs to the epoch that this node is in.
@@ -171,7 +190,12 @@ class ChangeLog:
 
     def between(self, after: Position, until: Position) -> list[CallRecord]:
         """Return the calls in a range of positions, as far as they are still there."""
-        return [record for record in self._records if after < record.position <= until]
+        return [
+            record
+            for group in self._groups
+            for record in map(group.record_at, range(len(group.bodies)))
+            if after < record.position <= until
+        ]
 
     def first_after(self, position: Position) -> CallRecord | None:
         """Return the first call after `position`, or None if there is none yet.
@@ -184,23 +208,32 @@ class ChangeLog:
                 f"the feed is at log index {position[0]}, but this node only has the changes since"
                 f" index {self._start[0]}: read the current state, and start a new feed"
             )
-        offset = bisect_right(self._records, position, key=attrgetter("position"))
-        return self._records[offset] if offset < len(self._records) else None
+        number = bisect_right(self._groups, position, key=attrgetter("last"))
+        if number == len(self._groups):
+            return None
+        group = self._groups[number]
+        offset = (
+            position[1] - group.last[1] + len(group.bodies) if position[0] == group.last[0] else 0
+        )
+        return group.record_at(max(offset, 0))
 
     def check_invariants(self) -> None:
-        """Assert that the records are committed, in order and within their limits."""
-        records = self._records
-        newest = [record.position for record in islice(reversed(records), _CHECKED_RECORDS_MAX)]
+        """Assert that the calls are committed, in order and within their limits."""
         assert self._start <= self.committed <= self.executed, "only executed calls are committed"
-        assert not newest or newest[0] <= self.committed, "consumers see only committed calls"
-        assert all(later > earlier for later, earlier in pairwise([*newest, self._start])), (
-            "each call has its own position after the start, in order"
-        )
-        assert len(records) <= CHANGES_MAX, "the number of changes is bounded"
-        assert len(records) == 1 or self._size_bytes <= CHANGES_BYTES_MAX, "so is their size"
-        if len(records) == len(newest):
-            size_bytes = sum(len(record.body) + len(record.response) for record in records)
-            assert self._size_bytes == size_bytes, "the size is that of the records"
+        newest = list(islice(reversed(self._groups), _CHECKED_GROUPS_MAX))
+        position, call_count, size_bytes = self._start, 0, 0
+        for group in reversed(newest):
+            assert position < group.record_at(0).position, "positions are unique and in order"
+            position = group.last
+            call_count += len(group.bodies)
+            size_bytes += group.size_of_first(len(group.bodies))
+        assert position <= self.committed, "consumers see only committed calls"
+        assert self._call_count <= CHANGES_MAX, "the number of changes is bounded"
+        assert self._call_count == 1 or self._size_bytes <= CHANGES_BYTES_MAX, "so is their size"
+        if len(newest) == len(self._groups):
+            assert (call_count, size_bytes) == (self._call_count, self._size_bytes), (
+                "the totals fit"
+            )
 
 
 def _tag_of(position: Position) -> int:

@@ -109,3 +109,27 @@ def test_older_entries_keep_their_effect_but_no_longer_spoil_a_snapshot():
 
     assert [[1], [2]] == node.machine.heaps["a"]
     assert [[1]] == restored(app(), chunks).machine.heaps["a"]
+
+
+@pytest.mark.parametrize(
+    "items", [[1, 2, 3], [1, 2, 3, 4, 5, 6, "a"]], ids=["repeated", "unordered"]
+)
+def test_each_operation_is_rolled_back_in_any_list(items):
+    source = """class App(Machine):
+    heap: list
+    @command
+    def fill(self, items: list) -> None: self.heap = items
+    @command
+    def fail(self, name: str, items: list) -> None:
+        getattr(heapq, name)(self.heap, *items)
+        raise TypeError"""
+    node, rng = started(load(source)["App"]()), random.Random(1)
+    names = [name for name in dir(heapq) if name.lstrip("_").startswith(("heapp", "heapr"))]
+
+    for name in names * 150:
+        before = rng.choices(items, k=rng.randint(1, 20))
+        call(node, "fill", before)
+        with pytest.raises(TypeError):
+            call(node, "fail", name, rng.choices(items, k="heappop" not in name))
+
+        assert before == node.machine.heap

@@ -1,0 +1,56 @@
+"""The shortcut of a codec gives what its round trip gives, for valid and invalid values."""
+
+from dataclasses import dataclass
+from typing import Any
+
+import attrs
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from leto.levels import PYDANTIC_LEVEL
+from leto.replicated import NotPlain
+from leto.replicated.direct_copies import direct_copier
+from leto.replicated.values import codec_of
+
+
+@attrs.frozen
+class Item:
+    price: float
+    note: str | None
+
+
+@dataclass(frozen=True)
+class Cart:
+    items: list[Item]
+
+
+TYPES = [tuple[int, str], tuple[float, bool, int], tuple[int, ...], dict[int, list[float]], Cart]
+ANYTHING = st.recursive(
+    st.sampled_from([None, True, 1, 1 << 9_000, -0.0, float("nan"), "\ud83d\ude00", b"a"]),
+    lambda part: (
+        st.lists(part, max_size=2)
+        | st.tuples(part, part)
+        | st.builds(Item, part, part)
+        | st.builds(Cart, part)
+    ),
+    max_leaves=4,
+)
+
+
+def outcome(codec, value):
+    try:
+        return ascii([codec.encode(value), codec.normalize(value)])
+    except NotPlain as error:
+        return str(error)
+
+
+@pytest.mark.parametrize("annotation", [*TYPES, list[Any]], ids=str)
+@given(data=st.data())
+def test_the_result_is_that_of_a_level_without_the_shortcut(annotation, data):
+    value = data.draw(ANYTHING | st.from_type(annotation if annotation in TYPES else list[int]))
+
+    assert direct_copier(annotation) is not None
+    assert outcome(codec_of(annotation, PYDANTIC_LEVEL), value) == outcome(
+        codec_of(annotation), value
+    )
