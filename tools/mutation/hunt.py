@@ -109,14 +109,18 @@ class Hunt:
         names = self._executing(1 << self._index.numbers[block]) if block else []
         chosen = self._choose(names, edit.file, seconds)
         while (passed := self._count_passing(chosen, edit.file, edit.new)) < len(chosen):
-            # The failure counts only if the same cases, in the same order, pass without the edit.
-            passed_before = self._count_passing(chosen[: passed + 1], edit.file, edit.old)
-            if passed_before > passed:
+            alone, in_order = [chosen[passed]], chosen[: passed + 1]
+            if self._fails_only_with(edit, alone) or self._fails_only_with(edit, in_order):
                 return Verdict.FOUND, chosen[passed]
-            del chosen[passed_before]
+            del chosen[passed]
         if not chosen:
             return Verdict.NOT_EXECUTED, ""
         return Verdict.SURVIVED, f"{len(chosen)} of {len(names)} cases"
+
+    def _fails_only_with(self, edit, names):
+        """Return whether a failure repeats with the edit, unlike a timeout on a busy machine."""
+        fails_again = self._count_passing(names, edit.file, edit.new) < len(names)
+        return fails_again and self._count_passing(names, edit.file, edit.old) == len(names)
 
     def _executing(self, blocks):
         return [name for name in self._index.executing(blocks) if name in self._cases]
