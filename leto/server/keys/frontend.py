@@ -255,6 +255,7 @@ class KeyValueFrontend(AdminFrontend):
         self._blocked_clients.check_invariants()
         self._interceptors.check_invariants()
         self._tracking.check_invariants()
+        self._shard_manager.check_invariants(self.clients.connected)
 
     # --- events of the replicated log ---
 

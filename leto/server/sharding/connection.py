@@ -255,3 +255,13 @@ class ShardConnection(Endpoint):
     def on_closed(self, reason: str) -> None:
         """Fail all pending requests, because the other side has closed the connection."""
         self.fail(reason)
+
+    def check_invariants(self) -> None:
+        """Assert that each request will get its replies or a failure."""
+        if self.is_closed:
+            assert not self.pending_count, "closing has failed all requests"
+            return
+        assert self.is_ready == (self._timer.deadline is None), "only the handshake has a timeout"
+        assert not self._is_retired or self.pending_count, "a retired connection closes when idle"
+        if self.is_ready and self._unsent:
+            assert self._sent, "unsent requests wait for a reading of the clock"

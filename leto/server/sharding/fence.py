@@ -112,3 +112,11 @@ class Fence:
         """Set the error for requests with keys (None to serve them), and notify the listener."""
         self.error = error
         self._on_change()
+
+    def check_invariants(self) -> None:
+        """Assert that keys are refused exactly while there is a reason."""
+        if self.lost_shard_warning:
+            assert self.error == _LOST_SHARD, "a node at a lost shard's address serves no keys"
+            assert self._gossip.shard_map is None, "a shard map lifts that fence"
+        elif self.error is not None:
+            assert self._timer.deadline is not None, "the wait for a confirmation ends"

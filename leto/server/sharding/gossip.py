@@ -292,6 +292,16 @@ class RemoteShard:
         """Return the shard's node with this id, or None if it has none."""
         return next((node for node in self.shard.nodes if node.node_id == node_id), None)
 
+    def check_invariants(self) -> None:
+        """Assert that gossip continues, and only with nodes of the shard."""
+        assert self._timer.deadline is not None, "the next request or its timeout is scheduled"
+        assert self.likely_leader in self.shard.nodes, "only the shard map's addresses are dialled"
+        connection = self._connection
+        is_waiting = connection is not None and connection.pending_count > 0
+        assert is_waiting or not self._is_request_pending, "a pending request has a connection"
+        if connection is not None:
+            connection.check_invariants()
+
 
 def _ignore_response(_replies: list[bytes] | ConnectionFailure) -> None:
     """Ignore the result of a relay. It is never retried, because it may have been published."""
@@ -426,3 +436,19 @@ class ShardGossip:
         return overload.has_leader() and (
             overload.is_busy or is_commit_slow or self._log.admission.is_replaying()
         )
+
+    def check_invariants(self) -> None:
+        """Assert that the map has all known rows, and that each other shard is contacted."""
+        shard_map, stored_map = self.shard_map, self._machine.shard_map
+        if shard_map is None:
+            assert not self.remote_shards, "only a node that serves a shard contacts others"
+            return
+        for row in (*(() if stored_map is None else stored_map.rows), *self._gossiped_rows):
+            merged = shard_map.row_at(row.first_slot)
+            assert merged is not None, "the map has each known shard"
+            assert not row.is_newer_than(merged), "the map has the newest row of each shard"
+        assert [remote.shard for remote in self.remote_shards.values()] == [
+            shard for shard in shard_map.shards if shard.nodes and shard is not shard_map.own_shard
+        ], "this node gossips with exactly the other shards whose nodes it knows"
+        for remote in self.remote_shards.values():
+            remote.check_invariants()

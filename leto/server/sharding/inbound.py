@@ -18,7 +18,7 @@ A proxy gives up before this node's own deadline, and must then reply `UNKNOWN`.
 rejects the unsent writes of proxies earlier than those of its own clients.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import Final
 
 import attrs
@@ -36,6 +36,7 @@ from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import PendingReply, PendingWrite
 from leto.server.log.preconditions import Preconditions
 from leto.server.sharding.log_requests import has_whole_cluster_command
+from leto.server.world import ConnectionId
 
 EXECUTED_MARK: Final = "LETO-EXECUTED "
 """The prefix of an error that a script has returned, on a connection from a proxy."""
@@ -187,3 +188,8 @@ class InboundProxyConnections:
                     outgoing_reply = ErrorReply(EXECUTED_MARK + reply.message)
             encoded_replies.append(encode_reply(outgoing_reply, pending.protocol))
         pending.resolve_encoded(encoded_replies)
+
+    def check_invariants(self, connected: Container[ConnectionId]) -> None:
+        """Assert that only the open connections of proxies are registered."""
+        for connection in self._senders:
+            assert connection.id in connected, "a closed connection has been forgotten"

@@ -13,7 +13,7 @@ The manager also redirects a JOIN to the shard that the joining node belongs to,
 to a new shard when a split names it.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Final
 
 from leto.control_commands import control_command
@@ -51,6 +51,7 @@ from leto.server.sharding.shared_changes import SharedChanges
 from leto.server.sharding.shared_state import SharedStateSync
 from leto.server.sharding.split import ReplyCallback, ShardSplitter, admin_error
 from leto.server.sharding.split_point import find_split_point
+from leto.server.world import ConnectionId
 from leto.steps import Steps
 from leto.wire import ClusterId
 
@@ -450,3 +451,15 @@ class ShardManager:
     def _reply_with_split_point(self, slots: range, on_reply: ReplyCallback) -> Steps[None]:
         """Serve RAFT WEIGH as a background job: find the slot that halves this shard's data."""
         on_reply((yield from find_split_point(self._machine, slots)))
+
+    def check_invariants(self, connected: Container[ConnectionId]) -> None:
+        """Assert the invariants of the sharding parts, and those between them."""
+        assert self._splitter is not None, "`on_boot` must have been called"
+        if (shard_map := self.gossip.shard_map) is not None:
+            assert self._own_slots == shard_map.own_slots, "the frontend knows the current slots"
+        self.gossip.check_invariants()
+        self.fence.check_invariants()
+        self.redirector.check_invariants()
+        self.proxy.check_invariants(connected)
+        self._shared_state.check_invariants()
+        self._splitter.check_invariants()

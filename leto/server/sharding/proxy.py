@@ -13,7 +13,7 @@ ones have their replies, and later ones wait for its reply. A request is not rer
 may have executed a later one; it fails instead.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from itertools import dropwhile
 from typing import Final
@@ -54,6 +54,7 @@ from leto.server.sharding.gossip import ShardGossip
 from leto.server.sharding.inbound import InboundProxyConnections, is_script_result
 from leto.server.sharding.log_requests import database_of, slot_of_log_request
 from leto.server.sharding.routes import ConnectionPool, Routes
+from leto.server.world import ConnectionId
 
 OVERTAKEN: Final = ErrorReply(
     "CLUSTERDOWN the key moved to a new shard while later requests were in flight, not applied"
@@ -585,3 +586,11 @@ class ShardProxy:
             if isinstance(queued, PendingReply) and not isinstance(queued, PendingProxied)
             for request in queued.requests
         )
+
+    def check_invariants(self, connected: Container[ConnectionId]) -> None:
+        """Assert that nothing is kept for a client that has left."""
+        for client in (*self._pools, *self._rerouted):
+            assert client.id in connected, "only connected clients have connections to other shards"
+        for pool in (self.own_pool, *self._pools.values()):
+            pool.check_invariants()
+        self.inbound.check_invariants(connected)

@@ -153,3 +153,8 @@ class Redirector:
         stats = self.cross_slot_stats.setdefault(command_name, CrossSlotStats())
         stats.count += 1
         stats.last_seen_ms = self._turn.unix_ms
+
+    def check_invariants(self) -> None:
+        """Assert that no command can bypass the shard map or the fence."""
+        if self._gossip.shard_map is not None or self._fence.error is not None:
+            assert self.checked_commands is self._keyed_commands, "each key's slot is checked"

@@ -242,3 +242,9 @@ class ConnectionPool:
         """Start a new series of WATCH commands on this connection."""
         self._watch_connection = connection
         self._watch_count += 1
+
+    def check_invariants(self) -> None:
+        """Assert the invariants of the connections."""
+        assert self.reads_max > 0, "a read can always be sent"
+        for _, connection in self._connections.values():
+            connection.check_invariants()

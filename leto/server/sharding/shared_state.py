@@ -463,3 +463,9 @@ class SharedStateSync:
         return name not in EVICTION_DEFAULTS or not isinstance(
             parse_eviction_parameter(name, value), str
         )
+
+    def check_invariants(self) -> None:
+        """Assert that a difference between the shards will be noticed."""
+        shard_map = self._gossip.shard_map
+        if shard_map is not None and shard_map.own_shard and self._gossip.remote_shards:
+            assert self._timer.deadline is not None, "the shards are compared regularly"

@@ -610,3 +610,16 @@ class ShardSplitter:
             bucket_count = BUCKET_COUNT * _KEYS_PER_SWEEP // max(machine.key_count, 1)
             end = swept_count + min(max(bucket_count, 1), _BUCKETS_PER_SWEEP_MAX)
             self.propose(changes.sweep_command(range(swept_count, min(end, BUCKET_COUNT))))
+
+    def check_invariants(self) -> None:
+        """Assert that only a leader splits, and that it always has a next step."""
+        is_requested = self._request is not None
+        assert is_requested or not self._log.admission.is_draining_for_split, "draining ends"
+        if not self._member.raft_driver.is_leading:
+            assert not is_requested, "a request ends with its term"
+        elif is_requested or self._raft.configuration.splitting or self._gossip.shard_map:
+            assert (
+                self._timer.deadline is not None
+                or self._pending_writes
+                or self._is_membership_change_pending
+            ), "the leader waits for its timer or for the log"
