@@ -14,6 +14,7 @@ reader reports it, and continues with the next intact batch.
 """
 
 import re
+from collections.abc import Callable
 from itertools import pairwise
 from struct import Struct
 from typing import Final, NamedTuple
@@ -31,6 +32,7 @@ _FILE_HEADER: Final = re.compile(rb"leto-archive 1 (\d{1,20})\n")
 _TORN_FILE_HEADER: Final = re.compile(rb"leto-archive 1 \d{0,20}")
 _BATCH_FIELDS: Final = Struct(">QQq")  # size of the entries, last index, clock correction
 _BATCH_HEADER_BYTES: Final = U32.size + _BATCH_FIELDS.size
+_SIZE_AND_CORRECTION: Final = Struct(">4xQ8xq")
 # A batch's header, followed by the number of its entries, and the term and index of the first one.
 _BATCH_START: Final = Struct(">IQQqIQQ")
 # The size and the last index of a batch: both are small, and neither is zero.
@@ -134,6 +136,31 @@ def scan_log_file(content: bytes) -> LogFile:
         is_end_damaged=is_end_damaged,
         intact_end=intact_end,
     )
+
+
+def read_first_batch(read: Callable[[int], bytes]) -> tuple[Index, StoredBatch] | None:
+    """Return where a file's run begins, and its first batch; None if that is not intact.
+
+    `read` returns the next bytes of the file, up to the given number.
+    """
+    start = read(_SECTOR_BYTES)
+    header = _FILE_HEADER.match(start)
+    if header is None or len(start) < header.end() + _BATCH_HEADER_BYTES:
+        return None
+    size_bytes, _ = _SIZE_AND_CORRECTION.unpack_from(start, header.end())
+    batch = _read_batch(memoryview(start + read(size_bytes)), header.end())
+    return None if batch is None else (int(header[1]), batch)
+
+
+def list_corrections(content: bytes) -> list[int] | None:
+    """Return the unverified clock corrections in a file, or None if it is evidently damaged."""
+    corrections_ms: list[int] = []
+    offset, last_offset = content.find(b"\n") + 1, len(content) - _BATCH_HEADER_BYTES
+    while offset <= last_offset:
+        size_bytes, correction_ms = _SIZE_AND_CORRECTION.unpack_from(content, offset)
+        corrections_ms.append(correction_ms)
+        offset += _BATCH_HEADER_BYTES + size_bytes
+    return corrections_ms if offset == len(content) else None
 
 
 def _read_batches(view: memoryview, offset: int, batches: list[StoredBatch]) -> int:

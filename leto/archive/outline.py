@@ -23,7 +23,7 @@ from leto.server.log.entries import decode_entry_requests, decode_stamp
 
 _SAMPLE_INTERVAL: Final = 16
 _TAIL_ENTRIES: Final = 64
-_EDGE_BATCHES: Final = 8
+_EDGE_BATCHES_MAX: Final = 8
 _JUMP_MS: Final = 1_000  # a smaller change of the correction is the noise of a measurement
 _BOOKKEEPING: Final = frozenset({CLOCK, EPOCH, LEVEL, COMPARE, b"DIFFER", CHANGE_SHARD_MAP})
 
@@ -141,27 +141,37 @@ class OutlineBuilder:
 
     def add_file(self, batches: Sequence[StoredBatch]) -> None:
         """Add consecutive batches. Long stretches in which nothing happens are not decoded."""
-        if len(batches) <= 3 * _EDGE_BATCHES:
+        if not batches:
+            return
+        entry_count = batches[-1].last_index + 1 - batches[0].first_index
+        edge = min(_EDGE_BATCHES_MAX, 1 + _TAIL_ENTRIES * len(batches) // max(1, entry_count))
+        if len(batches) <= 3 * edge:
             for batch in batches:
                 self.add_batch(batch.decode())
             return
-        self.add_file(batches[:_EDGE_BATCHES])
-        middle = batches[_EDGE_BATCHES:-_EDGE_BATCHES]
-        if not self._try_to_skip(middle):
+        self.add_file(batches[:edge])
+        middle = batches[edge:-edge]
+        is_consecutive = middle[0].first_index == self._last.entry_index + 1
+        corrections_ms = [batch.correction_ms for batch in middle]
+        if not (is_consecutive and self.try_to_skip(middle[-1], corrections_ms)):
             self.add_file(middle[: len(middle) // 2])
             self.add_file(middle[len(middle) // 2 :])
-        self.add_file(batches[-_EDGE_BATCHES:])
+        self.add_file(batches[-edge:])
 
-    def _try_to_skip(self, batches: Sequence[StoredBatch]) -> bool:
-        """Pass over batches without an election, a jump of the clock, or the wanted moment."""
-        last = _sample_of(batches[-1].decode().entries[-1], batches[-1].correction_ms)
+    def try_to_skip(self, until: StoredBatch, corrections_ms: Sequence[int]) -> bool:
+        """Pass over the entries up to the end of a batch, given the corrections on the way.
+
+        Return False instead if they have an election, a jump of the clock, or the wanted moment.
+        """
+        last = _sample_of(until.decode().entries[-1], until.correction_ms)
         is_before_moment = self._moment_ms is None or last.unix_ms < self._moment_ms
         if (
             not last.stamp_ms
+            or last.entry_index <= self._last.entry_index
             or last.term != self._last_command.term
-            or batches[0].first_index != self._last.entry_index + 1
             or is_before_moment != self._is_before_moment
-            or any(abs(batch.correction_ms - self._correction_ms) > _JUMP_MS for batch in batches)
+            or max(corrections_ms) > self._correction_ms + _JUMP_MS
+            or min(corrections_ms) < self._correction_ms - _JUMP_MS
         ):
             return False
         self._runs[-1] = range(self._runs[-1].start, last.entry_index + 1)
@@ -169,6 +179,11 @@ class OutlineBuilder:
         self._samples.append(last)
         self._tail.clear()
         return True
+
+    @property
+    def last_index(self) -> Index:
+        """The last entry that was added or skipped."""
+        return self._last.entry_index
 
     def add_batch(self, batch: Batch) -> None:
         """Add the entries of a batch."""

@@ -17,6 +17,7 @@ from leto.raft.types import EntryId
 from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.commands import check, inspect, restore
+from leto_adapters.restoring import archived_logs
 from leto_adapters.stored_files.backup_file import write_backup
 from leto_adapters.stored_files.stored_node import open_stopped_directory, read_log, read_snapshot
 from tests.support.stored_logs import append, command, flip, log_files, store
@@ -347,3 +348,35 @@ def test_an_old_backup_that_may_precede_a_forced_recovery_is_pointed_out(
 
     assert 100 == restored_counter(archive, back_up(survivor, 6, tmp_path / "nightly"))
     assert "its entries 3 to 6 are discarded ones" in capsys.readouterr().out
+
+
+def fill_large_files(archive, monkeypatch, jump_ms=0):
+    """Archive the entries 2 to 4 in one file, each other one in its own, and two backups."""
+    monkeypatch.setattr(archived_logs, "_LARGE_FILE_BYTES", 1)
+    folder = Folder.for_node(archive, "a", 7, 1)
+    for entries in (ENTRIES[:1], ENTRIES[1:4], ENTRIES[4:5], ENTRIES[5:]):
+        LogWriter(folder).append([Batch((e,), jump_ms * (e.id.index == 3)) for e in entries])
+    return folder, [back_up(folder, index) for index in (1, 4)]
+
+
+@pytest.mark.parametrize(
+    "flags, is_backup_damaged, counter",
+    [([], False, 100), ([], True, 1), (["--before-index=4"], False, 1)],
+)
+def test_an_old_log_file_is_read_only_if_it_is_replayed(
+    archive, restored_counter, monkeypatch, capsys, flags, is_backup_damaged, counter
+):
+    folder, (_, backup) = fill_large_files(archive, monkeypatch)
+    path = damage_entry(folder, b"brief")
+    if is_backup_damaged:
+        backup.write_bytes(flip(backup.read_bytes(), 200))
+
+    assert counter == restored_counter(archive, "--accept-loss", *flags)
+    assert (counter == 1) == (f"{path} is damaged" in capsys.readouterr().out)
+
+
+def test_a_jump_within_an_old_log_file_is_reported(archive, restored_counter, monkeypatch, capsys):
+    fill_large_files(archive, monkeypatch, jump_ms=3_600_000)
+
+    assert 0 == restored_counter(archive, "--before=2026-01-31T14:06Z")
+    assert "jumped past that time at entry 3" in capsys.readouterr().out

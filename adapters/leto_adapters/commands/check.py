@@ -14,6 +14,7 @@ from leto.archive.histories import (
     group_into_histories,
 )
 from leto.archive.periods import Restorable
+from leto.archive.replay import Cutoff
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.lineage import (
@@ -76,7 +77,7 @@ def _check_archive(path: Path, folders: Sequence[Folder], *, as_json: bool) -> i
     Raises:
         Failed: A file is damaged or missing.
     """
-    sources = [read_folder(folder) for folder in folders]
+    sources = [read_folder(folder, Cutoff()) for folder in folders]
     names = {copy: each.names[0] for each in group_into_histories(sources) for copy in each.copies}
     restorables = [_verify_folder(source, names[source]) for source in sources]
     if as_json:

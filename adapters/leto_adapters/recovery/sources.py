@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeAlias, TypeVar
 
+from leto.archive.replay import Cutoff
 from leto_adapters.archive.disk import start_thread
 from leto_adapters.archive.folders import find_folders
 from leto_adapters.errors import Failed
@@ -40,7 +41,7 @@ class SourceReader:
             Failed: A path has no data of Leto, or does not respond.
             OSError: A file cannot be read.
         """
-        self._moment_ms = moment_ms
+        self._cutoff = Cutoff(unix_ms=moment_ms)
         self._contents: dict[Path, tuple[_Listing, list[Source]]] = {}
         self.directories: list[Path] = []
         self.warning = ""
@@ -77,7 +78,7 @@ class SourceReader:
         listing = _wait_for(partial(_list_files, path), path)
         if path in self._contents and self._contents[path][0] == listing:
             return
-        reading = start_thread(partial(read_sources, [path], self._moment_ms))
+        reading = start_thread(partial(read_sources, [path], self._cutoff))
         while not wait([reading], RESPONSE_TIMEOUT_S).done:
             _wait_for(partial(_list_files, path), path)  # a large archive may take long
         self._contents[path] = listing, reading.result()

@@ -3,7 +3,7 @@
 A restore has three steps: `selection` finds the state that the operator means, `staging` reproduces
 it, and `restore` installs it. `repair` merges damaged logs instead. None of them prints anything.
 
-- `sources` reads the files, and `bases` the backups and snapshots among them.
+- `sources` reads the files: `bases` the backups and snapshots, and `archived_logs` the entries.
 - `point_in_time` finds the entry at a moment, and the source that gets closest to it.
 - `database` replays the log of the replicated database.
 - `new_log` writes a log that its node replays, and the record of the new history.

@@ -56,7 +56,7 @@ def select_state(selection: Selection, warn: Callable[[str], object]) -> State:
         OSError: A file cannot be read.
     """
     cutoff = selection.cutoff
-    sources = share_backups(read_sources(selection.paths, cutoff.unix_ms))
+    sources = share_backups(read_sources(selection.paths, cutoff))
     logs = [source for source in sources if source.medium is not Medium.BACKUP]
     if not logs:
         if cutoff.is_set or len(selection.paths) > 1:

@@ -14,7 +14,7 @@ from leto.archive.folder_record import FolderRecord
 from leto.archive.histories import LogCopy, Medium, have_diverged
 from leto.archive.log_files import Batch
 from leto.archive.outline import Outline, OutlineBuilder, Sample
-from leto.archive.replay import correction_after, replay
+from leto.archive.replay import Cutoff, correction_after, replay
 from leto.lineage import Lineage, decode_lineage, history_id_of, lineage_at
 from leto.raft.configuration import EMPTY_CONFIGURATION
 from leto.raft.entries import Command, Entry, SnapshotMark
@@ -27,10 +27,10 @@ from leto.server.log.members.exclusion import EXCLUSION_FILE, parse_exclusion
 from leto.wal import Corrupt, Owner, has_file
 from leto_adapters.archive.folders import Folder, find_folders
 from leto_adapters.archive.verification import (
-    last_index_of,
     last_index_outside_log,
 )
 from leto_adapters.errors import Failed
+from leto_adapters.restoring.archived_logs import outline_logs
 from leto_adapters.restoring.bases import (
     Base,
     archived_base,
@@ -92,7 +92,7 @@ class Source(LogCopy):
         return attrs.evolve(source, describe_size=cache(partial(_describe_size, source)))
 
 
-def read_sources(paths: Iterable[Path], moment_ms: int | None = None) -> list[Source]:
+def read_sources(paths: Iterable[Path], cutoff: Cutoff) -> list[Source]:
     """Read archives, backups and data directories, and find out where their logs pass a moment.
 
     Raises:
@@ -102,16 +102,16 @@ def read_sources(paths: Iterable[Path], moment_ms: int | None = None) -> list[So
     sources: list[Source] = []
     for path in paths:
         if not path.is_dir():
-            sources += [_describe_backup(backup, moment_ms) for backup in read_backup(path)]
+            sources += [_describe_backup(backup, cutoff.unix_ms) for backup in read_backup(path)]
         elif folders := find_folders(path):
             sources += [
                 attrs.evolve(
-                    read_folder(folder, moment_ms), is_reverted=any(map(folder.follows, folders))
+                    read_folder(folder, cutoff), is_reverted=any(map(folder.follows, folders))
                 )
                 for folder in folders
             ]
         else:
-            sources.append(read_directory(path, moment_ms))
+            sources.append(read_directory(path, cutoff.unix_ms))
     return sources
 
 
@@ -157,21 +157,15 @@ def _lineage_in(base: Base, cluster_id: int) -> Lineage:
     )
 
 
-def read_folder(folder: Folder, moment_ms: int | None = None) -> Source:
+def read_folder(folder: Folder, cutoff: Cutoff) -> Source:
     """Read the log in a folder of an archive, and the headers of its backups."""
     damage: list[object] = []
     record = folder.read_record(damage.append)  # first, so that the files are at least as new
     catalog = folder.read_catalog()
     bases = [archived_base(folder.path, backup) for backup in catalog.backups]
-    builder, received_index = OutlineBuilder(moment_ms), last_index_outside_log(catalog, record)
-    for log in catalog.logs:
-        log_file = folder.scan_log(log, damage.append)
-        received_index = max(received_index, last_index_of(log, log_file))
-        builder.add_file(log_file.batches)
-    if damage:  # a file may have holes, which a later one may fill
-        builder = OutlineBuilder(moment_ms)
-        for batch in folder.read_batches(0, lambda _damage: None):
-            builder.add_batch(batch)
+    start = next((base for base in reversed(bases) if _can_start_from(base, cutoff)), None)
+    entries = outline_logs(folder, catalog.logs, start.index if start else 0, cutoff.unix_ms)
+    builder = entries.builder
     outline = builder.finish().with_states([base.sample for base in bases])
     lineages = [
         (base.index, _lineage_in(base, folder.cluster_id)) for base in bases if base.description
@@ -200,14 +194,23 @@ def read_folder(folder: Folder, moment_ms: int | None = None) -> Source:
             for batch in folder.read_batches(index, lambda _damage: None)
             for entry in batch.entries
         ),
-        received_index=received_index,
+        received_index=max(entries.received_index, last_index_outside_log(catalog, record)),
         record=record,
-        damage=tuple(map(str, damage)),
+        damage=tuple(map(str, [*damage, *entries.damage])),
         log_bytes=sum(
             [log.size_bytes for log in catalog.logs_after(bases[-1].index if bases else 0)]
         ),
     )
     return source.with_bases(bases)
+
+
+def _can_start_from(base: Base, cutoff: Cutoff) -> bool:
+    """Return whether a backup is intact, and lies before the cutoff as far as its name shows."""
+    return (
+        (cutoff.index is None or base.index < cutoff.index)
+        and (cutoff.unix_ms is None or base.unix_ms < cutoff.unix_ms)
+        and base.find_damage() is None
+    )
 
 
 def read_directory(path: Path, moment_ms: int | None = None) -> Source:
