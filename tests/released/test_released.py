@@ -39,11 +39,12 @@ WRITTEN_MS = 1_797_795_400_000
 IN_2100_MS = 4_102_444_800_000
 
 
-def client_of(directory, written_ms, port):
+def client_of(directory, written_ms, port, name="id1"):
     """A client of the node that wrote the directory, started again soon after."""
     world = World()
     world.unix_ms = written_ms
     machine = world.machine(1, listen=f":{port}", peer_bind=f"127.0.0.1:{port + 1}")
+    machine.settings = attrs.evolve(machine.settings, name=name)
     for path in (HERE / directory).iterdir():
         machine.files[path.name] = bytearray(path.read_bytes())
     machine.start()
