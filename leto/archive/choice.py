@@ -184,10 +184,11 @@ def _judge(
         or _is_ancestor(later, earlier, histories)
     ):
         return _Succession.NO
+    has_ended = _has_ended_before(earlier, later, histories)
     for branch in later.lineage:
         if branch.parent_id == earlier.history_id:
-            return _judge_plain_restore(later, earlier, branch)
-    return _judge_unrecorded_cluster(later, earlier)
+            return _judge_plain_restore(later, earlier, branch, has_ended=has_ended)
+    return _judge_unrecorded_cluster(later, earlier, has_ended=has_ended)
 
 
 def _confirm(*, do_times_agree: bool) -> _Succession:
@@ -205,10 +206,19 @@ def _is_ancestor(history: History, other: History, histories: Sequence[History])
     )
 
 
-def _has_ended_before(earlier: History, later: History) -> bool:
-    return (
-        bool(later.lifetime_ms and earlier.lifetime_ms)
-        and earlier.lifetime_ms[-1] < later.lifetime_ms[0]
+def _has_ended_before(earlier: History, later: History, histories: Sequence[History]) -> bool:
+    """Return whether a history ran neither beside `later`, nor beside a restore between them."""
+    between = [
+        each
+        for each in histories
+        if each.lifetime_ms
+        and each.slots == earlier.slots
+        and each.cluster_id != earlier.cluster_id
+        and later.names_as_ancestor(each)
+        and each.names_as_ancestor(earlier)
+    ]
+    return bool(later.lifetime_ms and earlier.lifetime_ms) and all(
+        earlier.lifetime_ms[-1] < each.lifetime_ms[0] for each in (later, *between)
     )
 
 
@@ -241,18 +251,18 @@ def _judge_unrecorded_recovery(later: History, earlier: History) -> _Succession:
     return _confirm(do_times_agree=0 < write.stamp_ms < min(stamps_ms))
 
 
-def _judge_plain_restore(later: History, parent: History, branch: Branch) -> _Succession:
+def _judge_plain_restore(
+    later: History, parent: History, branch: Branch, *, has_ended: bool
+) -> _Succession:
     """Return whether a restore that replaces nothing has continued its parent, and is no trial."""
-    is_known = parent.last_write.entry_index <= branch.parent_last_index
-    is_rollback = is_known and not later.node_names.isdisjoint(parent.node_names)
-    if _has_discarded_writes(branch, parent) and not is_rollback:
+    if _has_discarded_writes(branch, parent) and later.node_names.isdisjoint(parent.node_names):
         return _Succession.NO
-    return _confirm(do_times_agree=_has_ended_before(parent, later))
+    return _confirm(do_times_agree=has_ended)
 
 
-def _judge_unrecorded_cluster(later: History, earlier: History) -> _Succession:
-    """Return whether the entries show a split, or a restore at an older command level."""
-    samples, has_ended = later.samples, _has_ended_before(earlier, later)
+def _judge_unrecorded_cluster(later: History, earlier: History, *, has_ended: bool) -> _Succession:
+    """Return whether a split or a restore has continued a history that no record names."""
+    samples = later.samples
     if not samples:
         return _Succession.NO
     first_index, write = samples[0].entry_index, earlier.last_write
@@ -264,10 +274,16 @@ def _judge_unrecorded_cluster(later: History, earlier: History) -> _Succession:
         if max([copy.slots_index for copy in earlier.copies]) < first_index:
             return _Succession.YES
         return _confirm(do_times_agree=has_ended)
-    is_recorded = any(branch.history_id == later.cluster_id for branch in later.lineage)
-    if is_recorded or (later.node_names.isdisjoint(earlier.node_names) and not has_kept_all):
+    has_same_nodes = not later.node_names.isdisjoint(earlier.node_names)
+    if any(branch.history_id == later.cluster_id for branch in later.lineage):
+        is_second_attempt = has_same_nodes and later.is_sibling_of(earlier)
+        return _confirm(do_times_agree=has_ended) if is_second_attempt else _Succession.NO
+    if not (has_same_nodes or has_kept_all):
         return _Succession.NO
     # An empty cluster in the same directories begins at entry 1, with none of the old entries.
-    stamps_ms = [each.stamp_ms for each in samples if each.stamp_ms]
-    is_bootstrapped = first_index == 1 and all(each > write.stamp_ms for each in stamps_ms)
+    is_bootstrapped = (
+        first_index == 1
+        and not any(copy.is_restored for copy in later.copies)
+        and all(each.stamp_ms > write.stamp_ms for each in samples if each.stamp_ms)
+    )
     return _confirm(do_times_agree=has_ended and not is_bootstrapped)

@@ -49,6 +49,7 @@ class LogCopy:
         is_leading: Whether it is the log of a leader, which has all committed entries.
         is_excluded: Whether its node knows that a forced recovery has continued without it.
         is_reverted: Whether its node has found that its earlier folder contradicts its log.
+        is_restored: Whether its node began the cluster from a backup file, with a new log.
         slots: The shard's slots, or None if they are unknown.
         slots_index: The entry at which the shard had these slots.
         lifetime_ms: Some times at which a folder or backup shows its node alive, in their order.
@@ -67,6 +68,7 @@ class LogCopy:
     is_leading: bool = False
     is_excluded: bool = False
     is_reverted: bool = False
+    is_restored: bool = False
     slots: range | None = None
     slots_index: Index = 0
     lifetime_ms: tuple[int, ...] = ()
@@ -181,6 +183,16 @@ class History:
     def names_as_ancestor(self, other: "History") -> bool:
         """Return whether it is of the same cluster as `other`, or says that it descends from it."""
         return any(other.cluster_id in copy.ancestor_ids for copy in self.copies)
+
+    def is_sibling_of(self, other: "History") -> bool:
+        """Return whether both began with a plain restore of the same parent."""
+        parent_ids = [
+            branch.parent_id
+            for history in (self, other)
+            for branch in history.lineage[-1:]
+            if branch.history_id == history.history_id and not branch.replaced
+        ]
+        return len(parent_ids) > len(set(parent_ids))
 
     def contains(self, copy: LogCopy) -> bool:
         """Return whether a copy is of this cluster, and has no entry that this history has left."""

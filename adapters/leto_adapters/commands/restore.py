@@ -122,9 +122,10 @@ def _restore_sources(options: Namespace) -> int:
     elif is_store:
         _print_instructions(options, staged)
     else:
+        as_node = f" as the node {options.id.name}" if restored.is_named else ""
         print(
             f"{options.raftdir}: restored the data as of entry {state.index} ({staged.contents})."
-            f" Start your program as the node {options.id.name} with this directory, and with empty"
+            f" Start your program{as_node} with this directory, and with empty"
             " directories on the other hosts. The nodes then form a new cluster"
         )
     return 0

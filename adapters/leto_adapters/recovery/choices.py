@@ -77,20 +77,6 @@ def _is_same_deployment(other: History, own: History) -> bool:
     )
 
 
-def _was_restored_after(source: Source, moment_ms: int) -> bool:
-    """Return whether a directory has data from before a moment only because of a later restore."""
-    return (
-        source.medium is Medium.DIRECTORY
-        and not any(each.stamp_ms for each in source.outline.samples)
-        and any(
-            each.history_id == source.cluster_id
-            and each.unix_ms > moment_ms
-            and each.index == source.bases[0].index
-            for each in source.lineage
-        )
-    )
-
-
 class ShardHistories:
     """The histories that concern one shard.
 
@@ -327,11 +313,7 @@ class ShardHistories:
     def find_past_state(self, sources: Sequence[Source], moment_ms: int) -> State | None:
         """Return the state at a moment, or the closest one before it."""
         cutoff, present = Cutoff(unix_ms=moment_ms), self.present
-        cut = [
-            source
-            for source in cut_sources(share_backups(sources), cutoff, self._request.before_indexes)
-            if not _was_restored_after(source, moment_ms)
-        ]
+        cut = cut_sources(share_backups(sources), cutoff, self._request.before_indexes)
         if present is None or all(source.cluster_id != present.cluster_id for source in cut):
             return self._find_elsewhere(cut, cutoff)
         # A copy of an unrecorded branch can be used if the moment lies before that branch.
@@ -442,12 +424,7 @@ class ShardHistories:
             return []
         losses: list[str] = []
         related_ids = find_related_ids(self._copies, [kept.cluster_id])
-        passed_over = (
-            find_passed_over(self.present, self._histories, self._slots)
-            if self.present and set(self._node_logs).isdisjoint(self.present.copies)
-            else []
-        )
-        for other in dict.fromkeys([*self._replaced, *passed_over]):
+        for other in self._find_given_up(state):
             if state is None:
                 index = EVERY_INDEX if other is kept else find_kept_index(kept, other)
             elif any(copy.location == state.source.location for copy in other.copies):
@@ -465,6 +442,25 @@ class ShardHistories:
                 )
                 losses.append(f"{describe_entries_after(other, index)} {verdict}")
         return losses
+
+    def _find_given_up(self, state: State | None) -> list[History]:
+        """Return the histories of which a plan may give up some writes."""
+        present = self.present
+        if present is None:
+            return self._replaced
+        if set(self._node_logs).isdisjoint(present.copies):  # only the files speak for it
+            passed_over = find_passed_over(present, self._histories, self._slots)
+            return list(dict.fromkeys([*self._replaced, *passed_over]))
+        # Below `LINEAGE_LEVEL`, nothing records that the files of a parent were given up.
+        own_ids = {present.cluster_id, *([state.source.cluster_id] if state else [])}
+        own_ids.update(
+            self._shard.former_ids, [log.cluster_id for log in self._observations.present_logs]
+        )
+        return [
+            each
+            for each in self._replaced
+            if each.cluster_id in own_ids or not present.names_as_ancestor(each)
+        ]
 
     def describe_alternatives(self) -> Plan:
         """Return a plan without steps, with the other histories that the operator may mean."""

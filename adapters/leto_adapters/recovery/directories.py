@@ -38,6 +38,16 @@ def has_log(path: Path) -> bool:
     return path.is_dir() and any(segment_number(file.name) is not None for file in path.iterdir())
 
 
+def is_locked(path: Path) -> bool:
+    """Return whether a node is running in a directory."""
+    try:
+        with suppress(OSError), open_stopped_directory(path):
+            pass
+    except Failed:
+        return True
+    return False
+
+
 def read_owner_name(path: Path) -> str:
     """Return the name of the node whose log is in a directory, or was set aside there.
 

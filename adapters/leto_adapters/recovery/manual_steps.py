@@ -3,10 +3,9 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from leto_adapters.errors import Failed
+from leto_adapters.recovery.directories import is_locked
 from leto_adapters.recovery.observations import NodeState, RunningNode
-from leto_adapters.recovery.plan import Phase, Place, Plan, Start, Step, Stop, is_manual
-from leto_adapters.stored_files.stored_node import open_stopped_directory
+from leto_adapters.recovery.plan import Phase, Plan, Start, Step, Stop, is_manual
 
 # Nodes are stopped and started in one visit to their hosts. But no shard is rebuilt until all its
 # nodes have been seen to be stopped.
@@ -38,15 +37,5 @@ def _is_done(step: Stop | Start, node: RunningNode | None) -> bool:
         return node is not None and node.state is not NodeState.STARTING
     if step.phase is Phase.START:  # a restart, which may be too quick to see
         return node is None or not node.rejects_writes
-    return node is None and not _is_locked(step.place)
-
-
-def _is_locked(place: Place) -> bool:
-    """Return whether a node on this host has closed its ports, but not yet its files."""
-    if not (place.is_local and Path(place.directory).is_dir()):
-        return False
-    try:
-        with open_stopped_directory(Path(place.directory)):
-            return False
-    except Failed:
-        return True
+    # A node closes its ports before its files.
+    return node is None and not (step.place.is_local and is_locked(Path(step.place.directory)))

@@ -93,10 +93,12 @@ class PendingRebuild:
     Attributes:
         index: Its log reaches at least this far, unlike that of a cluster started by accident.
         existing_ids: The ids of the clusters that existed before.
+        has_lineage: Whether its command level is known to be one that records a recovery.
     """
 
     index: int
     existing_ids: tuple[int, ...]
+    has_lineage: bool = False
 
 
 @attrs.frozen(kw_only=True)
@@ -279,6 +281,7 @@ class Observations:
         discarded: The logs of nodes and directories that are not part of the chosen history.
         unix_ms: The time on this host.
         local_directories: The data directories on this host that may be changed, by node name.
+        locked_names: The nodes that are running in these directories.
         interrupted_directories: Those in which an earlier run was moving files when it ended.
         existing_copies: The names in the working directory that a new copy must not get.
         remembered: The shards as an earlier round has left them.
@@ -293,6 +296,7 @@ class Observations:
     discarded: frozenset[LogCopy] = frozenset()
     unix_ms: int = 0
     local_directories: Mapping[str, str] = attrs.field(factory=dict[str, str])
+    locked_names: frozenset[str] = frozenset()
     interrupted_directories: tuple[str, ...] = ()
     existing_copies: frozenset[str] = frozenset()
     remembered: tuple[Shard, ...] = ()

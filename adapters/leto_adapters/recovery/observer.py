@@ -7,7 +7,7 @@ from pathlib import Path
 import attrs
 
 from leto_adapters.recovery import swap
-from leto_adapters.recovery.directories import DirectoryReader, read_owner_name
+from leto_adapters.recovery.directories import DirectoryReader, is_locked, read_owner_name
 from leto_adapters.recovery.manual_steps import find_pending
 from leto_adapters.recovery.nodes import Network, find_running_nodes
 from leto_adapters.recovery.observations import COPY_PREFIX, NodeState, Observations, Shard
@@ -60,6 +60,9 @@ class Observer:
             explicit_ids=self.paths.explicit_ids,
             unix_ms=time.time_ns() // 1_000_000,
             local_directories={name: str(path) for name, path in local_directories.items()},
+            locked_names=frozenset(
+                {name for name, path in local_directories.items() if is_locked(path)}
+            ),
             interrupted_directories=tuple(map(str, interrupted)),
             existing_copies=frozenset(map(str, Path().glob(f"{COPY_PREFIX}*"))),
             remembered=remembered,

@@ -15,6 +15,7 @@ from typing import Final
 import attrs
 
 from leto.archive.histories import Medium
+from leto.levels import LINEAGE_LEVEL
 from leto_adapters.errors import Failed
 from leto_adapters.recovery.observations import EVERY_SLOT
 from leto_adapters.recovery.plan import Place, Plan, Rebuild, RestoreOrder, Stop
@@ -61,6 +62,8 @@ class Previews:
             except Failed as error:
                 return Plan(problems=plan.problems, needs=(str(error),))
             plan += Plan(previews=(f"{step.place.name} gets {staged}",), notes=staged.notes)
+            if staged.command_level >= LINEAGE_LEVEL:
+                plan = _expect_lineage(plan, step.place)
         return plan
 
     def stage(self, place: Place, order: RestoreOrder, *, is_beside_nodes: bool = False) -> Staged:
@@ -111,6 +114,17 @@ class Previews:
     def close(self) -> None:
         """Delete the staged files that are not kept for the next run."""
         self._cleanup.close()
+
+
+def _expect_lineage(plan: Plan, place: Place) -> Plan:
+    """Return the plan in which only a cluster with a lineage counts as the rebuilt one."""
+    shards = [
+        attrs.evolve(shard, rebuild=attrs.evolve(shard.rebuild, has_lineage=True))
+        if shard.rebuild and place.name in shard.names
+        else shard
+        for shard in plan.shards
+    ]
+    return attrs.evolve(plan, shards=tuple(shards))
 
 
 def delete_staged(data_directory: str) -> None:

@@ -20,6 +20,7 @@ import attrs
 
 from leto.archive.outline import Sample
 from leto.kv.sharding.slots import format_slot_range
+from leto.levels import LINEAGE_LEVEL
 from leto.raft.types import EntryId
 from leto_adapters.archive.folders import format_time
 from leto_adapters.recovery.choices import ShardHistories
@@ -106,6 +107,20 @@ def continue_rebuild(shard: Shard, observations: Observations) -> Plan | None:
             )
         if files and files.members and files.cluster_id not in shard.rebuild.existing_ids:
             return Plan(steps=(Start(place_of(node, observations)),), shards=(shard,))
+        if (
+            running is None
+            and node.name in observations.locked_names
+            and any(
+                source.node_name == node.name
+                and source.cluster_id not in shard.rebuild.existing_ids
+                for source in observations.sources
+            )
+        ):
+            need = (
+                f"{node.name} is running with its new files, but does not answer: check --address."
+                " If it has no address, the recovery is complete, so delete the file of --state"
+            )
+            return Plan(needs=(need,), shards=(shard,))
     return None
 
 
@@ -507,7 +522,9 @@ class Remedies:
         if shard.rebuild is not None:
             existing_ids.update(shard.rebuild.existing_ids)
         rebuild = PendingRebuild(
-            index=index, existing_ids=tuple(sorted({*existing_ids, shard.shard_id}))
+            index=index,
+            existing_ids=tuple(sorted({*existing_ids, shard.shard_id})),
+            has_lineage=self._least_command_level(order) >= LINEAGE_LEVEL,
         )
         place = self._place(first)
         start = Start(place, Phase.START if place.is_local else Phase.REBUILD)
@@ -518,6 +535,12 @@ class Remedies:
             excluded_names=tuple([node.name for node in self._silent_nodes]),
             shards=(attrs.evolve(shard, nodes=nodes, rebuild=rebuild),),
         )
+
+    def _least_command_level(self, order: RestoreOrder | RepairOrder) -> int:
+        """Return a level that the new log reaches. A preview may show a higher one."""
+        if isinstance(order, RestoreOrder):
+            return int(order.state.base.description["command_level"])
+        return max([node.command_level for node in self._survivors], default=0)
 
     def _choose_first_node(self) -> Node | None:
         """Return the node to rebuild: preferably on this host, or else one whose host is up."""

@@ -132,6 +132,7 @@ def follow_rebuild(shard: Shard, observations: Observations) -> Shard:
             and node.cluster_id not in rebuild.existing_ids
             and node.last_id is not None
             and node.last_id.index >= rebuild.index
+            and (not rebuild.has_lineage or (node.log is not None and node.log.lineage))
         ):
             return _with_new_id(shard, node)
     return shard

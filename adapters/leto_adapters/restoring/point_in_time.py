@@ -15,7 +15,7 @@ import attrs
 from leto.archive.histories import EVERY_INDEX, History, LogCopy, Medium
 from leto.archive.outline import Crossing, Sample
 from leto.archive.replay import Cutoff
-from leto.lineage import lineage_at
+from leto.lineage import Branch, lineage_at
 from leto.raft.entries import Entry
 from leto.raft.types import Index
 from leto_adapters.archive.folders import format_time
@@ -81,7 +81,32 @@ def cut_sources(
     `answers` has the entries that the operator means, where a log crosses the time more than once.
     """
     cut = [_cut_source(source, cutoff, answers) for source in sources]
-    return [source for source in cut if source.bases]
+    cluster_ids = {source.cluster_id for source in cut if source.bases}
+    return [
+        source
+        for source in cut
+        if source.bases
+        and not any(b.parent_cluster_id in cluster_ids for b in _later_restores(source, cutoff))
+    ]
+
+
+def _later_restores(source: Source, cutoff: Cutoff) -> list[Branch]:
+    """Return the restore that has created a source, if the moment lies in the time that it skipped.
+
+    The restored state has the time of its last entry. But the parent may have had more writes.
+    """
+    if cutoff.unix_ms is None:
+        return []
+    last_index = max(
+        [source.bases[0].index, *[c.before.entry_index for c in source.outline.crossings]]
+    )
+    return [
+        branch
+        for branch in source.lineage
+        if branch.history_id == source.cluster_id
+        and cutoff.unix_ms < branch.unix_ms
+        and last_index <= branch.index < (source.cutoff_index or EVERY_INDEX)
+    ]
 
 
 def _cut_source(source: Source, cutoff: Cutoff, answers: Collection[Index]) -> Source:
@@ -158,6 +183,11 @@ def find_state(history: History, sources: Sequence[Source], cutoff: Cutoff) -> S
     )
     if best is None:
         return None
+    warnings += [
+        f"{best.source.location} was restored only at {format_time(branch.unix_ms)}, so it lacks any"
+        f" writes of the history {branch.parent_id:016x} after entry {branch.index}"
+        for branch in _later_restores(best.source, cutoff)
+    ]
     warnings += _check_old_backup(best.base, history)
     return attrs.evolve(best, warnings=tuple(dict.fromkeys(warnings)))
 

@@ -32,6 +32,11 @@ def describe_history(history: History, others: Sequence[History] = ()) -> str:
             parts.append(
                 f"{operation} at {format_time(branch.unix_ms)} from entry {branch.index} of {branch.parent_id:016x}"
             )
+    parts += [
+        f"restored from a backup of {copy.predecessor_id:016x}"
+        for copy in history.copies
+        if copy.is_restored and copy.predecessor_id
+    ][:1]
     if any(copy.is_excluded for copy in history.copies):
         parts.append("some of these nodes were excluded by a forced recovery")
     if history.forced_ids and not history.lineage:
@@ -72,6 +77,8 @@ def find_kept_index(chosen: History, other: History) -> Index:
         return max([each.entry_index for each in common if each.stamp_ms], default=0)
     if index := min([chosen.last_shared_index(copy) or 0 for copy in other.copies]):
         return index
+    if chosen.is_sibling_of(other):
+        return min(chosen.lineage[-1].index, other.lineage[-1].index)
     # A split writes no record. The new shard has those of its parent, and continues its log.
     for position, branch in enumerate(chosen.lineage):
         if branch.parent_id == other.history_id:
@@ -79,8 +86,14 @@ def find_kept_index(chosen: History, other: History) -> Index:
                 *[copy.last_index_before(branch) for copy in other.copies],
                 *[each.index for each in chosen.lineage[position:]],
             )
-    is_split = chosen.names_as_ancestor(other) and chosen.has_fewer_slots_than(other)
-    return chosen.samples[0].entry_index - 1 if is_split and chosen.samples else 0
+    if not (chosen.samples and chosen.names_as_ancestor(other)):
+        return 0
+    # A restored log begins with an entry in term 1 that no leader has stamped.
+    first = chosen.samples[0]
+    is_restore = (first.term, first.stamp_ms) == (1, 0) and any(
+        copy.predecessor_id == other.cluster_id for copy in chosen.copies
+    )
+    return first.entry_index - 1 if is_restore or chosen.has_fewer_slots_than(other) else 0
 
 
 def describe_passed_over(
@@ -112,10 +125,14 @@ def _describe_difference(chosen: History, other: History) -> str:
             return f"no record shows which of {entries} are part of the history {name}"
         own = f", which has its own writes up to entry {chosen.last_write.entry_index}"
         return f"{entries} are not part of the history {name}{own if has_own_writes else ''}"
-    is_plain_restore = not given_up and any(b.parent_id == other.history_id for b in chosen.lineage)
+    if chosen.is_sibling_of(other) and has_own_writes:
+        return f"{describe_entries_after(chosen, kept_index)} are not part of {other.names[0]}"
+    is_plain_restore = not (given_up or chosen.cluster_id == other.cluster_id) and (
+        any(b.parent_id == other.history_id for b in chosen.lineage) or chosen.slots == other.slots
+    )
     if is_plain_restore and has_own_writes and not chosen.has_medium(Medium.NODE):
         entries = describe_entries_after(chosen, kept_index)
-        return f"{entries} follow a plain restore of {other.names[0]}, which may have been a trial"
+        return f"{entries} follow a restore of {other.names[0]}, which may have been a trial"
     return ""
 
 

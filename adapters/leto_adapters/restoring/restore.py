@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
+from typing import Final
 
 import attrs
 
@@ -42,6 +43,11 @@ from leto_adapters.runtime.disk import Files
 from leto_adapters.stored_files.backup_file import atomic_write
 from leto_adapters.stored_files.new_node import NO_EPOCH_WARNING, create_empty_directory
 
+_DATABASE_NAME_NOTE: Final = (
+    "note: a host of the database is named after its address, as in 10.0.0.1-7001. If -id differs"
+    " from that, pass it as name= too, or the host cannot rejoin after the loss of its directory"
+)
+
 
 @attrs.frozen(kw_only=True)
 class Restored:
@@ -49,10 +55,12 @@ class Restored:
 
     Attributes:
         held_slots: The slots that the node serves after RAFT MEET; None if it serves at once.
-        warnings: What follows from an old command level of the data.
+        is_named: Whether the node must start under the name in the settings.
+        warnings: What follows from an old command level of the data, or from the node's name.
     """
 
     held_slots: HeldSlots | None = None
+    is_named: bool = True
     warnings: tuple[str, ...] = ()
 
 
@@ -108,6 +116,8 @@ def restore(
         restored = _restore_program(staged, path, settings, lineage)
         if is_database(base) and not replaced:  # a recovery keeps the node's name and its record
             NodeSettings(directory=path, name=settings.name).record()
+            if settings.name != source.node_name:
+                return attrs.evolve(restored, warnings=(*restored.warnings, _DATABASE_NAME_NOTE))
         return restored
     held_slots, warnings = None if slots is None else HeldSlots(slots), list[str]()
     if slot is not None and "slots" not in base.description:  # from before the first split
@@ -160,7 +170,7 @@ def _leave_for_import(staged: Staged, path: Path) -> Restored:
     with create_empty_directory(path), atomic_write(path / RESTORED_FILE) as (file, _):
         file.writelines(base.read_chunks())
         write_restored_from(path, staged.state.source.cluster_id)
-    return Restored()
+    return Restored(is_named=False)
 
 
 def _restore_program(staged: Staged, path: Path, settings: Settings, lineage: Lineage) -> Restored:

@@ -149,7 +149,10 @@ def explain_missing_base(sources: Sequence[Source]) -> str:
     """Return why none of these logs can be replayed up to the moment."""
     bases = [base for source in sources for base in source.bases]
     if not bases:
-        return "there is no backup or snapshot from which the log could be replayed"
+        return (
+            "there is no backup or snapshot from which the log could be replayed: also pass a backup"
+            " file. For the present state of a database, run leto export FILE --from DIR"
+        )
     oldest = min(bases, key=lambda base: (base.unix_ms, base.index))
     if oldest.path.is_dir():
         return "the snapshot is newer than the restore point: also pass an older backup file"

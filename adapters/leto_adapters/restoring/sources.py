@@ -185,6 +185,7 @@ def read_folder(folder: Folder, cutoff: Cutoff) -> Source:
         node_name=unquote(folder.node_name),
         cluster_id=folder.cluster_id,
         predecessor_id=0 if record is None else record.predecessor_id,
+        is_restored=any("restored" in base.description for base in bases),
         lineage=max(lineages, key=lambda item: item[0], default=(0, ()))[1],
         outline=outline,
         lifetime_ms=tuple(times_ms),

@@ -143,7 +143,8 @@ def _stage_program(state: State) -> Staged:
         if isinstance(entry.payload, Command) and (stamp_ms := decode_stamp(entry.payload.data)):
             unix_ms = stamp_ms + state.correction_ms
     _check_level(base, level)
-    contents = f"{base.size_bytes} bytes of a program's data"
+    kind = "a database" if is_database(base) else "a program's data"
+    contents = f"{base.size_bytes} bytes of {kind}"
     if state.index > base.index:
         contents += (
             f" and {state.index - base.index} entries, which the program replays when it starts"

@@ -35,6 +35,7 @@ from leto.server.log import errors
 from leto.server.log.machine_files import CopyFailed, as_machine_files
 from leto.server.log.member import LocalMember
 from leto.server.log.pending import PendingAdminReply, PendingReply
+from leto.server.settings import DataOrigin
 
 IDLE_TIMEOUT_US: Final = 60_000_000
 BACKUP_TIMED_OUT: Final = ErrorReply(
@@ -75,6 +76,9 @@ def describe_backup(
         fields["storage"] = "file"
     elif status.store is None:
         fields["storage"] = "object"
+    initial_data = status.settings.initial_data
+    if initial_data is not None and initial_data.origin is DataOrigin.RESTORED:
+        fields["restored"] = 1  # its log begins at entry 1, like that of an empty cluster
     raft, index = member.raft_driver.status, member.raft_driver.applied_index
     if raft.configuration.lineage:
         fields["lineage"] = raft.configuration.lineage

@@ -221,6 +221,9 @@ def test_a_trial_restore_does_not_outrank_production(new_site, name):
     backup = next(site.archive.glob("*/*.backup"))
     write(site, [3])
     run_beside(site, name, backup)
+    if name == "id1":  # then only the overlap tells it from a rollback by hand
+        site.world.run(10_000)
+        site.archive_all()
     site.wipe(site.machines[0])
 
     assert 2 == len(site.plan("--yes")["histories"])
@@ -254,6 +257,7 @@ def test_a_rollback_of_staging_does_not_replace_the_production_that_it_came_from
         moment_ms = staging.world.unix_ms + 50
         staging.world.run(100)
         write(staging, [11])
+        site.world.run(2_000)
         write(site, [3])
 
         assert "recovered" == staging.recover(f"--before={moment_ms}")["result"]
@@ -262,6 +266,20 @@ def test_a_rollback_of_staging_does_not_replace_the_production_that_it_came_from
     assert f"{site.machines[0].consensus.identity.cluster_id:016x}" not in str(staging.losses)
     assert "healthy" == site.plan()["result"]
     assert 1 == restore_copy(site, site.archive)
+
+
+def test_the_restore_of_a_nightly_backup_needs_no_flag_later(new_site, capsys):
+    site = new_site(1)
+    site.archive_all()
+    backup = next(site.archive.glob("*/*.backup"))
+    write(site, [3])
+    index = site.machines[0].raft.last_applied
+    run_beside(site, "id1", backup)
+
+    assert 0 == restore_copy(site, site.archive)
+
+    output = capsys.readouterr().out
+    assert (True, True) == (": 13 keys" in output, f"the entries {index} to {index} " in output)
 
 
 def test_a_rollback_by_hand_needs_no_flag_later(new_site, capsys):

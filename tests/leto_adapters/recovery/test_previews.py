@@ -12,6 +12,7 @@ from leto_adapters.archive.folders import format_time
 from leto_adapters.commands import recover
 from leto_adapters.recovery import previews, report, sources
 from leto_adapters.restoring import staging
+from tests.leto_adapters.recovery.test_choices import restore_copy
 from tests.support.sites import WorldNetwork
 
 
@@ -138,6 +139,46 @@ def test_a_moment_can_be_corrected_before_the_node_is_started(
     assert "recovered" == result["result"], result["needs"]
     assert [0, 1, 2, 3] == site.read(0, 4)
     assert "only confirms it" in result["notes"][-1]
+
+
+def test_a_restored_node_that_runs_without_answering_is_not_restored_again(site):
+    moment, (machine,) = flush(site), site.machines
+    site.stop(machine)
+    site.run("--before", moment, "--yes", "--stopped=id1")
+    site.start(machine)
+    site.write(0, 4)
+    site.archive_all()
+    machine.cut_off()
+
+    assert "is running with its new files" in site.plan("--before", moment)["needs"][0]
+
+
+@pytest.mark.parametrize("has_parent", [True, False])
+def test_a_restored_directory_does_not_claim_the_time_that_it_skipped(site, capsys, has_parent):
+    too_early, (machine,) = format_time(site.world.unix_ms + 50), site.machines
+    site.world.run(100)
+    moment = flush(site)
+    site.recover("--before", too_early)
+    site.write(0, 4)
+    site.stop(machine)
+    paths = [site.directory(machine), *[site.archive] * has_parent]
+
+    assert 0 == restore_copy(site, *paths, "--before", moment)
+    assert (": 4 keys" if has_parent else "so it lacks any writes") in capsys.readouterr().out
+
+
+def test_an_accidental_empty_cluster_is_not_taken_for_the_restored_one(site):
+    moment, (machine,) = flush(site), site.machines
+    assert 3 == site.run("--before", moment)[0]
+    site.wipe(machine)
+    machine.settings = attrs.evolve(machine.settings, join=None)
+    site.start(machine)
+    for number in range(10, 20):
+        site.write(0, number)
+
+    exit_code, output = site.run("--before", moment, "--yes")
+
+    assert (1, True) == (exit_code, "two clusters claim" in output)
 
 
 def test_a_forgotten_state_file_does_not_hide_a_reverted_disk(new_site):

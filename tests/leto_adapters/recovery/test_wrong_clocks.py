@@ -18,9 +18,8 @@ DAY_MS = 86_400_000
 
 
 @pytest.fixture(params=[8, 9], autouse=True)
-def level(request, monkeypatch):
+def _level(request, monkeypatch):
     monkeypatch.setattr(NEWEST_LEVEL, request.param)
-    return request.param
 
 
 def run_restored(site, folder, index, *, days, numbers, name="id1"):
@@ -91,6 +90,14 @@ def test_an_abandoned_rollback_whose_clock_was_ahead(new_site, capsys):
     assert_asks_or_names(site, capsys, present.cluster_id)
 
 
+def test_only_the_entries_after_a_rollback_are_named(new_site, capsys):
+    site, folder, index = lose_production(new_site)
+    run_restored(site, folder, index, days=1, numbers=[4])
+
+    assert 0 == restore_copy(site, site.archive)
+    assert f"the entries {index} to {index} of" in capsys.readouterr().out
+
+
 def test_a_trial_of_a_trial(new_site, capsys):
     site, folder, index = lose_production(new_site)
     first = run_restored(site, folder, index, days=1, numbers=[4])
@@ -119,7 +126,7 @@ def test_a_forced_recovery_beside_a_majority_that_kept_serving(new_site, capsys,
     assert_asks_or_names(site, capsys, first_id)
 
 
-def test_a_trial_that_has_kept_all_writes_names_its_own(new_site, capsys, level):
+def test_a_trial_that_has_kept_all_writes_names_its_own(new_site, capsys):
     site, folder, index = lose_production(new_site)
     run_restored(site, folder, index + 1, days=1, numbers=[4], name="trial")
 
@@ -127,4 +134,13 @@ def test_a_trial_that_has_kept_all_writes_names_its_own(new_site, capsys, level)
 
     output = capsys.readouterr().out
     assert f"pass --history {folder.cluster_id:016x}" in output
-    assert ("no record shows" if level == 8 else "may have been a trial") in output
+    assert "may have been a trial" in output
+
+
+def test_a_second_attempt_at_a_rollback_by_hand_needs_no_flag(new_site, capsys):
+    site, folder, index = lose_production(new_site)
+    run_restored(site, folder, index + 1, days=1, numbers=[])
+    run_restored(site, folder, index, days=2, numbers=[4, 5])
+
+    assert 0 == restore_copy(site, site.archive)
+    assert ": 5 keys" in capsys.readouterr().out
