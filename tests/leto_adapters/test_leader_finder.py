@@ -5,8 +5,8 @@ from unittest.mock import patch
 import pytest
 
 from leto.server.addresses import Address
+from leto.server.node_info import NodeInfo
 from leto_adapters.cluster_client.connection import Credentials
-from leto_adapters.cluster_client.info import NodeInfo
 from leto_adapters.cluster_client.leaders import Leader, LeaderFinder, RetryLater
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from leto.server.addresses import Address
 from leto.server.log.errors import LOADING_AWAITS_REPAIR
+from leto.server.node_info import NodeInfo
 from leto_adapters.cluster_client.connection import Client, Credentials, Unreachable
-from leto_adapters.cluster_client.info import NodeInfo
 from leto_adapters.commands import status
 from leto_adapters.errors import Failed
 from leto_adapters.processes import wait_until

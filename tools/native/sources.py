@@ -119,6 +119,7 @@ _INTERPRETED: Final = (
     "keys/tracking.py",
     "wire/handshake.py",
     "wire/auth.py",
+    "server/node_info.py",
     # Interpreted code inherits from these classes.
     "raft/errors.py",
     "log/machine.py",

@@ -12,7 +12,7 @@ import attrs
 from leto.resp import ErrorReply, Reply, ReplyParser, Request, encode_requests
 from leto.server.addresses import Address
 from leto.server.log.errors import LOADING_AWAITS_REPAIR, LOADING_DISK_FULL
-from leto_adapters.cluster_client.info import NodeInfo, parse_info
+from leto.server.node_info import NodeInfo, parse_info
 from leto_adapters.errors import Failed
 
 REPLY_TIMEOUT_S: Final = 10.0  # a node replies within 4 s, if only with an error

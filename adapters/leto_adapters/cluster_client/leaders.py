@@ -14,6 +14,7 @@ import attrs
 
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import Address, parse_address
+from leto.server.node_info import ListedMember, NodeInfo
 from leto_adapters.cluster_client.connection import (
     Client,
     Credentials,
@@ -24,9 +25,9 @@ from leto_adapters.cluster_client.connection import (
 )
 from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
-    ListedMember,
-    NodeInfo,
     Shard,
+    list_other_shards,
+    own_slots,
     parse_slot_range,
 )
 from leto_adapters.errors import Failed
@@ -79,7 +80,7 @@ class LeaderFinder:
             RetryLater: No node responds.
         """
         info = self._fetch_info(self._addresses)
-        other_shards = info.other_shards
+        other_shards = list_other_shards(info)
         other_shard_addresses = [list(shard.nodes.values()) for shard in other_shards]
         self._addresses += [
             address
@@ -133,7 +134,7 @@ class LeaderFinder:
             except Unreachable:
                 continue
             member_addresses = [
-                parse_address(member.client_address) for member in infos[-1].members.values()
+                parse_address(member.client_address) for member in infos[-1].members
             ]
             self._addresses += [
                 member_address
@@ -148,7 +149,7 @@ class LeaderFinder:
 
     def _resolve_leader(self, info: NodeInfo) -> "Leader":
         """Return the leader that a node's INFO names, once that node confirms that it leads."""
-        address = info.leader_address
+        address = parse_address(info.leader_address)
         if address is not None and not info.is_leader:
             info = self._fetch_info([address])
         if address is None or not info.is_leader:
@@ -171,12 +172,12 @@ class Leader:
     @property
     def members(self) -> Mapping[str, ListedMember]:
         """The INFO fields of each member of the shard, by name."""
-        return self.info.members
+        return {member.name: member for member in self.info.members}
 
     @property
     def slots(self) -> str:
         """The shard's hash slots, as `first-last`."""
-        return self.info.slots or ALL_SLOTS
+        return own_slots(self.info) or ALL_SLOTS
 
     @property
     def first_slot(self) -> int:

@@ -18,6 +18,7 @@ import attrs
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import parse_address
+from leto.server.node_info import NodeInfo
 from leto_adapters.cluster_client.connection import (
     Client,
     Credentials,
@@ -28,7 +29,8 @@ from leto_adapters.cluster_client.connection import (
 )
 from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
-    NodeInfo,
+    list_other_shards,
+    own_slots,
     parse_slot_range,
 )
 from leto_adapters.cluster_client.leaders import connect_to_shard
@@ -166,13 +168,13 @@ class _BackupAttempt:
     def choose_sources(self, seed: Client) -> list[Client]:
         """Connect to one node of each shard that `seed` knows, preferably to a follower."""
         info = NodeInfo.parse(fetch_info(seed))
-        if info.slots == "":
+        if own_slots(info) == "":
             raise Failed(
                 f"the node at {seed.address} owns no slots: run leto status to see why, or add"
                 " --local to back up only that node"
             )
         nodes = [seed]
-        for shard in info.other_shards:
+        for shard in list_other_shards(info):
             try:
                 nodes.append(
                     self.connections.enter_context(connect_to_shard(shard, self.credentials))
@@ -242,7 +244,7 @@ def _connect_to_follower(node: Client, credentials: Credentials) -> Client | Non
             continue
         with suppress(Failed):
             client = Client(address, credentials)
-            if fetch_info(client).get("node_id") == member.node_id:
+            if NodeInfo.parse(fetch_info(client)).node_id == member.node_id:
                 return client
             client.close()
     return None

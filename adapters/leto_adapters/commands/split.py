@@ -14,11 +14,9 @@ from typing import Final
 import attrs
 
 from leto.server.addresses import parse_address
+from leto.server.node_info import NodeInfo, parse_subfields
 from leto_adapters.cluster_client.connection import Unreachable, fetch_info_at
-from leto_adapters.cluster_client.info import (
-    NodeInfo,
-    parse_subfields,
-)
+from leto_adapters.cluster_client.info import list_other_shards
 from leto_adapters.cluster_client.leaders import Leader, LeaderFinder, RetryLater, retry_until_done
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.status import format_size
@@ -109,7 +107,7 @@ class _Split:
         if leader.first_slot and set(leader.members) == set(self.names):
             self._check_finished(leader)
             return
-        if any(set(shard.nodes) == set(self.names) for shard in leader.info.other_shards):
+        if any(set(shard.nodes) == set(self.names) for shard in list_other_shards(leader.info)):
             raise RetryLater("waiting until the new shard has a leader")
         self._check_preconditions(leader)
         if not self.is_size_confirmed:

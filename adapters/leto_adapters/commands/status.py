@@ -18,6 +18,7 @@ from leto.raft.types import EntryId
 from leto.resp.quoting import escape_unprintable
 from leto.server.addresses import Address, parse_address
 from leto.server.admin.health import memory_remedy
+from leto.server.node_info import NO_INFO, NodeInfo
 from leto_adapters.cluster_client.connection import (
     Credentials,
     TlsFailed,
@@ -27,9 +28,9 @@ from leto_adapters.cluster_client.connection import (
 )
 from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
-    NO_INFO,
-    NodeInfo,
     Shard,
+    list_other_shards,
+    own_slots,
     parse_slot_range,
 )
 from leto_adapters.commands import subcommand
@@ -48,7 +49,7 @@ class Member:
     """A cluster member, as listed by the first node that was queried (the seed), with its INFO."""
 
     name: str
-    node_id: str
+    node_id: int
     member_role: str  # voter, learner or joining
     link: str  # the state of the seed node's link to it
     link_error: str  # why the seed node rejects the link; empty if it does not
@@ -69,7 +70,7 @@ class Member:
 class Report:
     """The status of one shard, which is the whole cluster unless it has split."""
 
-    cluster: str = ""
+    cluster: int = 0
     leader: str = ""
     last_index: int = 0  # the highest commit index that any member reports
     check_result: str = ""  # the result and time of the last consistency check, if known
@@ -192,8 +193,8 @@ def collect_report(addresses: Sequence[Address], credentials: Credentials) -> Re
         members=members,
         problems=tuple(dict.fromkeys(problems)),
         warnings=tuple(_find_warnings(members)),
-        slots=seed_info.slots or "none",
-        other_shards=seed_info.other_shards,
+        slots=own_slots(seed_info) or "none",
+        other_shards=list_other_shards(seed_info),
     )
 
 
@@ -210,7 +211,7 @@ def _find_seed(addresses: Sequence[Address], fetcher: _InfoFetcher) -> tuple[Add
     for address in addresses:
         with suppress(Failed if leaderless else Unreachable):
             info = fetcher.fetch(address)
-            if info.leader:
+            if info.leader_name:
                 return address, info
             leaderless.append((address, info))
     if not leaderless:
@@ -224,7 +225,7 @@ def _find_newer_seed(
     """Return the member with the newest configuration, if the seed has no leader and is behind."""
 
     def recency(info: NodeInfo) -> tuple[bool, EntryId]:
-        return bool(info.leader), info.last_id or EntryId(0, 0)
+        return bool(info.leader_name), info.last_log_id or EntryId(0, 0)
 
     candidates = [
         (address, member.info)
@@ -234,7 +235,7 @@ def _find_newer_seed(
         and recency(member.info) > recency(seed_info)
         and (address := parse_address(member.address)) is not None
     ]
-    if seed_info.leader:
+    if seed_info.leader_name:
         return None
     return max(candidates, key=lambda candidate: recency(candidate[1]), default=None)
 
@@ -257,9 +258,7 @@ def _collect_shard_report(shard: Shard, credentials: Credentials) -> Report:
             report = collect_report(list(shard.nodes.values()), credentials)
             if report.cluster == shard.shard_id:
                 return attrs.evolve(report, slots=shard.slots)
-            problem = (
-                f"the nodes at this shard's addresses belong to another cluster, {report.cluster}"
-            )
+            problem = f"the nodes at this shard's addresses belong to another cluster, {report.cluster:016x}"
     except Failed as error:
         problem = str(error)
     return Report(problems=(problem,), slots=shard.slots)
@@ -286,7 +285,7 @@ def _merge_reports(seed_report: Report, shard_reports: Sequence[Report]) -> Repo
 def parse_members(info: NodeInfo, node_address: Address) -> Sequence[Member]:
     """Return the members listed in the INFO of the node at `node_address`, sorted by name."""
     members: list[Member] = []
-    for listed in info.members.values():
+    for listed in info.members:
         address = listed.client_address
         is_reporting_node = listed.node_id == info.node_id
         members.append(
@@ -335,7 +334,7 @@ def _fetch_member_info(member: Member, fetcher: _InfoFetcher) -> None:
     except Failed as error:
         member.error = str(error)
         return
-    if info.fields.get("node_id", member.node_id) == member.node_id:
+    if info.node_id in {None, member.node_id}:
         member.info = info
     elif info.name == member.name:
         member.error = f"the node at {member.address} has started without the data of {member.name}"
@@ -367,7 +366,7 @@ def _leader_name(members: Sequence[Member]) -> str:
 
 
 def _find_problems(
-    members: Sequence[Member], cluster_id: str, commit_index: int, *, has_tls_error: bool
+    members: Sequence[Member], cluster_id: int, commit_index: int, *, has_tls_error: bool
 ) -> Iterator[str]:
     """Yield a message for each condition that makes the shard unhealthy.
 
@@ -387,7 +386,7 @@ def _find_problems(
         if info.is_loading:
             continue
         if info.cluster_id != cluster_id:
-            yield f"{member.name} belongs to another cluster, {info.cluster_id}"
+            yield f"{member.name} belongs to another cluster, {info.cluster_id:016x}"
         elif member.link != "up":
             reason = f": {member.link_error}" if member.link_error else ""
             yield f"{member.name} is not connected to the queried node{reason}"
@@ -424,7 +423,7 @@ def _infer_problems(member: Member) -> Iterator[str]:
     info = member.info
     if info.is_loading:
         yield f"{member.name} is loading its data"
-    elif not info.leader:
+    elif not info.leader_name:
         yield f"{member.name} does not know a leader"
     if cluster_mismatch := info.fields.get("two_clusters"):
         yield cluster_mismatch
@@ -493,7 +492,7 @@ def _shard_to_json(report: Report) -> Mapping[str, object]:
     state of the connection to a member from the node that was queried first.
     """
     return {
-        "cluster": report.cluster or None,
+        "cluster": f"{report.cluster:016x}" if report.cluster else None,
         "slots": report.slots,
         "leader": report.leader or None,
         "compared": report.check_result or None,

@@ -42,7 +42,7 @@ def _upgrade(options: Namespace) -> int:
     return 0
 
 
-def _upgrade_shard(leaders: LeaderFinder, shard_id: str) -> None:
+def _upgrade_shard(leaders: LeaderFinder, shard_id: int) -> None:
     for leader in leaders.find_all():
         if leader.info.cluster_id == shard_id:
             leader.execute("RAFT", "UPGRADE")

@@ -13,6 +13,7 @@ import attrs
 
 from leto.resp import ErrorReply
 from leto.server.addresses import Address
+from leto.server.node_info import parse_info
 from leto_adapters.cluster_client.connection import (
     Client,
     Credentials,
@@ -20,7 +21,6 @@ from leto_adapters.cluster_client.connection import (
     fetch_info,
     make_request,
 )
-from leto_adapters.cluster_client.info import parse_info
 from leto_adapters.errors import Failed
 from leto_adapters.importing.replies import as_bytes, as_integer, as_tuple
 

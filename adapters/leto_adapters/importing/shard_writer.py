@@ -14,6 +14,7 @@ import attrs
 
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.addresses import Address, parse_address
+from leto.server.node_info import NodeInfo
 from leto_adapters.cluster_client.connection import (
     Client,
     Credentials,
@@ -23,7 +24,7 @@ from leto_adapters.cluster_client.connection import (
     is_transient,
     make_request,
 )
-from leto_adapters.cluster_client.info import NodeInfo, parse_key_counts
+from leto_adapters.cluster_client.info import own_slots, parse_key_counts
 from leto_adapters.errors import Failed
 
 SkippedCallback: TypeAlias = Callable[[bytes, int | None, str], None]
@@ -223,16 +224,14 @@ class ShardWriter:
         """Return a connection to the current leader, and remember all members' addresses."""
         client = connect(self._addresses, self._credentials)
         info = NodeInfo.parse(fetch_info(client))
-        slots = info.slots
+        slots = own_slots(info)
         if slots != self._slots:
             client.close()
             raise Unreachable(
                 f"the node at {client.address} owns the slots {slots}, not {self._slots}: do not"
                 " split a shard during an import"
             )
-        member_addresses = [
-            parse_address(listed.client_address) for listed in info.members.values()
-        ]
+        member_addresses = [parse_address(listed.client_address) for listed in info.members]
         self._addresses += [
             address
             for address in member_addresses
@@ -241,7 +240,7 @@ class ShardWriter:
         if info.is_leader:
             return client
         client.close()
-        leader_address = info.leader_address
+        leader_address = parse_address(info.leader_address)
         if leader_address is None:
             raise Unreachable(f"the node at {client.address} knows no leader")
         return Client(leader_address, self._credentials)

@@ -18,11 +18,12 @@ from leto.kv.sharding.slots import (
 )
 from leto.resp import ErrorReply, Request
 from leto.server.addresses import Address
+from leto.server.node_info import NodeInfo, parse_info
 from leto_adapters.cluster_client.connection import Credentials, connect, make_request
 from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
-    NodeInfo,
-    parse_info,
+    list_other_shards,
+    own_slots,
     parse_slot_range,
 )
 from leto_adapters.errors import Failed
@@ -149,16 +150,16 @@ def _find_shards(
     Raises:
         Failed: No node is known for some slots.
     """
-    other_shards = info.other_shards
+    other_shards = list_other_shards(info)
     if not other_shards:
         return {ALL_SLOTS: given_addresses}
     addresses_by_slots = {shard.slots: list(shard.nodes.values()) for shard in other_shards}
     for slots, addresses in addresses_by_slots.items():
         if not addresses:
             raise Failed(f"no node is known for the slots {slots}: see leto status")
-    if not info.slots:
+    if not own_slots(info):
         raise Failed(f"the node at {node_address} owns no slots: use the address of another node")
-    return {info.slots: [node_address], **addresses_by_slots}
+    return {own_slots(info): [node_address], **addresses_by_slots}
 
 
 def _make_idempotent(request: Request) -> Request:

@@ -15,14 +15,10 @@ from leto.server.addresses import parse_address
 from leto.server.host.randomness import SecureRandom
 from leto.server.host.secret import ClusterSecret
 from leto.server.log.errors import LOADING_AWAITS_REPAIR
+from leto.server.node_info import NodeInfo, parse_info, parse_subfields
 from leto.server.settings import Settings
 from leto_adapters.cluster_client.connection import Client, Credentials, TlsFailed, Unreachable
-from leto_adapters.cluster_client.info import (
-    NodeInfo,
-    parse_info,
-    parse_slot_range,
-    parse_subfields,
-)
+from leto_adapters.cluster_client.info import list_other_shards, own_slots, parse_slot_range
 from leto_adapters.errors import Failed
 from leto_adapters.recovery.observations import LogReport, Node, NodeState, RunningNode, Shard
 
@@ -136,10 +132,10 @@ def find_running_nodes(
 
 def _named_addresses(info: NodeInfo) -> Iterator[tuple[str, str]]:
     """Yield the client addresses in a node's INFO, each with its node's name if that is given."""
-    for name, listed in info.members.items():
+    for listed in info.members:
         if listed.client_address:
-            yield name, listed.client_address
-    for shard in info.other_shards:
+            yield listed.name, listed.client_address
+    for shard in list_other_shards(info):
         yield from [(name, str(address)) for name, address in shard.nodes.items()]
     yield from [("", str(address)) for address in info.join_addresses]
 
@@ -161,10 +157,10 @@ def _parse_node(address: str, info: NodeInfo) -> RunningNode:
     state = _parse_state(info)
     id_prefix = "damaged_" if state is NodeState.DAMAGED else ""
     # An older release does not say whether it has applied its log, but with a leader it soon has.
-    has_applied = info.fields.get("slots_are_current", "1" if info.leader else "0") == "1"
+    has_applied = info.fields.get("slots_are_current", "1" if info.leader_name else "0") == "1"
     knows_slots = has_applied and state is NodeState.INTACT
     can_cancel_split = any("SPLIT CANCEL" in text for text in info.warnings)
-    slots_text = info.fields.get("held_slots", info.slots)
+    slots_text = info.fields.get("held_slots", own_slots(info))
     node = RunningNode(
         address=address,
         name=info.name,
@@ -173,23 +169,23 @@ def _parse_node(address: str, info: NodeInfo) -> RunningNode:
         cluster_id=int(info.fields.get(f"{id_prefix}cluster_id", "0"), 16),
         directory=info.fields.get("data_directory", ""),
         is_embedded="program_version" in info.fields,
-        leader=info.leader,
+        leader=info.leader_name,
         term=int(info.fields.get("term", 0)),
-        last_id=info.last_id,
+        last_id=info.last_log_id,
         members=tuple(
             [
                 Node(
-                    name=name,
-                    node_id=int(listed.node_id, 16),
+                    name=listed.name,
+                    node_id=listed.node_id,
                     role=listed.role,
                     address=listed.client_address,
                 )
-                for name, listed in sorted(info.members.items())
+                for listed in sorted(info.members, key=lambda member: member.name)
             ]
         ),
         slots=parse_slot_range(slots_text) if knows_slots else None,
         other_shards=_parse_other_shards(info) if knows_slots else (),
-        is_held="held" in info.fields,
+        is_held=info.is_held,
         unserved_names=tuple(info.fields["division_waits_for"].split(","))
         if can_cancel_split
         else (),
@@ -244,7 +240,7 @@ def _parse_other_shards(info: NodeInfo) -> tuple[Shard, ...]:
     return tuple(
         [
             Shard(
-                shard_id=int(shard.shard_id, 16) if shard.nodes else 0,
+                shard_id=shard.shard_id if shard.nodes else 0,
                 slots=parse_slot_range(shard.slots),
                 nodes=tuple(
                     [
@@ -253,7 +249,7 @@ def _parse_other_shards(info: NodeInfo) -> tuple[Shard, ...]:
                     ]
                 ),
             )
-            for shard in info.other_shards
+            for shard in list_other_shards(info)
             if shard.slots
         ]
     )

@@ -30,8 +30,8 @@ from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
-from leto.server.log.members.probe import parse_hex_id
 from leto.server.log.pending import PendingAdminReply
+from leto.server.node_info import parse_hex_id
 
 command = CommandGroup("server", kind=Kind.SERVER)
 cluster_command = CommandGroup("cluster", kind=Kind.SERVER)

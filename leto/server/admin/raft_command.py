@@ -19,7 +19,7 @@ from leto.raft.types import NodeId
 from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
 from leto.server.log import errors
 from leto.server.log.member import LocalMember
-from leto.server.log.members.probe import parse_hex_id
+from leto.server.node_info import parse_hex_id
 from leto.server.settings import PRIORITY_MAX
 
 command = CommandGroup("cluster", kind=Kind.SERVER)

@@ -25,9 +25,10 @@ from leto.server.host.tasks import Task, sleep, start_task, wait_for
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
-from leto.server.log.members.probe import Probe, ProbeResult, parse_probe_result
+from leto.server.log.members.probe import Probe, parse_probe_result
 from leto.server.log.pending import PendingAdminReply
 from leto.server.log.repair.state import RepairState
+from leto.server.node_info import NodeInfo
 
 _QUORUM_WAIT_US: Final = 10_000_000  # detecting a lost quorum takes 2 or 3 election timeouts
 _QUORUM_POLL_US: Final = 100_000
@@ -169,7 +170,7 @@ class _Survey:
             self._newer_logs[address] = f"the damaged node at {address} may have newer entries"
         self._count_answer()
 
-    def _examine(self, result: ProbeResult) -> None:
+    def _examine(self, result: NodeInfo) -> None:
         """Note whether the probed node is a lost member that has a leader or a newer log."""
         node_id = result.damaged_node_id or result.node_id
         member = next((lost for lost in self._lost_members if lost.node_id == node_id), None)

@@ -12,7 +12,8 @@ from leto.kv.sharding.slots import format_slot_range
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.tasks import Task, start_task
-from leto.server.log.members.probe import Probe, ProbeResult, parse_probe_result
+from leto.server.log.members.probe import Probe, parse_probe_result
+from leto.server.node_info import NodeInfo
 
 _PROBE_TIMEOUT_US: Final = 2_000_000
 
@@ -60,7 +61,7 @@ class ForeignNodes:
         probe.close()
         self._being_probed.remove(node)
 
-    def _is_foreign(self, result: ProbeResult, expected: ShardNode) -> bool:
+    def _is_foreign(self, result: NodeInfo, expected: ShardNode) -> bool:
         """Return whether a probed node is not the expected one, and is in none of our shards."""
         return (
             not result.is_blank

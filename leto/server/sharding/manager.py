@@ -37,7 +37,7 @@ from leto.server.host.tasks import start_task
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.member import LocalMember
-from leto.server.log.members.probe import parse_hex_id
+from leto.server.node_info import parse_hex_id
 from leto.server.sharding.connection import ANY_SHARD
 from leto.server.sharding.fence import Fence
 from leto.server.sharding.gossip import WRONG_SHARD, ShardGossip

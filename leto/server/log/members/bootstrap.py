@@ -30,7 +30,7 @@ from leto.raft.messages import AppendEntries, TimeoutNow
 from leto.raft.status import Status
 from leto.raft.types import BEFORE_LOG, EntryId, NodeId
 from leto.server.host.identity import NodeIdentity
-from leto.server.log.members.probe import ProbeResult
+from leto.server.node_info import NodeInfo
 from leto.server.settings import DataOrigin, InitialData
 from leto.wire import NO_CLUSTER, ClusterId
 
@@ -47,7 +47,7 @@ class Bootstrap:
     _emit_event: Callable[[Event], None]
     _targets: tuple[str, ...]  # the addresses in -join
     _responded: dict[str, None] = attrs.field(factory=dict, init=False)  # used as an ordered set
-    _blank_by_target: dict[str, ProbeResult] = attrs.field(factory=dict, init=False)
+    _blank_by_target: dict[str, NodeInfo] = attrs.field(factory=dict, init=False)
     excluded_targets: tuple[str, ...] = ()  # targets that the operator has declared dead
 
     def begin_round(self) -> None:
@@ -59,7 +59,7 @@ class Bootstrap:
         """Record that a target has responded, which prevents its exclusion."""
         self._responded[target] = None
 
-    def record_blank(self, target: str, result: ProbeResult) -> None:
+    def record_blank(self, target: str, result: NodeInfo) -> None:
         """Record that the node at `target` does not belong to a cluster yet."""
         self._blank_by_target[target] = result
 
@@ -205,7 +205,7 @@ class Bootstrap:
         return ", ".join(self._targets)
 
     @property
-    def _blank_nodes(self) -> dict[NodeId, ProbeResult]:
+    def _blank_nodes(self) -> dict[NodeId, NodeInfo]:
         """The probe results of the blank targets, keyed by node id."""
         return {
             result.node_id: result

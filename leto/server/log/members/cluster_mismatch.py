@@ -17,11 +17,7 @@ from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.tasks import Task, sleep, start_task
 from leto.server.log.machine import LoggedMachine
-from leto.server.log.members.probe import (
-    fetch_info,
-    is_copy_of,
-    is_other_shard,
-)
+from leto.server.log.members.probe import fetch_info, is_copy_of, is_other_shard
 from leto.wal import WriteAheadLog
 from leto.wire import NO_CLUSTER, ClusterId
 

@@ -22,13 +22,8 @@ from leto.server.host.tasks import Task, start_task
 from leto.server.host.timers import Timer
 from leto.server.log.members.cluster_mismatch import ClusterMismatch
 from leto.server.log.members.own_membership import OwnMembership
-from leto.server.log.members.probe import (
-    Probe,
-    ProbeResult,
-    is_copy_of,
-    is_other_shard,
-    parse_probe_result,
-)
+from leto.server.log.members.probe import Probe, is_copy_of, is_other_shard, parse_probe_result
+from leto.server.node_info import NodeInfo
 from leto.wire import Hello
 
 _URGENT_INTERVAL_US: Final = 3_000_000  # longer than an election takes
@@ -128,7 +123,7 @@ class PeerDiscovery:
         is_urgent = self._status.leader is None or self._own_membership.is_alone
         return _URGENT_INTERVAL_US if is_urgent else _IDLE_INTERVAL_US
 
-    def _handle_probe_result(self, address: str, result: ProbeResult) -> None:
+    def _handle_probe_result(self, address: str, result: NodeInfo) -> None:
         """Act on a probed node: report a foreign cluster, or dial a member that has no link.
 
         A -join address that leads to a linked member, or to another shard of this cluster, is
@@ -158,7 +153,7 @@ class PeerDiscovery:
         if result.leader_address:
             self._probed.setdefault(result.leader_address, False)
 
-    def _is_unknown_leader(self, result: ProbeResult) -> bool:
+    def _is_unknown_leader(self, result: NodeInfo) -> bool:
         """Return whether this node has no leader, and the probed one leads a cluster without it."""
         return (
             self._status.leader is None

@@ -34,12 +34,7 @@ from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.errors import NOTHING_TO_REPLACE, name_taken_error
 from leto.server.log.members.bootstrap import Bootstrap
-from leto.server.log.members.probe import (
-    RESPONSE_TIMEOUT_US,
-    Probe,
-    ProbeResult,
-    parse_probe_result,
-)
+from leto.server.log.members.probe import RESPONSE_TIMEOUT_US, Probe, parse_probe_result
 from leto.server.settings import CLIENT_PORT, DataOrigin, InitialData
 from leto.wire import NO_CLUSTER, ClusterId
 
@@ -51,6 +46,7 @@ if TYPE_CHECKING:
     from leto.raft.types import Micros, NodeId
     from leto.server.host.host import Host
     from leto.server.host.identity import NodeIdentity
+    from leto.server.node_info import NodeInfo
     from leto.wal import WriteAheadLog
 
 _LOG_INTERVAL_MIN_US: Final = 5_000_000  # the initial delay before a reason is logged again
@@ -354,7 +350,7 @@ class Joiner:
                 )
         return reply
 
-    def _check_target(self, address: str, info: ProbeResult) -> str | None:
+    def _check_target(self, address: str, info: NodeInfo) -> str | None:
         """Return why a node must not get a JOIN, or None. The reason is empty for this node itself.
 
         A blank target is recorded for the choice of a founder, unless it is the only target and is
@@ -375,7 +371,7 @@ class Joiner:
             return blank_reason
         return self._check_cluster(info)
 
-    def _check_cluster(self, info: ProbeResult) -> str | None:
+    def _check_cluster(self, info: NodeInfo) -> str | None:
         """Return why this node must not join the probed node's cluster, or None if it may."""
         if info.cluster_id == NO_CLUSTER:
             return _STILL_BLANK
@@ -393,7 +389,7 @@ class Joiner:
             )
         return None
 
-    def _may_belong_to_missing_shard(self, result: ProbeResult) -> bool:
+    def _may_belong_to_missing_shard(self, result: NodeInfo) -> bool:
         """Return whether this node must not join the probed node's shard yet (invariant 4)."""
         own_addresses = [member.client_address for member in result.members]
         return (
@@ -430,7 +426,7 @@ class Joiner:
             return f"its release is too old to replace {name}: upgrade it, or send LEAVE {name}"
         return None
 
-    def _find_member_to_replace(self, info: ProbeResult, reply: Reply | str) -> NodeId | None:
+    def _find_member_to_replace(self, info: NodeInfo, reply: Reply | str) -> NodeId | None:
         """Return the member whose place this node may take, if that is why JOIN was rejected."""
         settings = self._identity.settings
         member = info.member_named(settings.name)

@@ -1,26 +1,23 @@
 """A minimal Redis client with which a node queries the client port of another node.
 
-A probe uses one connection, and sends one request at a time. This module also parses the reply to
-`INFO raft`.
+A probe uses one connection, and sends one request at a time.
 """
 
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-import attrs
-
-from leto.raft.types import EntryId, Micros, NodeId
-from leto.resp import Reply, ReplyParser, Verbatim, encode_request, parse_integer
+from leto.raft.types import Micros
+from leto.resp import Reply, ReplyParser, Verbatim, encode_request
 from leto.server.host.connection_table import Endpoint
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.secret import AuthExchange
 from leto.server.host.tasks import Task, wait_for
 from leto.server.host.timers import Timer
-from leto.server.settings import InitialData
+from leto.server.node_info import NodeInfo, parse_info
 from leto.server.world import ConnectionDialled, ConnectionId
-from leto.wire import FRAME_MAGIC, NO_CLUSTER, NO_NODE, ClusterId
+from leto.wire import FRAME_MAGIC
 
 RESPONSE_TIMEOUT_US: Final = 6_000_000  # a leader replies within four seconds
 
@@ -134,52 +131,7 @@ class Probe:
         self.fail(reason)
 
 
-@attrs.frozen(kw_only=True)
-class ListedMember:
-    """A member in the configuration of a probed node."""
-
-    name: str
-    node_id: NodeId
-    peer_address: str
-    client_address: str  # empty if the probed node does not know it
-
-
-@attrs.frozen(kw_only=True)
-class ProbeResult:
-    """The parsed reply of a node to `INFO raft`."""
-
-    cluster_id: ClusterId = NO_CLUSTER
-    node_id: NodeId | None = None  # None while the node is booting
-    damaged_node_id: NodeId | None = None  # its old id, if the node waits to be replaced
-    peer_address: str = ""  # empty if the node runs version 0.1
-    leader_name: str = ""
-    leader_address: str = ""  # the leader's client address
-    is_leader: bool = False
-    last_log_id: EntryId | None = None  # of a damaged node, the last intact entry
-    members: tuple[ListedMember, ...] = ()
-    is_configuration_forced: bool = False
-    excluded_targets: tuple[str, ...] = ()  # the addresses that its operator has declared dead
-    key_count: int | None = None  # None if the node runs version 0.2
-    known_shard_ids: tuple[int, ...] = ()  # the cluster ids of the shards that the node knows
-    is_held: bool = False  # true if the node is a restored shard that waits for RAFT MEET
-    has_missing_shards: bool = False  # true if no node is known for some slots
-    initial_data: InitialData | None = None  # of a state machine on disk, since release 0.5
-
-    @property
-    def is_blank(self) -> bool:
-        """True if the node has no Raft configuration."""
-        return not self.members
-
-    def member_with_id(self, node_id: NodeId) -> ListedMember | None:
-        """Return the member with this id in the probed node's configuration, or None."""
-        return next((member for member in self.members if member.node_id == node_id), None)
-
-    def member_named(self, name: str) -> ListedMember | None:
-        """Return the member with this name in the probed node's configuration, or None."""
-        return next((member for member in self.members if member.name == name), None)
-
-
-def is_other_shard(result: ProbeResult, identity: NodeIdentity) -> bool:
+def is_other_shard(result: NodeInfo, identity: NodeIdentity) -> bool:
     """Return whether the probed node is in another shard of our cluster.
 
     Each shard has its own cluster id, and it is enough that either node knows the other's. A
@@ -193,7 +145,7 @@ def is_other_shard(result: ProbeResult, identity: NodeIdentity) -> bool:
     )
 
 
-def is_copy_of(result: ProbeResult, identity: NodeIdentity) -> bool:
+def is_copy_of(result: NodeInfo, identity: NodeIdentity) -> bool:
     """Return whether the probed node is another process that has this node's id.
 
     A node may reach itself under any name, but it then reports its own peer address.
@@ -203,7 +155,7 @@ def is_copy_of(result: ProbeResult, identity: NodeIdentity) -> bool:
 
 def fetch_info(
     host: Host, address: str, timeout_us: Micros = RESPONSE_TIMEOUT_US
-) -> Task[ProbeResult | None]:
+) -> Task[NodeInfo | None]:
     """Return the state of the node at a client address, or None if it does not tell."""
     probe = Probe(host, address, timeout_us)
     reply = yield from probe.next_reply()
@@ -211,78 +163,6 @@ def fetch_info(
     return parse_probe_result(reply)
 
 
-def parse_probe_result(reply: Reply | str) -> ProbeResult | None:
-    """Parse the reply to `INFO raft`; return None for any other reply, or a failure.
-
-    `leto.server.admin.info` explains the fields.
-    """
-    text = reply.text if isinstance(reply, Verbatim) else reply
-    if not isinstance(text, bytes):
-        return None
-    fields = _split_fields(text.decode("utf-8", "replace").split("\r\n"), ":")
-    excluded, shard_ids = fields.get("founds_without", ""), fields.get("other_groups", "")
-    last_term, last_index = (
-        _parse_count(fields.get("last_log_term", "")),
-        _parse_count(fields.get("last_log_index", "")),
-    )
-    return ProbeResult(
-        cluster_id=ClusterId(_parse_node_id(fields.get("cluster_id", "")) or NO_CLUSTER),
-        node_id=_parse_node_id(fields.get("node_id", "")),
-        damaged_node_id=_parse_node_id(fields.get("damaged_node_id", "")),
-        peer_address=fields.get("peer_address", ""),
-        leader_name=fields.get("leader", ""),
-        leader_address=fields.get("leader_address", ""),
-        is_leader=fields.get("raft_role") == "leader",
-        last_log_id=None
-        if last_term is None or last_index is None
-        else EntryId(last_term, last_index),
-        members=_parse_members(fields),
-        is_configuration_forced=fields.get("configuration_is_forced") == "1",
-        excluded_targets=tuple(excluded.split(",")) if excluded else (),
-        key_count=_parse_count(fields.get("keys", "")),
-        initial_data=InitialData.decode(fields.get("initial_data", "")),
-        is_held="held" in fields,
-        has_missing_shards="has_missing_shards" in fields,
-        known_shard_ids=tuple(
-            [_parse_node_id(hex_id) or NO_CLUSTER for hex_id in shard_ids.split(",") if hex_id]
-        ),
-    )
-
-
-def _parse_members(fields: dict[str, str]) -> tuple[ListedMember, ...]:
-    """Parse the fields `member0`, `member1` and so on."""
-    members: list[ListedMember] = []
-    while (line := fields.get(f"member{len(members)}")) is not None:
-        subfields = _split_fields(line.split(","), "=")
-        members.append(
-            ListedMember(
-                name=subfields.get("name", ""),
-                node_id=_parse_node_id(subfields.get("id", "")) or NO_NODE,
-                peer_address=subfields.get("address", ""),
-                client_address=subfields.get("client_address", ""),
-            )
-        )
-    return tuple(members)
-
-
-def _split_fields(items: list[str], separator: str) -> dict[str, str]:
-    parts = [item.partition(separator) for item in items]
-    return {name: value for name, _, value in parts}
-
-
-def _parse_count(text: str) -> int | None:
-    return parse_integer(text.encode())
-
-
-def _parse_node_id(text: str) -> NodeId | None:
-    value = parse_hex_id(text.encode())
-    return None if value is None else NodeId(value)
-
-
-def parse_hex_id(text: bytes) -> int | None:
-    """Parse a 64-bit id in hexadecimal; return None if it is invalid."""
-    try:
-        value = int(text, 16)
-    except ValueError:
-        return None
-    return value if 0 <= value < 1 << 64 else None
+def parse_probe_result(reply: Reply | str) -> NodeInfo | None:
+    """Parse the reply to `INFO raft`; return None for any other reply, or a failure."""
+    return NodeInfo.parse(parse_info(reply)) if isinstance(reply, bytes | Verbatim) else None

@@ -26,7 +26,8 @@ from leto.server.host.host import Host
 from leto.server.host.links import Links
 from leto.server.host.tasks import Task, sleep, start_task, wait_for
 from leto.server.log.members.own_membership import OwnMembership
-from leto.server.log.members.probe import ProbeResult, fetch_info
+from leto.server.log.members.probe import fetch_info
+from leto.server.node_info import NodeInfo
 from leto.wire import Goodbye, Hello
 
 _PROBE_INTERVAL_US: Final = 5_000_000
@@ -170,7 +171,7 @@ class SplitBrain:
         ):
             rival.last_seen_at = self._host.turn.now
 
-    def _ask(self, hello: Hello) -> Task[ProbeResult | None]:
+    def _ask(self, hello: Hello) -> Task[NodeInfo | None]:
         """Request a peer's state on its client port; return None unless that very node answers."""
         address = self._links.client_addresses.internal_address(hello.node_id)
         result = yield from fetch_info(

@@ -18,8 +18,9 @@ from leto.server.host.randomness import Backoff
 from leto.server.host.secret import SECRET_REMEDY
 from leto.server.host.tasks import Task, sleep
 from leto.server.log import errors
-from leto.server.log.members.probe import Probe, ProbeResult, parse_probe_result
+from leto.server.log.members.probe import Probe, parse_probe_result
 from leto.server.log.repair.state import RepairRecord, RepairState
+from leto.server.node_info import NO_INFO, NodeInfo
 from leto.wire import NO_CLUSTER, ClusterId
 
 _REDIRECTS_MAX: Final = 3  # to another shard, and to its leader; redirects may form a circle
@@ -29,7 +30,7 @@ class _Answer(NamedTuple):
     """A node's state, and its last reply or the reason why there is none."""
 
     address: str
-    info: ProbeResult
+    info: NodeInfo
     reply: Reply | str
 
 
@@ -115,9 +116,9 @@ class ReplaceRequest:
             ids = b"%016x" % record.old_id, b"%016x" % record.new_id
             reply = yield from probe.call(b"RAFT", b"REPLACE", *ids)
         probe.close()
-        return _Answer(address, info or ProbeResult(), reply)
+        return _Answer(address, info or NO_INFO, reply)
 
-    def _is_own_cluster(self, info: ProbeResult) -> bool:
+    def _is_own_cluster(self, info: NodeInfo) -> bool:
         return self._record.cluster_id in {NO_CLUSTER, info.cluster_id}
 
     def _try_finish(self, answer: _Answer) -> bool:

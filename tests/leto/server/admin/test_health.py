@@ -11,8 +11,8 @@ from leto.server.admin.health import LAG_MAX, find_conditions, is_serving, spare
 from leto.server.admin.health_monitor import CHECK_INTERVAL_US
 from leto.server.host.disk_forecast import PERIOD_US, DiskForecast
 from leto.server.log.latency_histogram import LatencyHistogram
+from leto.server.node_info import NodeInfo
 from leto.server.world import DiskSpaceMeasured, FilesRead, ProcessUsage
-from leto_adapters.cluster_client.info import NodeInfo
 from leto_adapters.commands import status
 from leto_adapters.http.metrics import render_metrics
 from tests.support.damage import info_fields
