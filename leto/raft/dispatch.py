@@ -7,7 +7,15 @@ in `replication`, `election`, `reads`, `transfer`, `snapshot_receiving` and `sna
 
 from collections.abc import Callable, Mapping
 
-from leto.raft import election, reads, replication, snapshot_receiving, snapshot_sending, transfer
+from leto.raft import (
+    election,
+    reads,
+    replication,
+    slow_disks,
+    snapshot_receiving,
+    snapshot_sending,
+    transfer,
+)
 from leto.raft.events import MessageReceived
 from leto.raft.messages import (
     AppendEntries,
@@ -54,7 +62,7 @@ def on_message_received(state: State, event: MessageReceived) -> None:
     if sender == state.node_id:
         return  # this node's own votes and acknowledgements come from `Written`
     write_queue = state.write_queue
-    if write_queue.written_seq < write_queue.issued_seq and state.disk_has_hung:
+    if write_queue.written_seq < write_queue.issued_seq and slow_disks.must_ignore(state, message):
         # A response would have to wait for the hung disk, so drop the message.
         state.trace(MessageIgnored, sender, type(message).__name__, Reason.DISK_HANGS)
         return

@@ -10,12 +10,20 @@ by the time that those have taken. Leases and the timeout for a silent leader ne
 
 from typing import Final
 
+from leto.raft.messages import (
+    AppendEntries,
+    AppendEntriesResponse,
+    Message,
+    ReadIndex,
+    ReadIndexResponse,
+)
 from leto.raft.roles import Leader, OvertakenWrite
 from leto.raft.state import State
 from leto.raft.types import Micros
 
 _SLOW_WRITES_PER_TIMEOUT: Final = 5  # a write is slow if fewer fit into an election timeout
 _OVERTAKEN_IN_A_ROW_MAX: Final = 5
+_SLOW_MAJORITY_TIMEOUTS: Final = 3
 _EXTRA_TIMEOUTS_MAX: Final = 10
 
 
@@ -29,6 +37,28 @@ def extra_election_us(state: State) -> Micros:
     slowest_us = max(state.write_queue.last_write_us, state.late_vote_us)
     extra_max_us = _EXTRA_TIMEOUTS_MAX * state.config.election_timeout_min_us
     return min(2 * slowest_us, extra_max_us) if is_slow(state, slowest_us) else 0
+
+
+def must_ignore(state: State, message: Message) -> bool:
+    """Return whether to drop a message because this node's disk has hung.
+
+    Heartbeats and reads continue for longer while nothing has been committed without this node. The
+    disks of a majority are then slow, and an election would only add to the pause.
+    """
+    if not state.disk_has_hung:
+        return False
+    if isinstance(message, AppendEntries) and not message.entries:
+        commit_index = message.leader_commit
+    elif isinstance(message, AppendEntriesResponse | ReadIndex | ReadIndexResponse):
+        commit_index = state.commit_index
+    else:
+        return True
+    queue, timeout_us = state.write_queue, state.config.election_timeout_min_us
+    return not (
+        message.term == state.current_term
+        and commit_index <= queue.durable_index < state.log.last.index
+        and queue.pending_us(state.now) <= _SLOW_MAJORITY_TIMEOUTS * timeout_us
+    )
 
 
 def compare_with_followers(state: State, leader: Leader) -> None:

@@ -28,12 +28,15 @@ def cluster_with_syncs(syncs_ms, **options):
     return cluster
 
 
-@pytest.mark.parametrize("syncs_ms", [[1200] * 3, [1800, 1200, 1300], [1, 1500, 1500], [1200] * 2])
+@pytest.mark.parametrize(
+    "syncs_ms",
+    [[1200] * 3, [1800, 1200, 1300], [1, 1500, 1500], [1200] * 2, [1, 2200, 2200], [3500] * 3],
+)
 def test_writes_continue_without_an_election(syncs_ms):
     cluster = cluster_with_syncs(syncs_ms)
     term = cluster.leader.term
 
-    assert max(write(cluster) for _ in range(10)) < (max(syncs_ms) + 200) * MS
+    assert max(write(cluster) for _ in range(10)) < (1.1 * max(syncs_ms) + 20) * MS
     assert term == cluster.leader.term
 
 
