@@ -20,6 +20,7 @@ from leto.kv.storage.meter import NEEDS_TOO_MUCH_MEMORY
 from leto.resp import ErrorReply, Request, encode_request_in_steps
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
+from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.batches import WriteBatcher
@@ -35,6 +36,7 @@ _ARGUMENT_BYTES_MIN: Final = 60
 _ARGUMENT_BYTES_MAX: Final = 200
 _NEW_KEY_BYTES_MAX: Final = 1_500
 
+_RELEASE_INTERVAL_US: Final = 100_000
 _SIZE_CHECK_TIMEOUT_US: Final = 3_000_000  # shorter than the reply deadline, which gives UNKNOWN
 
 
@@ -45,24 +47,32 @@ class ReservedMemory:
     not matter how the batches are split, requeued or rejected.
     """
 
-    def __init__(self, turn: Turn, batches: WriteBatcher) -> None:
+    def __init__(self, turn: Turn, timers: Timers, batches: WriteBatcher) -> None:
         self._turn = turn
         self._batches = batches
         self._reservations: deque[tuple[int, int]] = deque()  # time and size, oldest first
         self._size_bytes = 0
         self._released_in_turn = turn.number
+        self._timer = Timer(timers, self._release)
 
     def try_reserve(self, size_bytes: int, total_bytes_max: int) -> bool:
         """Reserve memory for a write that joins a batch in this turn; return whether it fits."""
         if self._released_in_turn != self._turn.number:
-            self._released_in_turn, oldest_at = self._turn.number, self._batches.oldest_received_at
-            while self._reservations and self._reservations[0][0] < oldest_at:
-                self._size_bytes -= self._reservations.popleft()[1]
+            self._release()
         if self._size_bytes + size_bytes > total_bytes_max:
             return False
         self._reservations.append((self._turn.now, size_bytes))
         self._size_bytes += size_bytes
+        self._timer.set_in(_RELEASE_INTERVAL_US)
         return True
+
+    def _release(self) -> None:
+        """End the reservations whose writes have left the batches."""
+        self._released_in_turn, oldest_at = self._turn.number, self._batches.oldest_received_at
+        while self._reservations and self._reservations[0][0] < oldest_at:
+            self._size_bytes -= self._reservations.popleft()[1]
+        if self._reservations:
+            self._timer.set_in(_RELEASE_INTERVAL_US)
 
 
 class LargeWrites:
@@ -74,7 +84,7 @@ class LargeWrites:
         self._turn = host.turn
         self._background = host.background
         self._batches = log.batches
-        self._reserved = ReservedMemory(host.turn, log.batches)
+        self._reserved = ReservedMemory(host.turn, host.timers, log.batches)
         self._admission = log.admission
         self._deadlines = log.deadlines
 

@@ -4,7 +4,7 @@ Each client's reads stop after one step of work. But a thousand clients could ea
 same turn, which would delay the heartbeats, and could share the processor until all of them have
 timed out. So after one slow read, the other reads of that turn wait in a FIFO queue, and so do all
 reads while too many slow ones are unfinished. Of those, the oldest gets most of the steps, so that
-it finishes in time. A command that has not been slow since the queue was last empty skips it.
+it finishes in time. A command that has not been slow during this backlog skips the queue.
 """
 
 from collections.abc import Iterator
@@ -28,6 +28,7 @@ _SCRIPT_TIME_MAX_US: Final = APPEND_TIMEOUT_MS * 1000  # as for a script that wr
 _RUNNING_MAX: Final = 8
 _WOKEN_MIN: Final = 4  # reads per turn; the number doubles while all of them are fast
 _POLL_INTERVAL_US: Final = 10_000
+_REMEMBERED_FOR_US: Final = 100_000
 _SHORT_READ_STEPS: Final = 4  # until then, a younger read gets every second step
 _STEPS_PER_ROUND: Final = 8  # later, the younger reads get one of so many
 
@@ -70,11 +71,19 @@ class SlowReadLimiter:
         self._waiting: dict[PendingRead, bool] = {}
         self._woken_count = _WOKEN_MIN
         self._timer = Timer(timers, self._wake_oldest)
+        self._forget_timer = Timer(timers, self._forget_slow_names)
 
     def on_slow_read(self, request: Request) -> None:
         """Record that a read has used up the work of this turn, or needs several turns."""
         self.is_limiting, self._slow_turn_number = True, self._turn.number
         self._slow_names.add(self._overload.kinds.describe(request))
+        self._forget_timer.set_in(_REMEMBERED_FOR_US)
+
+    def _forget_slow_names(self) -> None:
+        if self._running or self._waiting:
+            self._forget_timer.set_in(_REMEMBERED_FOR_US)
+        else:
+            self._slow_names.clear()
 
     def run(self, read: PendingRead, steps: Iterator[None]) -> None:
         """Run the `steps` that resolve a read in the background, unless it ends otherwise."""
@@ -163,8 +172,6 @@ class SlowReadLimiter:
             self._timer.set_if_earlier(self._turn.now + (_POLL_INTERVAL_US if is_full else 0))
             return False
         self.is_limiting = False
-        if not (self._running or self._waiting):
-            self._slow_names.clear()
         return True
 
     def _is_full(self) -> bool:

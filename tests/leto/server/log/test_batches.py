@@ -8,6 +8,7 @@ from leto.raft.config import Config
 from leto.raft.entries import Command
 from leto.resp import OK, ErrorReply, encode_requests
 from leto.server import Limits
+from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.keys.large_writes import ReservedMemory
 from leto.server.log import errors
@@ -143,7 +144,7 @@ def test_what_makes_room_is_not_held_for_a_write_that_was_refused(connection):
 def test_a_dump_keeps_its_memory_reserved_while_it_is_in_any_batch(connection, is_rejected):
     turn = Turn()
     batches = WriteBatcher(turn, Limits(batch_bytes_max=10), 1)
-    reserved = ReservedMemory(turn, batches)
+    reserved = ReservedMemory(turn, Timers(turn), batches)
     batches.add(PendingWrite(connection, [(b"SET", b"a", b"b")], received_at=0), bytes(10))
     assert reserved.try_reserve(5, 9)
     batches.add(PendingWrite(connection, [(b"RESTORE", b"a", b"0", b"")], received_at=0), b"x")
