@@ -19,7 +19,7 @@ from leto_sim import faults
 from leto_sim.adapter_walks.site import DATA, CommandResult, Site
 from leto_sim.adapter_walks.timeline import Reading, Reference, Timeline, Write
 from leto_sim.hosts import Host
-from leto_sim.hosts.points import at_random_call
+from leto_sim.hosts.crash_points import at_random_call
 from leto_sim.runs.cluster_system import PROGRESS
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.runs.walk import Walk, action
@@ -227,7 +227,7 @@ class BackupWalk(Walk):
         if not rng.randrange(3):
             spare.crash_at_call(at_random_call(rng), spare.cut_power)
         result = self.system.run(spare, "backup", file, "--address", self._addresses)
-        spare.points.pending.clear()
+        spare.crash_points.pending = None
         spare.cut_power()
         if result.exit_code == 0:
             self._saved.append(

@@ -9,7 +9,8 @@ The modules, from the top down. Each imports only those that follow it.
     - Running a test: `execution` and `teardown`; `raft` checks Raft nodes, and `journal` records.
     - What programs call: `fakes`.
     - A process: `process`, with `signals`, `network`, `storage` and `isolation`.
-    - Interrupting a thread: `selection`, `stalls`, `points`, `tracing`, `locks` and `hangs`.
+    - Interrupting a thread: `selection`, `stalls`, `crash_points`, `points`, `tracing`, `locks`
+      and `hangs`.
     - Scheduling: `threads`, `unwinding` and `dispatcher`.
     - Basics: `clock`, `current`, `errors`, `failures` and `frames`.
 """

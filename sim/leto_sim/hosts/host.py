@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 from leto.raft.types import Micros
 from leto_sim.hosts.clock import HostClock
+from leto_sim.hosts.crash_points import CrashPoints
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.isolation.marshalling import pack_each
 from leto_sim.hosts.journal import HostJournal
@@ -17,10 +18,7 @@ from leto_sim.hosts.raft import RaftChecks
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.storage.disk import Disk, DiskState
 from leto_sim.hosts.supervisor import HostProcess
-from leto_sim.hosts.threads import (
-    TURN_US,
-    injecting_fault,
-)
+from leto_sim.hosts.threads import TURN_US, injecting_fault
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND, Clock
 
@@ -59,6 +57,7 @@ class Host:
         kernel, seed = world.kernel, world.kernel.seed
         self.name, self.address, self.directory = name, address, directory or kernel.test_directory
         self.points = Points()
+        self.crash_points = CrashPoints(self.points)
         drifting = Clock.draw(stream(seed, "clock", name), _CLOCK_DRIFT)
         self.clock = HostClock(kernel.scheduler, Clock(0) if directory is None else drifting)
         self.disk = Disk(directory, kernel.scheduler, self.clock, seed) if directory else None
@@ -66,7 +65,6 @@ class Host:
         self._power_rng = stream(seed, "power", name)
         self._main = self._main_class(self, kernel, world.journal, 0)
         self.processes: list[HostProcess] = [self._main]
-        self._pending_crash: Interruption | None = None
 
     def __repr__(self) -> str:
         return f"<host {self.name}>"
@@ -85,6 +83,11 @@ class Host:
     def should_run(self) -> bool:
         """True if a program has neither been stopped nor finished its work."""
         return any(process.should_run for process in self.processes)
+
+    @should_run.setter
+    def should_run(self, should_run: bool) -> None:
+        for process in self.processes:
+            process.should_run = should_run
 
     @property
     def process(self) -> Process | None:
@@ -219,10 +222,10 @@ class Host:
             self._record(f"has its original files, for crash point {number + 1}")
             reached: list[str] = []
             action = crash if signal is None else partial(self._shut_down, signal)
-            interruption = self._interrupt_at(partial(_is_nth, count(), number, reached), action)
+            self._interrupt_at(partial(_is_nth, count(), number, reached), action)
             self.start(main, *arguments)
             program.wait_until(lambda: not program.is_running)
-            program.should_run = interruption.is_pending = False
+            program.should_run, self.crash_points.pending = False, None
             if not reached or signal is not None:
                 crash()
             yield reached[0] if reached else None
@@ -354,18 +357,12 @@ class Host:
 
     # --- Helpers ---
 
-    def _interrupt_at(
-        self, is_due: Callable[[Point], bool], action: Callable[[], None]
-    ) -> Interruption:
+    def _interrupt_at(self, is_due: Callable[[Point], bool], action: Callable[[], None]) -> None:
         def record_and_act(point: Point) -> None:
             self._record(f"is about to call {point}")
             action()
 
-        if self._pending_crash is not None:
-            self._pending_crash.is_pending = False
-        self._pending_crash = Interruption(is_due, record_and_act)
-        self.points.pending.append(self._pending_crash)
-        return self._pending_crash
+        self.crash_points.pending = Interruption(is_due, record_and_act)
 
     def _shut_down(self, signal: int) -> None:
         """Send a signal to the main program, and kill it if it does not exit in time."""

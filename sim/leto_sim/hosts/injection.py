@@ -12,10 +12,11 @@ import attrs
 
 from leto.raft.types import Micros
 from leto_sim import faults
+from leto_sim.hosts.crash_points import at_random_call
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.journal import HostJournal
 from leto_sim.hosts.links import HostLinks
-from leto_sim.hosts.points import Point, at_random_call
+from leto_sim.hosts.points import Point
 from leto_sim.hosts.process import Kernel
 from leto_sim.hosts.supervisor import POINT_TIMEOUT_US, HostProcess, wait_for_effect
 from leto_sim.hosts.threads import TURN_US, injecting_fault

@@ -10,7 +10,6 @@ import io
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from itertools import chain, filterfalse
-from random import Random
 from traceback import walk_stack
 from types import FrameType
 from typing import Final
@@ -22,9 +21,7 @@ from leto_sim.hosts.frames import describe_location, is_internal, package_of
 from leto_sim.hosts.threads import PointKind, SimulatedThread
 
 SEND: Final = "send"
-_PROBABILITIES: Final = (1 / 3, 1 / 8, 1 / 24)  # at a call site that is reached as often as others
 _RECENT_SENDS: Final = 16
-_PROBABILITY_MAX: Final = 0.5
 _COMPILABLE_PACKAGES: Final = ("leto.", "leto_adapters.network.", "leto_adapters.runtime.")
 _RAW_FILE_METHODS: Final = {"close", "read", "readall", "readinto", "seek", "truncate", "write"}
 
@@ -103,20 +100,6 @@ class Interruption:
     is_due: Callable[[Point], bool]
     action: Callable[[Point], None]
     is_pending: bool = True
-
-
-def at_random_call(rng: Random) -> Callable[[str, float], bool]:
-    """Return a rule, for an effect's name and rarity, that prefers rare calls such as compaction.
-
-    Half of the rules ignore sends, which far outnumber the changes to files in most servers.
-    """
-    probability, ignores_sends = rng.choice(_PROBABILITIES), rng.choice((False, True))
-
-    def is_due(call: str, rarity: float) -> bool:
-        is_ignored = ignores_sends and call == SEND
-        return not is_ignored and rng.random() < min(probability * rarity, _PROBABILITY_MAX)
-
-    return is_due
 
 
 class Points:

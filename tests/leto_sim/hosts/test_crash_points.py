@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from leto_sim.hosts import HostWorld
-from leto_sim.hosts.points import at_random_call
+from leto_sim.hosts.crash_points import at_random_call
 from leto_sim.programs import world
 
 
@@ -171,3 +171,20 @@ def test_a_pause_or_a_partition_can_begin_at_a_send(fault, event):
     texts = HostWorld(2).run(test)
 
     assert any("about to call send" in one and event in other for one, other in pairwise(texts))
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@world.test(hosts=1, seeds=1)
+def test_a_requested_crash_is_listed_unless_it_is_cancelled(w, is_cancelled):
+    host = w.hosts[0]
+    host.crash_at_call(lambda *_: True, host.kill)
+    assert host.crash_points.pending is not None
+
+    if is_cancelled:
+        host.crash_points.pending = None
+    host.start(lambda: Path("new").mkdir())
+    time.sleep(1)
+
+    assert host.crash_points.pending is None
+    assert is_cancelled == (host.directory / "new").exists()
+    assert is_cancelled == (not host.crash_points.crashed_at)
