@@ -57,6 +57,7 @@ class HostProcess:
         self.should_run = False  # it has neither been stopped nor finished its work
         self._host, self._kernel, self._journal = host, kernel, journal
         self._prefix = f"process {number} " if number else ""
+        self._was_killed = False  # the last incarnation that has ended
         self._waiters: WaitQueue = []  # for the end of the process
 
     def __repr__(self) -> str:
@@ -80,10 +81,10 @@ class HostProcess:
     def wait(self) -> object:
         """Block until the program has finished or was stopped, and return its `result`.
 
-        After a kill, this waits for a later incarnation.
+        After a kill, this waits for a later incarnation. If `stop` kills it, the result is None.
         """
         self.wait_until(lambda: not self.should_run and not self.is_running)
-        return self.result
+        return None if self._was_killed else self.result
 
     def stop(self) -> None:
         """Send SIGTERM, and return at once. A program without a handler for it is killed."""
@@ -93,7 +94,8 @@ class HostProcess:
         if process is None:
             return
         rng = stream(kernel.seed, "signal", process.pid)
-        if not kernel.stalls.has_long_delays or rng.choice((False, True)):
+        has_handler = callable(process.signals.handlers.get(signal.SIGTERM))
+        if not (has_handler and kernel.stalls.has_long_delays) or rng.choice((False, True)):
             self.send_signal(signal.SIGTERM)
             return
 
@@ -167,6 +169,7 @@ class HostProcess:
         """End the process at once, and return it if there was one."""
         process, self.incarnation = self.incarnation, None
         if process is not None:
+            self._was_killed = True
             process.kill(loses_power=loses_power)
             wake_all(self._waiters)
         return process
@@ -192,7 +195,7 @@ class HostProcess:
         """Store the outcome of a program that has ended by itself."""
         process, self.incarnation = self.incarnation, None
         assert process is not None, "only a running process exits"
-        self.result, self.error = result, error
+        self.result, self.error, self._was_killed = result, error, False
         self._release_files(process)
         self._record("exits" if error is None else f"exits with {type(error).__name__}: {error}")
         wake_all(self._waiters)

@@ -1,6 +1,8 @@
 """Several processes on one host, which share its files, file locks and ports."""
 
+import errno
 import fcntl
+import mmap
 import os
 import signal
 import socket
@@ -37,11 +39,112 @@ def test_a_file_lock_excludes_others_until_it_is_closed_or_its_holder_is_killed(
 
 def test_a_posix_lock_does_not_exclude_its_own_process():
     def main():
-        with Path("lock").open("w") as file:
-            fcntl.lockf(file, fcntl.LOCK_EX)
-            return hold("lockf", 0) or "locked twice"
+        connect("delete").close()
+        with Path("db").open("rb") as file:
+            fcntl.lockf(file, fcntl.LOCK_SH)
+            mapped = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        with mapped, Path("db").open("rb") as reader, Path("db").open("ab") as writer:
+            fcntl.lockf(reader, fcntl.LOCK_SH)
+            fcntl.lockf(writer, fcntl.LOCK_EX)
+            fcntl.lockf(reader, fcntl.LOCK_SH)
+            with pytest.raises(OSError, match="Bad file descriptor"):
+                fcntl.lockf(reader, fcntl.LOCK_EX)
+            return connect("delete").execute("insert into t values (1)").rowcount
 
-    assert "locked twice" == HostWorld(1).run(lambda w: w.hosts[0].run(main))
+    assert 1 == HostWorld(1).run(lambda w: w.hosts[0].run(main))
+
+
+def open_lock():
+    return os.open("lock", os.O_RDWR | os.O_CREAT)
+
+
+@pytest.mark.parametrize(
+    "then, readable",
+    [
+        (lambda _: None, [0, 4]),
+        (lambda own: fcntl.lockf(own, fcntl.LOCK_UN, 1, 2), [0, 2, 4]),
+        (lambda own: fcntl.lockf(own, fcntl.LOCK_SH, 0, 3), [0, 3, 4]),
+        (lambda own: os.close(os.dup(own)), [0, 1, 2, 3, 4]),
+        (lambda _: Path("lock").read_text(), [0, 1, 2, 3, 4]),
+    ],
+)
+def test_a_posix_lock_covers_a_range_until_any_descriptor_is_closed(then, readable):
+    def lock():
+        fcntl.lockf(own := open_lock(), fcntl.LOCK_EX, 3, 1)
+        then(own)
+        time.sleep(100)
+
+    def is_readable(offset):
+        os.lseek(own := open_lock(), offset, os.SEEK_SET)
+        try:
+            os.lockf(own, os.F_TEST, 1)
+        except PermissionError:
+            return False
+        return True
+
+    def test(w):
+        w.hosts[0].spawn(lock)
+        time.sleep(1)
+        return w.hosts[0].run(lambda: list(filter(is_readable, range(5))))
+
+    assert readable == HostWorld(1).run(test)
+
+
+def test_one_of_two_processes_that_wait_for_each_other_gets_an_error():
+    def upgrade():
+        fcntl.lockf(own := open_lock(), fcntl.LOCK_SH)
+        time.sleep(1)
+        try:
+            return fcntl.lockf(own, fcntl.LOCK_EX)
+        except OSError as error:
+            return error.errno
+
+    def test(w):
+        return {process.wait() for process in [w.hosts[0].spawn(upgrade) for _ in range(2)]}
+
+    assert {None, errno.EDEADLK} == HostWorld(1).run(test)
+
+
+def test_a_kill_releases_the_lock_of_a_duplicated_descriptor():
+    def lock():
+        fcntl.flock(own := open_lock(), fcntl.LOCK_EX)
+        os.dup(own)
+        os.close(own)
+        time.sleep(1000)
+
+    def test(w):
+        holder = w.hosts[0].spawn(lock)
+        time.sleep(1)
+        waiter = w.hosts[0].spawn(hold, "flock", 1)
+        time.sleep(5)
+        holder.kill()
+        waiter.wait()
+        return round(w.now_us / 1e6)
+
+    assert 7 == HostWorld(1).run(test)
+
+
+@world.test(hosts=1, seeds=6, long_delays=True)
+def test_stop_ends_a_program_without_a_handler_at_once_and_without_a_result(w):
+    process = w.hosts[0].spawn(lambda: time.sleep(5) or "done")
+    assert "done" == process.wait()
+    process.start()
+
+    process.stop()
+
+    assert not process.is_running
+    assert process.wait() is None
+
+
+@world.test(hosts=1, seeds=1)
+def test_a_program_that_should_not_run_stays_down(w):
+    w.hosts[0].start(time.sleep, 100)
+    w.hosts[0].kill()
+
+    w.hosts[0].should_run = False
+    w.heal()
+
+    assert not w.hosts[0].is_running
 
 
 def increment(lock):

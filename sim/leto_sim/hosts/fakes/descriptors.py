@@ -164,6 +164,7 @@ def _write_buffers(_process: Process, descriptor: int, buffers: Sequence[bytes])
 
 def _close(process: Process, real: Function, descriptor: int) -> None:
     process.open_files.pop(descriptor, None)
+    file_locks.before_close(process, descriptor)
     real(descriptor)
 
 
@@ -172,6 +173,7 @@ def _duplicate(process: Process, real: Function, descriptor: int) -> int:
     copy: int = real(descriptor)
     if descriptor in process.open_files:
         process.open_files[copy] = process.open_files[descriptor]
+    file_locks.unlock_at_exit(process, copy)
     return copy
 
 
@@ -211,6 +213,10 @@ def _control_file(
         return 0
     if command in file_locks.POSIX_COMMANDS and process.disk is not None:
         return file_locks.control_posix_lock(process, file, command, *arguments)
+    if command in file_locks.OPEN_FILE_COMMANDS:
+        return file_locks.control_open_file_lock(process, file, command, *arguments)
+    if command in {fcntl.F_DUPFD, fcntl.F_DUPFD_CLOEXEC}:
+        return _duplicate(process, lambda own: real(own, command, *arguments), descriptor_of(file))
     return real(file, command, *arguments)
 
 

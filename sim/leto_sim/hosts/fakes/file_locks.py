@@ -1,24 +1,25 @@
-"""Fakes for file locks. The locks are real, but waiting for one takes simulated time.
+"""Fakes for file locks, for which a thread waits in simulated time.
 
-A POSIX lock belongs to the real process, so those of two simulated ones would never conflict. They
-become Linux's locks of open file descriptions instead, of which each process uses one per file.
+A lock of `flock` belongs to an open file, so the real one works. POSIX locks belong to a process,
+so their conflicts are decided by `storage.record_locks`.
 """
 
 import errno
 import fcntl
+import io
 import os
 import struct
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 from leto_sim.hosts.current import CURRENT, outside
 from leto_sim.hosts.errors import os_error
-from leto_sim.hosts.fakes.fake import Function, MethodPatch, call_real, fakes_of, wrappers_of
+from leto_sim.hosts.fakes.fake import Function, call_real, fake_method, fakes_of, wrappers_of
 from leto_sim.hosts.network.polling import descriptor_of
 from leto_sim.hosts.process import Process
+from leto_sim.hosts.storage.record_locks import RecordLock
 from leto_sim.hosts.threads import PointKind
 
 POSIX_COMMANDS: Final = (
@@ -26,7 +27,11 @@ POSIX_COMMANDS: Final = (
 )
 """The commands of `fcntl.fcntl` that `control_posix_lock` implements."""
 
+OPEN_FILE_COMMANDS: Final = (fcntl.F_OFD_SETLK, fcntl.F_OFD_SETLKW) if POSIX_COMMANDS else ()
+"""Those for Linux's locks of byte ranges that belong to an open file."""
+
 _REQUEST: Final = struct.Struct("hhqqi0q")  # struct flock: type, whence, start, length, process
+_END_OF_FILE: Final = 1 << 63
 _TYPES: Final = {
     fcntl.LOCK_EX: fcntl.F_WRLCK,
     fcntl.LOCK_SH: fcntl.F_RDLCK,
@@ -36,8 +41,12 @@ _TYPES: Final = {
 
 def _flock(process: Process, real: Function, file: Any, operation: int) -> None:
     process.reach(PointKind.CALL, "flock")
+    unlock_at_exit(process, descriptor_of(file))
     attempt = partial(real, file, operation | fcntl.LOCK_NB)
-    _lock(process, descriptor_of(file), attempt, waits=not operation & fcntl.LOCK_NB)
+    if operation & fcntl.LOCK_NB:
+        attempt()
+    else:
+        _retry(attempt)
 
 
 def _lockf(
@@ -62,48 +71,107 @@ def _os_lockf(process: Process, descriptor: int, command: int, length: int) -> N
         _lockf(process, descriptor, operation, length, os.lseek(descriptor, 0, os.SEEK_CUR))
 
 
-def control_posix_lock(process: Process, file: Any, command: int, request: bytes) -> bytes:
-    """Implement one of the `POSIX_COMMANDS`."""
-    process.reach(PointKind.CALL, "lockf")
-    fields = _REQUEST.unpack_from(request.ljust(_REQUEST.size, b"\0"))
-    own_request = _REQUEST.pack(*fields[:-1], 0)
-    with outside():
-        descriptor = _locking_descriptor(process, descriptor_of(file))
-        if command == fcntl.F_GETLK:
-            return fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, own_request)[: len(request)]
-    attempt = partial(call_real, fcntl.fcntl, descriptor, fcntl.F_OFD_SETLK, own_request)
-    _lock(process, descriptor, attempt, waits=command == fcntl.F_SETLKW)
+def control_open_file_lock(process: Process, file: Any, command: int, request: bytes) -> bytes:
+    """Implement one of the `OPEN_FILE_COMMANDS`."""
+    unlock_at_exit(process, descriptor_of(file))
+    attempt = partial(call_real, fcntl.fcntl, file, fcntl.F_OFD_SETLK, request)
+    if command == fcntl.F_OFD_SETLK:
+        attempt()
+    else:
+        _retry(attempt)
     return request
 
 
-def _locking_descriptor(process: Process, descriptor: int) -> int:
-    """Return the descriptor through which a process has locked the same file, or else this one."""
-    for kind, other in process.file_locks:
-        with suppress(OSError):  # it has been closed
-            is_same_file = kind == "descriptor" and os.path.sameopenfile(other, descriptor)
-            if is_same_file and "OFDLCK" in Path(f"/proc/self/fdinfo/{other}").read_text():
-                return other
-    return descriptor
+def control_posix_lock(process: Process, file: Any, command: int, request: bytes) -> bytes:
+    """Implement one of the `POSIX_COMMANDS`."""
+    process.reach(PointKind.CALL, "lockf")
+    assert process.disk is not None, "other processes use the real locks"
+    locks, descriptor = process.disk.record_locks, descriptor_of(file)
+    lock_type, wanted = _parse_request(process, descriptor, bytes(request))
+    if command == fcntl.F_GETLK:
+        reply: bytes = call_real(fcntl.fcntl, descriptor, command, request)
+        conflict = next(locks.find_conflicts(wanted), None)
+        return reply if conflict is None else _encode(conflict, len(reply))
+
+    def attempt() -> None:
+        call_real(fcntl.fcntl, descriptor, fcntl.F_SETLK, request)  # which checks the arguments
+        if lock_type == fcntl.F_UNLCK:
+            locks.release(wanted)
+        elif any(locks.find_conflicts(wanted)):
+            raise os_error(errno.EAGAIN)
+        else:
+            locks.grant(wanted)
+
+    try:
+        attempt()
+    except BlockingIOError:
+        if command == fcntl.F_SETLK:
+            raise
+        if locks.would_deadlock(wanted):
+            raise os_error(errno.EDEADLK) from None
+    else:
+        return request
+    locks.waiting.append(wanted)
+    try:
+        _retry(attempt)
+    finally:
+        locks.waiting.remove(wanted)
+    return request
 
 
-def _lock(process: Process, descriptor: int, attempt: Callable[[], object], *, waits: bool) -> None:
-    """Make an `attempt` to lock a file, and if it `waits`, again whenever a thread has run."""
+def _parse_request(process: Process, descriptor: int, request: bytes) -> tuple[int, RecordLock]:
+    lock_type, whence, start, length, _ = _REQUEST.unpack_from(request.ljust(_REQUEST.size, b"\0"))
+    status = call_real(os.fstat, descriptor)
+    if whence != os.SEEK_SET:
+        start += status.st_size if whence == os.SEEK_END else os.lseek(descriptor, 0, os.SEEK_CUR)
+    start, end = sorted([start, start + length if length else _END_OF_FILE])
+    return lock_type, RecordLock(process, status.st_ino, start, end, lock_type == fcntl.F_WRLCK)
+
+
+def _encode(lock: RecordLock, size_bytes: int) -> bytes:
+    lock_type = fcntl.F_WRLCK if lock.is_exclusive else fcntl.F_RDLCK
+    length = 0 if lock.end == _END_OF_FILE else lock.end - lock.start
+    packed = _REQUEST.pack(lock_type, os.SEEK_SET, lock.start, length, lock.owner.pid)
+    return packed.ljust(size_bytes, b"\0")[:size_bytes]
+
+
+def _retry(attempt: Callable[[], object]) -> None:
+    """Repeat an `attempt` to lock a file whenever a thread has run, until it succeeds."""
 
     def try_lock() -> bool:
         try:
             attempt()
         except BlockingIOError:
-            if not waits:
-                raise
             return False
         return True
 
+    CURRENT.thread.wait(try_lock, probe=try_lock)
+
+
+# --- The end of locks ---
+
+
+def before_close(process: Process, descriptor: int) -> None:
+    """Release a process's POSIX locks on a file, as closing any of its descriptors does."""
+    if process.disk is not None and process.disk.record_locks.held:
+        with outside(), suppress(OSError):  # the call itself will fail
+            whole_file = RecordLock(process, os.fstat(descriptor).st_ino, 0, _END_OF_FILE)
+            process.disk.record_locks.release(whole_file)
+
+
+def _close_file(process: Process, real: Function, file: io.FileIO) -> None:
+    if not file.closed and file.closefd:
+        before_close(process, file.fileno())
+    real(file)
+
+
+def unlock_at_exit(process: Process, descriptor: int) -> None:
+    """Remember a descriptor that may hold a real lock, because a dead process's files stay open."""
     if not process.has_ended:
         for other in process.kernel.processes:  # one of them may have closed this number
             other.file_locks.pop(("descriptor", descriptor), None)
         inode = call_real(os.fstat, descriptor).st_ino
         process.file_locks["descriptor", descriptor] = partial(_unlock, descriptor, inode)
-    CURRENT.thread.wait(try_lock, probe=try_lock)
 
 
 def _unlock(descriptor: int, inode: int) -> None:
@@ -119,4 +187,4 @@ FAKES: Final = [
     *fakes_of(fcntl, {"lockf": _lockf} if POSIX_COMMANDS else {}, needs_disk=True),
     *fakes_of(os, {"lockf": _os_lockf} if POSIX_COMMANDS else {}, needs_disk=True),
 ]
-METHODS: Final[list[MethodPatch]] = []
+METHODS: Final = [fake_method(io.FileIO, "close", _close_file)]

@@ -22,6 +22,7 @@ from leto_sim.hosts.current import outside
 from leto_sim.hosts.errors import Killed, os_error
 from leto_sim.hosts.storage.inodes import Inode, InodeTable, Tree
 from leto_sim.hosts.storage.power_loss import Loss, PowerLoss
+from leto_sim.hosts.storage.record_locks import RecordLocks
 from leto_sim.hosts.threads import BaseProcess, PointKind, WaitQueue, current_thread, wake_all
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, Scheduler
@@ -71,6 +72,7 @@ class Disk:
         self.on_next_sync: Callable[[], None] | None = None
         self.openers: dict[str, str] = {}
         self.unsimulated: set[str] = set()
+        self.record_locks = RecordLocks()
         self._scheduler, self._clock = scheduler, clock
         self._rng = stream(seed, "disk", path.name)
         self._inodes = InodeTable(path)
