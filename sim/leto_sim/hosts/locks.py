@@ -50,7 +50,11 @@ class Lock:
             thread.process.reach(PointKind.LOCK, "acquire")
         if self._try_acquire(thread):
             return True
-        if thread is None or not blocking:
+        if thread is not None and (not blocking or timeout == 0):
+            if self._holder is not thread:
+                thread.on_poll()
+            return False
+        if thread is None:
             return acquire_real_lock(self._real, blocking, timeout)
         is_shared = self._holder is not None and self._holder.process is not thread.process
         with waiting_for(thread, lambda: self._owner if timeout < 0 else None):
@@ -148,6 +152,8 @@ class RealLocks:
         )
         if is_acquired:
             self._holders[lock] = thread
+        elif self._holders.get(lock, thread) is not thread:
+            thread.on_poll()
         return is_acquired
 
     def release_after_run(self) -> None:

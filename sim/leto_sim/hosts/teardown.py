@@ -87,6 +87,7 @@ def _close_tasks(loop: asyncio.AbstractEventLoop, *, leak: bool) -> None:
     A task that stays open is leaked on purpose, so that garbage collection never runs its `finally`
     blocks.
     """
+    callers_loop = asyncio._get_running_loop()  # noqa: SLF001 - the test may be async
     asyncio._set_running_loop(loop)  # noqa: SLF001 - a `finally` block may try to await
     try:
         for task in sorted(asyncio.all_tasks(loop), key=hash):
@@ -100,7 +101,7 @@ def _close_tasks(loop: asyncio.AbstractEventLoop, *, leak: bool) -> None:
             if getattr(coroutine, "cr_suspended", False) or leak:
                 ctypes.pythonapi.Py_IncRef(ctypes.py_object(task))
     finally:
-        asyncio._set_running_loop(None)  # noqa: SLF001
+        asyncio._set_running_loop(callers_loop)  # noqa: SLF001
 
 
 def _close_loop(loop: asyncio.BaseEventLoop) -> None:

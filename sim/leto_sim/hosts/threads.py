@@ -29,8 +29,8 @@ WaitQueue: TypeAlias = list["SimulatedThread"]
 TURN_US: Final = 10
 """The least time between two resumptions of a thread, so that time passes even if it polls."""
 
-_CLOCK_READS_MAX: Final = 1_000  # in one time slice; more than that is a busy loop
-_CLOCK_READS_PER_STEP: Final = 50
+_POLLS_MAX: Final = 1_000  # in one time slice; more than that is a busy loop
+_POLLS_PER_STEP: Final = 50
 _BUSY_STEP_MAX_US: Final = 10 * MS
 # The original method. A subclass's `start`, or a wrapper such as Sentry's, has already run.
 _START_THREAD: Final = threading.Thread.start
@@ -158,7 +158,7 @@ class SimulatedThread:
         self.find_blocker: Callable[[], SimulatedThread | None] | None = None
         self._current_wait_id = 0  # lets a wake-up for an earlier wait be ignored
         self._is_wakeup_scheduled = False
-        self._clock_reads, self._unwinding = 0, Unwinding()
+        self._poll_count, self._unwinding = 0, Unwinding()
         with outside():
             self.resume_lock = allocate_lock()
             acquire_real_lock(self.resume_lock)
@@ -248,11 +248,11 @@ class SimulatedThread:
             self._suspend(end_us)
         self.is_stalled = False
 
-    def on_clock_read(self) -> None:
-        """Let time pass, in growing steps, if the thread keeps reading the clock."""
-        self._clock_reads += 1
-        step, reads_in_step = divmod(self._clock_reads - _CLOCK_READS_MAX, _CLOCK_READS_PER_STEP)
-        if step >= 0 and not reads_in_step:
+    def on_poll(self) -> None:
+        """Let time pass, in growing steps, if the thread keeps polling the clock or a lock."""
+        self._poll_count += 1
+        step, polls_in_step = divmod(self._poll_count - _POLLS_MAX, _POLLS_PER_STEP)
+        if step >= 0 and not polls_in_step:
             self._suspend_until(self._scheduler.now + min(TURN_US * step, _BUSY_STEP_MAX_US))
             self.process.handle_signals(self)
 
@@ -273,7 +273,7 @@ class SimulatedThread:
 
     def _begin_slice(self) -> None:
         self.slice_count += 1
-        self._clock_reads = 0
+        self._poll_count = 0
         delays_us = self.process.slice_delays_us
         if delays_us and (delay_us := delays_us.get((self.number, self.slice_count))):
             self.stall(delay_us)

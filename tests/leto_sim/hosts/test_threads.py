@@ -288,3 +288,22 @@ def test_a_thread_that_cannot_be_ended_is_parked_and_reported():
     w.simulate(lambda w: w.hosts[0].start(main) or time.sleep(2))
 
     assert "leaves it behind" in "".join(w.totals().notices())
+
+
+@pytest.mark.parametrize("earlier_lock", [None, threading.Lock()])
+def test_a_thread_that_spins_on_a_lock_lets_the_holder_run(earlier_lock):
+    def test(w):
+        lock = earlier_lock or threading.Lock()
+
+        def hold():
+            with lock:
+                time.sleep(0.02)
+
+        threading.Thread(target=hold).start()
+        time.sleep(0.01)
+        while not lock.acquire(blocking=False):
+            pass
+        lock.release()
+        return round(w.now_us / 1e6, 2)
+
+    assert 0.02 == HostWorld(1, stalls=False).run(test)

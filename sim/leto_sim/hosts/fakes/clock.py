@@ -16,12 +16,12 @@ _MONOTONIC_CLOCKS: Final = ("monotonic", "perf_counter", "process_time", "thread
 
 
 def _monotonic_us(process: Process) -> int:
-    CURRENT.thread.on_clock_read()
+    CURRENT.thread.on_poll()
     return process.clock.now_us
 
 
 def _unix_us(process: Process) -> int:
-    CURRENT.thread.on_clock_read()
+    CURRENT.thread.on_poll()
     return process.clock.unix_us
 
 
