@@ -2,8 +2,8 @@
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Generator, Hashable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from typing import Any, Final, TypeAlias
 
@@ -17,10 +17,11 @@ from leto_sim.lincheck.model import Model, Operation, Verdict
 from leto_sim.lincheck.objects import Call
 from leto_sim.lincheck.plain import MethodCall, PlainModel
 from leto_sim.lincheck.search import DEFAULT_STEP_BUDGET, Search, check_history
-from leto_sim.lincheck.values import describe_value
+from leto_sim.lincheck.values import consume, describe, describe_value
 from leto_sim.lincheck.witness import Witness, timeline
 
 _AnyOperation: TypeAlias = Operation[Any, Any]
+_ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
 _PLAIN_STEP_BUDGET: Final = 300_000  # a step may copy the object
 _ANSWERED_SHOWN: Final = 6
 _UNANSWERED_SHOWN: Final = 4
@@ -46,36 +47,43 @@ class History:
         rejected: ErrorTypes,
     ) -> object:
         """Implement `HostWorld.record`."""
+        unknown, rejected = _error_classes(unknown), _error_classes(rejected)
         invoked = self._next_position()
         with outside():
-            call = MethodCall(name, deepcopy(arguments), describe_value(arguments))
+            described = describe(arguments)
+            text = f"#{invoked}" if described.opaque_types else described.text
+            call = MethodCall(name, _copy(arguments, f"an argument of {name}"), text)
         operation = self._operations[invoked] = Operation(
             key=key, command=call, invoked=invoked, client=self._name_client()
         )
 
-        @contextmanager
-        def handling_errors() -> Generator[None]:
-            try:
-                yield
-            except rejected:
+        def on_error(error: BaseException) -> None:
+            if _is_rejection(error, unknown, rejected):
                 del self._operations[invoked]
-            except unknown:
-                pass
 
         def finish(result: object) -> object:
             with outside():
+                copy = _copy(result, f"the result of {name}")
                 self._operations[invoked] = attrs.evolve(
-                    operation, returned=self._next_position(), result=deepcopy(result)
+                    operation, returned=self._next_position(), result=copy
                 )
             return result
 
         async def finish_later(pending: Awaitable[object]) -> object:
-            with handling_errors():
-                return finish(await pending)
+            try:
+                result = await pending
+            except expected as error:
+                on_error(error)
+                return None
+            return finish(result)
 
-        with handling_errors():  # which returns None after an expected error
+        expected = unknown + rejected
+        try:
             value = function(*arguments)
-            return finish_later(value) if inspect.isawaitable(value) else finish(value)
+        except expected as error:
+            on_error(error)
+            return None
+        return finish_later(value) if inspect.isawaitable(value) else finish(value)
 
     def check(self, given: Any) -> None:  # noqa: ANN401 - a model in any form
         """Implement `HostWorld.check_history`."""
@@ -143,6 +151,31 @@ class History:
         for time_us, text in sorted(rows, key=lambda row: row[0]):
             yield f"{time_us / 1e6:>10.4f}{text}"
         yield "\nThe numbers show the longest valid order. A dash marks what does not fit it.\n"
+
+
+def _error_classes(given: object) -> _ErrorClasses:
+    classes = tuple(given) if isinstance(given, list | set | tuple) else (given,)
+    if not all(isinstance(cls, type) and issubclass(cls, BaseException) for cls in classes):
+        raise TypeError(f"unknown and rejected must be classes of exceptions, but not {given!r}")
+    return classes
+
+
+def _is_rejection(error: BaseException, unknown: _ErrorClasses, rejected: _ErrorClasses) -> bool:
+    """Return whether `rejected` names an error more specifically than `unknown` does."""
+    rivals = [cls for cls in unknown if isinstance(error, cls)]
+    return any(
+        isinstance(error, cls) and all(rival in cls.__mro__[1:] for rival in rivals)
+        for cls in rejected
+    )
+
+
+def _copy(value: Any, role: str) -> Any:  # noqa: ANN401
+    try:
+        return consume(deepcopy(value))
+    except TypeError as error:
+        raise TypeError(
+            f"record cannot copy {role} ({error}); use plain data, such as a list"
+        ) from None
 
 
 class _Encoder:

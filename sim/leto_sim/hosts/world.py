@@ -258,12 +258,14 @@ class HostWorld:
             key: The object that it acts on. Each key has its own instance of the model.
             unknown: The exceptions to expect if no answer comes. They are not raised.
             rejected: The exceptions that mean that it has had no effect. They are not raised.
+                If an exception matches both arguments, the more specific class decides.
 
         Returns:
             The function's result, or None after one of these exceptions.
 
         Raises:
             ValueError: The function has no name, and `name` is not given.
+            TypeError: An argument or the result cannot be copied.
         """
         name = name or getattr(getattr(function, "func", function), "__name__", "<lambda>")
         if name == "<lambda>" or not callable(function):
@@ -283,6 +285,7 @@ class HostWorld:
         Raises:
             NotLinearizable: No sequential order explains the results. The message draws the last
                 operations and the faults between them.
+            TypeError: The model is async, cannot be copied, or keeps its state in its class.
         """
         with outside():
             self._history.check(model)

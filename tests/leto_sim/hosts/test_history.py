@@ -1,6 +1,7 @@
 """The recording of operations, and the check of their linearizability."""
 
 import asyncio
+import queue
 import time
 
 import pytest
@@ -97,3 +98,48 @@ def test_a_violation_is_drawn_beside_the_faults():
     assert ["1  c1  add 1 -> 1  |--|", "*  n1 loses power", "-  c1  add 2 -> 2        |--|"] == [
         line[13:] for line in str(caught.value).splitlines()[2:5]
     ]
+
+
+@pytest.mark.parametrize("unknown", [TimeoutError, [TimeoutError], OSError])
+def test_an_error_is_a_rejection_only_if_that_class_is_more_specific(unknown):
+    def time_out(_amount):
+        raise TimeoutError
+
+    def test(w):
+        w.record(time_out, 1, name="add", unknown=unknown, rejected=OSError)
+        total = add(w, 2, 3)
+        w.check_history(Counter)
+        return total
+
+    assert 3 == HostWorld(1).run(test)
+
+
+def test_a_result_that_cannot_be_copied_does_not_count_as_no_answer():
+    with pytest.raises(TypeError, match="cannot copy the result of keys"):
+        HostWorld(1).run(lambda w: w.record({}.keys, unknown=Exception))
+
+
+class SharedCounter:
+    amounts = []  # noqa: RUF012
+
+    def add(self, amount):
+        self.amounts.append(amount)
+        return sum(self.amounts)
+
+
+class AsyncCounter:
+    async def add(self, amount):
+        return amount
+
+
+@pytest.mark.parametrize(
+    "model, message",
+    [
+        (SharedCounter, "changes SharedCounter.amounts"),
+        (AsyncCounter, "must not be async"),
+        (queue.Queue, "Queue cannot be copied"),
+    ],
+)
+def test_a_mistake_in_the_model_is_not_blamed_on_the_service(model, message):
+    with pytest.raises(TypeError, match=message):
+        check(model, (1, 1), (1, 1, "another key"))
