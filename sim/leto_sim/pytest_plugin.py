@@ -18,7 +18,7 @@ from urllib.parse import unquote
 import pytest
 
 from leto_sim.dependencies import missing_dependency_error
-from leto_sim.reports.artifacts import FOLDER, file_name
+from leto_sim.reports.artifacts import FOLDER, file_name, rerun_argument, running_test
 from leto_sim.reports.notices import collectors
 
 if TYPE_CHECKING:
@@ -118,11 +118,13 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_unconfigure() -> None:
     """Stop collecting notices."""
     del collectors[-1:]
+    running_test.clear()
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Let a test with `@world.test` supply the arguments that pytest should not set up."""
+    """Note the test, and let `@world.test` supply the arguments that pytest should not set up."""
+    running_test[:] = [item]
     if isinstance(item, pytest.Function) and hasattr(item.obj, "leto_preset_arguments"):
         item.obj.leto_preset_arguments(item)
 
@@ -353,7 +355,7 @@ def _rerun_command(item: pytest.Item, cluster: SimulatedCluster | None) -> str:
     seed = params.get("leto_seed")
     seed_flag = "" if seed is None else f" --leto-seeds {seed}..{seed}"
     view_flag = "" if cluster is None else " --leto-view"
-    return f"pytest {shlex.quote(item.nodeid)}{seed_flag}{view_flag}"
+    return f"pytest {shlex.quote(rerun_argument(item))}{seed_flag}{view_flag}"
 
 
 def _marker_options(item: pytest.Item) -> Mapping[str, Any]:

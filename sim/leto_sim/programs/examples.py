@@ -14,7 +14,7 @@ from random import Random
 from typing import Any, Final
 from unittest.mock import patch
 
-from hypothesis import _settings, control, reporting
+from hypothesis import HealthCheck, _settings, control, reporting, settings
 from hypothesis.errors import HypothesisException
 from hypothesis.internal.conjecture.data import ConjectureData
 
@@ -23,6 +23,16 @@ from leto_sim.hosts.process import current_process
 
 _SEED_BYTES: Final = 3  # Hypothesis draws bytes evenly, but repeats small integers
 _PRIMITIVE_DRAWS: Final = ("boolean", "bytes", "float", "integer", "string")
+
+
+def allow_fixtures(test: Callable[..., object]) -> None:
+    """Keep Hypothesis from rejecting the fixtures of a test that sets them up for each run."""
+    given = vars(test)["_hypothesis_internal_use_settings"]
+    # Unless both are suppressed, Hypothesis sets the fixtures up itself, to look at them.
+    checks = HealthCheck.function_scoped_fixture, HealthCheck.differing_executors
+    vars(test)["_hypothesis_internal_use_settings"] = settings(
+        given, suppress_health_check=[*given.suppress_health_check, *checks]
+    )
 
 
 class _SharedWithTest(threading.local):

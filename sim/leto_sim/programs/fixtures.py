@@ -102,6 +102,10 @@ def as_pytest_test(
             if name in fixtures.keys() - item.funcargs and fixtures[name][-1].scope == "function":
                 item.funcargs[name] = _FRESH
                 pending.extend(fixtures[name][-1].argnames)
+        if fresh_fixtures and hasattr(item.function, "hypothesis"):
+            from leto_sim.programs.examples import allow_fixtures  # noqa: PLC0415 - it loads slowly
+
+            allow_fixtures(item.function)
 
     test.__name__, test.__doc__, test.__module__ = main.__name__, main.__doc__, main.__module__
     test.__annotations__ = {n: p.annotation for n, p in others.items() if p.annotation != p.empty}

@@ -30,7 +30,7 @@ from leto_sim.programs.fixtures import BoundTest
 from leto_sim.programs.real_world import RealWorld
 from leto_sim.programs.report import format_call_table, suppress_output
 from leto_sim.programs.trials import Trial, Trials
-from leto_sim.reports.artifacts import FOLDER, file_name, write_artifact
+from leto_sim.reports.artifacts import FOLDER, file_name, rerun_argument, write_artifact
 from leto_sim.reports.notices import publish_notices
 from leto_sim.reports.text import format_commands, pluralize
 from leto_sim.search.interface import Outcome, SimulatedTest, capture_failure, find_failure
@@ -370,8 +370,8 @@ def explain_single_run(
 
 
 def _rerun_command(request: "pytest.FixtureRequest | None", number: int) -> str:
-    test_id = "" if request is None else f" {shlex.quote(request.node.nodeid)}"
-    return f"pytest{test_id} --leto-seeds {number}..{number}"
+    test = [] if request is None else [rerun_argument(request.node)]
+    return shlex.join(["pytest", *test, "--leto-seeds", f"{number}..{number}"])
 
 
 def _path_of(request: "pytest.FixtureRequest") -> Path:

@@ -1,13 +1,26 @@
-"""The files that a failed test leaves behind."""
+"""The files that a failed test leaves behind, and its name in commands."""
 
+import os
 import re
 import zlib
 from itertools import count
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import pytest
 
 FOLDER: Final = "leto-runs"
 _NAME_MAX: Final = 120
+
+running_test: Final[list["pytest.Item"]] = []
+"""pytest's current test. The list is empty without the plugin."""
+
+
+def rerun_argument(item: "pytest.Item") -> str:
+    """Return the argument that selects a test, in the directory in which pytest was started."""
+    path = os.path.relpath(item.path, item.config.invocation_params.dir)
+    return "".join([path, *item.nodeid.partition("::")[1:]])
 
 
 def file_name(test_id: str) -> str:

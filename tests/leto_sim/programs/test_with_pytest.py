@@ -168,3 +168,23 @@ def test(w):
 
     again.assert_outcomes(failed=1)
     assert 1 == sum(line.endswith("running") for line in again.outlines)
+
+
+@settings(max_examples=3)
+@given(st.integers())
+@world.test(hosts=1, fresh_fixtures=True)
+def test_fresh_fixtures_are_set_up_for_each_example(w, tmp_path, number):
+    assert [] == list(tmp_path.iterdir())
+    (tmp_path / str(number)).touch()
+
+
+def test_the_printed_command_is_relative_to_the_working_directory(run, pytester):
+    source = """
+@world.test(hosts=1)
+def test(w):
+    assert False
+"""
+
+    result = run(source, f"--rootdir={pytester.path.parent}")
+
+    result.stdout.fnmatch_lines(["*rerun * pytest test_it.py::test --leto-seeds*"])
