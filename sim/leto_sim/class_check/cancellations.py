@@ -2,10 +2,17 @@
 
 A call may only fail as it does without a cancellation, or without the cancelled task: a `get` has
 to wait if the `put` never happens.
+
+A pool survives the loss of one slot. So a call is also made many times in a row, and cancelled at
+the same point each time.
 """
 
 import asyncio
+import inspect
+import time
+from abc import ABC, abstractmethod
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Final
 
@@ -14,10 +21,12 @@ from leto_sim.class_check.case import (
     STATE,
     Case,
     Function,
+    Functions,
     Outcome,
     Result,
     Violation,
     describe_place,
+    finish_async,
     outcome_or_failure,
     resolve,
     run_process,
@@ -28,35 +37,66 @@ from leto_sim.hosts.hangs import stack_of_task
 _TASK_CALLS: Final = (0, 1, 0)  # by their position in the case
 _HOLD_S: Final = 0.002
 _VISITS_MAX: Final = 6  # of steps while all tasks wait at the same places
+_ITEMS_MAX: Final = 20  # of an async generator
+_REPETITIONS: Final = 100
+_REPETITION_TIMEOUTS: Final = 5  # no repetition begins after this multiple of `timeout_s`
 _SUCCEEDS: Final = Result("succeeds")
 _CANCELLED: Final = Result("is cancelled")
 
 
 def find_cancellation_bug(case: Case) -> Violation | None:
     """Cancel each task after each step of the event loop."""
-    whole = _Run(case)
+    whole = _ConcurrentRun(case)
     uncancelled = whole.simulate()
     names = [case.calls[position].name for position in (*_TASK_CALLS, 0, 1)]
     for name, (_, result) in zip([*names, STATE], uncancelled, strict=False):
         case.subject.on_uninterrupted(name, result)
-    without = [_Run(case, absent=victim).simulate() for victim in range(len(_TASK_CALLS))]
+    partial_runs = [_ConcurrentRun(case, absent=victim) for victim in range(len(_TASK_CALLS))]
+    without = [run.simulate() for run in partial_runs]
     for trial in case.select(range(len(whole.points))):
         case.subject.trial_count += 1
-        victim, run = whole.points[trial], _Run(case, point=trial)
-        outcome = outcome_or_failure(run.simulate)
-        excused = {*uncancelled, *without[victim]}
-        if any(result != _SUCCEEDS and (label, result) not in excused for label, result in outcome):
+        victim, run = whole.points[trial], _ConcurrentRun(case, point=trial)
+        call, outcome = case.calls[_TASK_CALLS[victim]], outcome_or_failure(run.simulate)
+        if _has_new_failure(outcome, uncancelled + without[victim]):
             return Violation(
-                headline=f"cancelling {case.calls[_TASK_CALLS[victim]].label} breaks another call",
+                headline=f"cancelling {call.label} breaks another call",
                 trial=trial,
                 place=run.place,
                 outcome=outcome,
                 allowed=[(without[victim], "without that task")],
             )
+        # This need not be a bug: a pool may close the connection of a cancelled query.
+        if run.state not in (whole.state, partial_runs[victim].state):
+            case.subject.notices[f"cancel {call.name}"] = (
+                f"cancelling {call.label} leaves the state {run.state.text}, and not"
+                f" {whole.state.text}; to check the state after a cancellation, assert in state"
+            )
+    return _find_leak(case, len(whole.points)) if names[0] == names[1] else None
+
+
+def _find_leak(case: Case, first_trial: int) -> Violation | None:
+    whole = _RepeatedRun(case)
+    uncancelled = whole.simulate()
+    without = _RepeatedRun(case, durations_s=()).simulate()
+    for trial in case.select(range(first_trial, first_trial + whole.point_count)):
+        case.subject.trial_count += 1
+        run = _RepeatedRun(case, trial - first_trial, whole.durations_s)
+        if _has_new_failure(outcome := outcome_or_failure(run.simulate), uncancelled + without):
+            return Violation(
+                headline=f"cancelling {case.calls[0].label} repeatedly breaks a later call",
+                trial=trial,
+                place=run.place,
+                outcome=outcome,
+                allowed=[(uncancelled, "without cancellations")],
+            )
     return None
 
 
-async def _use(function: Function, subject: object) -> None:
+def _has_new_failure(outcome: Outcome, excused: Outcome) -> bool:
+    return any(result != _SUCCEEDS and (label, result) not in excused for label, result in outcome)
+
+
+async def _use(function: Function, subject: object) -> object:
     """Make a call. If it gives a context manager, such as a lock, hold that for a moment."""
     value = function(subject)
     if not isinstance(value, AbstractAsyncContextManager):
@@ -64,9 +104,12 @@ async def _use(function: Function, subject: object) -> None:
     if isinstance(value, AbstractAsyncContextManager):
         async with value:
             await asyncio.sleep(_HOLD_S)
+        return None
+    # An awaitable that a call has returned, such as a task, is the caller's to wait for.
+    return value if inspect.isawaitable(value) else await finish_async(value, _ITEMS_MAX)
 
 
-def _result_of(task: asyncio.Task[None]) -> Result:
+def _result_of(task: asyncio.Task[object]) -> Result:
     if not task.done():
         return NEVER_RETURNS
     if task.cancelled():
@@ -74,20 +117,24 @@ def _result_of(task: asyncio.Task[None]) -> Result:
     return _SUCCEEDS if (error := task.exception()) is None else Result.raised(error)
 
 
-class _Run:
-    """One run, in which a task is cancelled at a `point`, or is `absent` from the start.
+class _Run(ABC):
+    """One run, in which a task is cancelled at a `point`, and then each call is made once more.
 
     Attributes:
-        points: For each point so far, the task that could be cancelled there.
+        points: For each point of the latest tasks, the task that could be cancelled there.
+        place: Where the first cancelled task was waiting.
+        state: The state at the end.
     """
 
-    def __init__(self, case: Case, *, point: int | None = None, absent: int | None = None) -> None:
+    def __init__(self, case: Case, point: int | None) -> None:
         self.points: list[int] = []
         self.place: list[str] = []
-        self._case, self._point, self._victim = case, point, absent
+        self.state = NEVER_RETURNS
+        self._case, self._point = case, point
+        self._victim: int | None = None
         self._visits = Counter[object]()
-        self._tasks: list[asyncio.Task[None]] = []
-        self._results: list[Result] = []
+        self._tasks: list[asyncio.Task[object]] = []
+        self._outcome: list[tuple[str, Result]] = []
 
     def simulate(self) -> Outcome:
         run_step = vars(asyncio.Handle)["_run"]
@@ -102,35 +149,42 @@ class _Run:
 
         with patch_method(asyncio.Handle, "_run", step):
             self._case.simulate(lambda host: run_process(host, main))
-        calls = self._case.calls
-        labels = [f"task {n}, {calls[call].label}" for n, call in enumerate(_TASK_CALLS, 1)]
-        labels += [f"later, {calls[0].label}", f"last, {calls[1].label}"]
-        labels += [STATE] * (self._case.subject.state is not None)
-        return tuple(zip(labels, self._results, strict=False))
+        return tuple(self._outcome)
 
     async def _main(self) -> None:
         functions, timeout_s = self._case.load(), self._case.subject.timeout_s
         subject = await resolve(functions.create())
-        await resolve(functions.prepare(subject))
+        await finish_async(functions.prepare(subject))
 
-        async def run_alone(function: Function) -> asyncio.Task[None]:
+        async def run_alone(function: Function) -> asyncio.Task[object]:
             task = asyncio.create_task(_use(function, subject))
             await asyncio.wait([task], timeout=timeout_s)
             return task
 
         for earlier in functions.earlier_calls:
             await run_alone(earlier)
-        tasks = [asyncio.create_task(_use(functions.calls[n], subject)) for n in _TASK_CALLS]
-        if self._victim is not None:
-            tasks[self._victim].cancel()
-        self._tasks = tasks
-        await asyncio.wait(tasks, timeout=timeout_s)
+        await self._make_calls(functions, subject)
+        for when, call, function in zip(
+            ("later", "last"), self._case.calls, functions.calls, strict=True
+        ):
+            self._outcome.append((f"{when}, {call.label}", _result_of(await run_alone(function))))
+        if self._case.subject.state is not None:
+            result = _result_of(reader := await run_alone(functions.state))
+            self._outcome.append((STATE, result))
+            self.state = Result.of(reader.result()) if result == _SUCCEEDS else result
+
+    @abstractmethod
+    async def _make_calls(self, functions: Functions, subject: object) -> None:
+        """Start the tasks that may be cancelled, and `_watch` them."""
+
+    async def _watch(self, tasks: list[asyncio.Task[object]], absent: int | None = None) -> None:
+        """Wait for new tasks, and cancel one at the run's point, or the `absent` one at once."""
+        self._tasks, self._victim, self.points = tasks, absent, []
+        self._visits.clear()
+        if absent is not None:
+            tasks[absent].cancel()
+        await asyncio.wait(tasks, timeout=self._case.subject.timeout_s)
         self._tasks = []
-        self._results = list(map(_result_of, tasks))  # a later call might wake a forgotten task
-        for function in (*functions.calls, functions.state):
-            self._results.append(_result_of(await run_alone(function)))
-        if self._victim is not None:
-            self._results[self._victim] = _CANCELLED
 
     def _after_step(self) -> None:
         stacks = [stack_of_task(task) for task in self._tasks]
@@ -142,5 +196,54 @@ class _Run:
             if getattr(task.get_coro(), "cr_suspended", False):
                 self.points.append(number)
                 if len(self.points) - 1 == self._point:
-                    self._victim, self.place = number, describe_place(stacks[number])
+                    self._victim, self.place = number, self.place or describe_place(stacks[number])
                     task.cancel()
+
+
+class _ConcurrentRun(_Run):
+    """A run with three tasks at once, of which one may be `absent` from the start."""
+
+    def __init__(self, case: Case, *, point: int | None = None, absent: int | None = None) -> None:
+        super().__init__(case, point)
+        self._absent = absent
+
+    async def _make_calls(self, functions: Functions, subject: object) -> None:
+        tasks = [asyncio.create_task(_use(functions.calls[n], subject)) for n in _TASK_CALLS]
+        await self._watch(tasks, self._absent)
+        for number, result in enumerate(map(_result_of, tasks)):  # before a later call wakes one
+            label = f"task {number + 1}, {self._case.calls[_TASK_CALLS[number]].label}"
+            self._outcome.append((label, _CANCELLED if number == self._victim else result))
+
+
+class _RepeatedRun(_Run):
+    """A run that repeats the first call, in one task at a time.
+
+    Each repetition takes at least as long as `durations_s` says. Otherwise, cancelled calls would
+    follow each other faster than finished ones, and could exceed a rate limit.
+
+    Attributes:
+        durations_s: How long each repetition has taken, up to the first that never returns.
+        point_count: The highest number of points in a repetition.
+    """
+
+    def __init__(
+        self,
+        case: Case,
+        point: int | None = None,
+        durations_s: Sequence[float] = (0,) * _REPETITIONS,
+    ) -> None:
+        super().__init__(case, point)
+        self.durations_s: list[float] = []
+        self.point_count = 0
+        self._durations_min_s = durations_s
+
+    async def _make_calls(self, functions: Functions, subject: object) -> None:
+        deadline_s = time.monotonic() + _REPETITION_TIMEOUTS * self._case.subject.timeout_s
+        for duration_s in self._durations_min_s:
+            began_s, task = time.monotonic(), asyncio.create_task(_use(functions.calls[0], subject))
+            await self._watch([task])
+            if _result_of(task) == NEVER_RETURNS or time.monotonic() > deadline_s:
+                return
+            await asyncio.sleep(began_s + duration_s - time.monotonic())
+            self.durations_s.append(time.monotonic() - began_s)
+            self.point_count = max(self.point_count, len(self.points))

@@ -2,10 +2,16 @@
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import nullcontext
-from itertools import islice
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncContextDecorator,
+    ContextDecorator,
+    aclosing,
+    nullcontext,
+)
 from traceback import format_exception
-from types import FrameType
+from types import AsyncGeneratorType, CellType, FrameType
 from typing import Any, Final, TypeAlias
 
 import attrs
@@ -14,18 +20,16 @@ from leto_sim.class_check.calls import Call
 from leto_sim.hosts import Deadlock, Host, HostWorld, OutsideTheWorld, Stuck, TookTooLong
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.frames import describe_line, describe_location, is_internal, package_of
-from leto_sim.hosts.isolation.marshalling import pack_each, unpack_each
+from leto_sim.hosts.isolation.marshalling import is_user_module, pack_each, unpack_each
 from leto_sim.hosts.isolation.modules import make_private
 from leto_sim.hosts.journal import mask_root
 from leto_sim.hosts.report import UNSIMULATED_FILES
-from leto_sim.lincheck.values import describe_value
+from leto_sim.lincheck.values import ITEMS_MAX, consume, describe, describe_class_variables
 from leto_sim.programs.report import suppress_output
 
 STATE: Final = "state"
 _TIMEOUTS_PER_RUN: Final = 20
 _FRAMES_MAX: Final = 3
-_ITEMS_MAX: Final = 10_000  # of a generator, which may be endless
-_ITERATOR_MODULES: Final = ("_collections", "builtins", "collections", "itertools", "sqlite3")
 
 Function: TypeAlias = Callable[[Any], Any]
 
@@ -42,18 +46,30 @@ class RaisedInSimulation(Exception):
 
 @attrs.frozen
 class Result:
-    """How a call has ended. Exceptions are compared by their type alone."""
+    """How a call has ended. Exceptions are compared by their type alone.
 
-    text: str
+    The attributes other than `error` are those of a `lincheck.values.Description`.
+    """
+
+    text: str = attrs.field(eq=False)
     error: RaisedInSimulation | None = attrs.field(default=None, eq=False)
+    key: str = attrs.Factory(lambda self: self.text, takes_self=True)
+    opaque_types: tuple[str, ...] = ()
+    is_opaque: bool = False
 
     @classmethod
     def of(cls, value: object) -> "Result":
-        return cls(mask_root(describe_value(value).encode()).decode().replace("\0", "X"))
+        key, text, opaque_types, is_opaque = describe(value, consumes=True)
+        is_opaque = is_opaque or inspect.isroutine(value)
+        return cls(_mask_paths(text), None, _mask_paths(key), opaque_types, is_opaque)
 
     @classmethod
     def raised(cls, error: BaseException) -> "Result":
         return cls(f"raises {type(error).__name__}", RaisedInSimulation(error))
+
+
+def _mask_paths(text: str) -> str:
+    return mask_root(text.encode()).decode().replace("\0", "X")
 
 
 NEVER_RETURNS: Final = Result("never returns")
@@ -103,6 +119,16 @@ class Subject:
         """Note how a call ends if nothing interrupts it. A failed assertion is raised."""
         if result.error is not None and result.error.is_assertion:
             raise AssertionError(f"{name} fails even without an interruption") from result.error
+        if name == STATE and result.is_opaque:
+            raise ValueError(
+                "state must return data, but returns a function, or an object whose content Leto"
+                f" cannot read: {result.text}"
+            )
+        for type_name in result.opaque_types:
+            self.notices[f"{name} {type_name}"] = (
+                f"the content of the {type_name} in the result of {name} is not compared; return"
+                " plain data"
+            )
         if result.error is None and result != NEVER_RETURNS:
             self.failures[name] = None
         else:
@@ -137,6 +163,28 @@ class Case:
             self._packed = pack_each(
                 [subject.create, subject.prepare or _ignore, subject.state or _ignore, *functions]
             )
+        self._shared_variables = self._describe_shared_variables()
+
+    def check_isolation(self) -> None:
+        """Raise `ValueError` if a run has changed something that the next run would inherit."""
+        for name, value in self._describe_shared_variables().items():
+            if value != self._shared_variables.get(name):
+                raise ValueError(
+                    f"the calls change {name}, which all runs share. Create it in create, or define"
+                    " it at the top level of an imported module, which each run imports again."
+                )
+
+    def _describe_shared_variables(self) -> dict[str, str]:
+        """Describe the user's local classes, and the objects that cannot be copied."""
+        variables: dict[str, str] = {}
+        for value in self._packed.shared:
+            cls = value if isinstance(value, type) else type(value)
+            if value is cls and (cls.__module__ == "__main__" or is_user_module(cls.__module__)):
+                variables |= describe_class_variables(cls)
+            elif not isinstance(value, type | CellType):
+                name = f"an instance of {cls.__name__}"
+                variables[name] = variables.get(name, "") + describe(value).key
+        return variables
 
     def load(self) -> Functions:
         """Import the user's modules into the calling process, and return its functions."""
@@ -208,14 +256,36 @@ def check_repeatable(first: Outcome, second: Outcome) -> None:
             )
 
 
-def consume(value: object) -> object:
-    """Return the items of a generator, a cursor or the like, and any other value itself."""
-    if isinstance(value, Iterator) and any(
-        cls.__module__ in _ITERATOR_MODULES and "__next__" in vars(cls)
-        for cls in type(value).__mro__
-    ):
-        return list(islice(value, _ITEMS_MAX))
-    return value
+def finish(value: object) -> object:
+    """Run the body of a generator or a `@contextmanager`, which calling it has not done."""
+    if isinstance(value, ContextDecorator) and isinstance(value, AbstractContextManager):
+        with value as entered:
+            return entered
+    return consume(value)
+
+
+def is_async(value: object) -> bool:
+    """Return whether a call's result stands for code that needs an event loop to run."""
+    return inspect.isawaitable(value) or isinstance(
+        value, AsyncContextDecorator | AsyncGeneratorType
+    )
+
+
+async def finish_async(value: object, items_max: int = ITEMS_MAX) -> object:
+    """Do the same as `finish`, also for a result that `is_async`."""
+    value = await resolve(value)
+    if isinstance(value, AsyncContextDecorator) and isinstance(value, AbstractAsyncContextManager):
+        async with value as entered:
+            return entered
+    if not isinstance(value, AsyncGeneratorType):
+        return finish(value)
+    items = []
+    async with aclosing(value):
+        async for item in value:
+            items.append(item)
+            if len(items) == items_max:
+                break
+    return items
 
 
 async def resolve(value: object) -> Any:  # noqa: ANN401 - the user's

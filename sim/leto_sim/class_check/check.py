@@ -20,6 +20,7 @@ from leto_sim.hosts import SimulationWarning
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.process import current_process
 from leto_sim.hosts.world import package_names
+from leto_sim.reports.artifacts import rerun_argument, running_test
 from leto_sim.reports.notices import publish_notices
 
 _VARIABLE: Final = "LETO_POINT"
@@ -87,8 +88,8 @@ def check_class(
 
     Raises:
         ClassBroken: An interrupted run has had a wrong outcome. The message is the report.
-        ValueError: An argument is invalid, the calls have no point at which to interrupt them, or
-            their results differ even without an interruption.
+        ValueError: An argument is invalid, the calls have no point at which to interrupt them,
+            their results differ even without an interruption, or the runs share state.
         TypeError: A call has none of the forms above.
     """
     if current_process() is not None:
@@ -213,7 +214,11 @@ class _Check:
             return
         case = Case(self._subject, calls, earlier)
         case.only_trial = trial
-        if (violation := _KINDS[kind].find_violation(case)) is None:
+        try:
+            violation = _KINDS[kind].find_violation(case)
+        finally:  # shared state also explains why results differ between runs
+            case.check_isolation()
+        if violation is None:
             return
         rows = [
             ("after", ", ".join(call.label for call in earlier)),
@@ -249,7 +254,6 @@ def _format_rows(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
 
 
 def _rerun_command(point: str) -> str:
-    test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
-    is_pytest = test and "pytest" in sys.modules  # a test's subprocess inherits the variable
-    words = ["pytest", test] if is_pytest else ["python", *sys.orig_argv[1:]]
+    tests = list(map(rerun_argument, running_test))
+    words = ["pytest", *tests] if tests else ["python", *sys.orig_argv[1:]]
     return f"{_VARIABLE}={shlex.quote(point)} {shlex.join(words)}"

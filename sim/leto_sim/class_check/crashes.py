@@ -20,8 +20,10 @@ from leto_sim.class_check.case import (
     Result,
     Violation,
     check_repeatable,
-    consume,
     describe_place,
+    finish,
+    finish_async,
+    is_async,
     outcome_or_failure,
     run_process,
 )
@@ -91,15 +93,14 @@ class _Process:
 
     def __init__(self, case: Case) -> None:
         self.functions, self._runner = case.load(), asyncio.Runner()
-        self._subject = self._finish(self.functions.create())
+        self._subject = self.functions.create()
+        if inspect.isawaitable(self._subject):
+            self._subject = self._runner.get_loop().run_until_complete(self._subject)
 
     def call(self, function: Callable[[Any], object]) -> object:
-        return self._finish(function(self._subject))
-
-    def _finish(self, value: object) -> object:
-        if inspect.isawaitable(value):
-            return self._runner.get_loop().run_until_complete(value)
-        return consume(value)
+        if is_async(value := function(self._subject)):
+            return self._runner.get_loop().run_until_complete(finish_async(value))
+        return finish(value)
 
 
 class _Run:
@@ -110,6 +111,7 @@ class _Run:
         self.place = ["after the call has returned"]
         self.call_result = self._state = NEVER_RETURNS
         self.losses: list[Loss] = []
+        self._is_prepared = False
         self._case, self._point, self._loss_seed = case, point, loss_seed
 
     def state_before(self) -> Outcome:
@@ -136,6 +138,8 @@ class _Run:
             assert host.disk is not None, "the world has hosts"
             if case.subject.prepare or case.earlier_calls:
                 run_process(host, self._prepare, case.subject.timeout_s)
+                if not self._is_prepared:
+                    raise ValueError("create and prepare have not returned within timeout_s")
                 with outside():
                     host.disk.restore(host.disk.read_tree())  # as if that was long ago
             for main in mains:
@@ -148,6 +152,7 @@ class _Run:
     def _prepare(self) -> None:
         process = _Process(self._case)
         process.call(process.functions.prepare)
+        self._is_prepared = True
         for earlier in process.functions.earlier_calls:
             with suppress(Exception):
                 process.call(earlier)

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import hypothesis
 from hypothesis import strategies as st
-from hypothesis.control import current_build_context
+from hypothesis.control import _current_build_context, current_build_context
 from hypothesis.core import encode_failure
 from hypothesis.errors import DidNotReproduce
 
@@ -16,6 +16,7 @@ from leto_sim.class_check.calls import Call, is_strategy, to_call
 _EARLIER_CALLS_MAX: Final = 4
 
 
+@_current_build_context.with_value(None)  # or Hypothesis rejects a caller with its own `@given`
 def try_generated_cases(
     calls: Sequence[tuple[str | None, object]],
     try_case: Callable[[Sequence[Call], Sequence[Call], str], None],

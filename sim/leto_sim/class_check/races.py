@@ -20,8 +20,9 @@ from leto_sim.class_check.case import (
     Result,
     Violation,
     check_repeatable,
-    consume,
     describe_place,
+    finish,
+    is_async,
     outcome_or_failure,
     run_process,
 )
@@ -93,12 +94,17 @@ class _Caller:
         self.duration_s = time.monotonic() - began_s
 
 
-def _call(function: Callable[..., object], *arguments: object) -> object:
-    value = function(*arguments)
+def _call(function: Callable[[object], object], subject: object) -> object:
+    return finish(_reject_async(function(subject)))
+
+
+def _reject_async(value: object) -> object:
     if inspect.iscoroutine(value):
         value.close()
-        raise _AsyncCall(f'{value.__qualname__} is async, so check it with against="cancel"')
-    return consume(value)
+    elif inspect.isawaitable(value) or not is_async(value):  # a future needs nobody to await it
+        return value
+    name = getattr(value, "__qualname__", "a call")
+    raise _AsyncCall(f'{name} is async, so check it with against="cancel"')
 
 
 class _Run:
@@ -128,13 +134,14 @@ class _Run:
 
     def _main(self) -> None:
         functions, timeout_s = self._case.load(), self._case.subject.timeout_s
-        subject = _call(functions.create)
+        subject = _reject_async(functions.create())
         _call(functions.prepare, subject)
         for earlier in functions.earlier_calls:
             _Caller(partial(_call, earlier, subject)).wait(timeout_s)
         first, second = (partial(_call, call, subject) for call in functions.calls)
         if self._is_traced:
             first = partial(self.points.trace, first)
+            second = partial(SwitchPoints(None, self._switch).trace, second)  # it may spin
         callers = self._callers = [_Caller(first), _Caller(second)]
         try:
             leading, following = callers[::-1] if self._is_reversed else callers

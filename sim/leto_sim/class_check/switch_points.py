@@ -4,10 +4,15 @@ CPython with the GIL switches threads at the start of a function, at a backward 
 after a call, which includes every lock and system call. Installed packages and the standard library
 may rely on that. The user's own code also has a point before each line and each assignment to a
 shared variable, as it would in a free-threaded Python.
+
+A long loop takes simulated time here, because it may be waiting for the other thread.
+
+`hosts.tracing` cannot find these points: it reports only whole lines, to keep random runs fast.
 """
 
 import dis
 import sys
+import time
 from collections import Counter
 from collections.abc import Callable
 from functools import lru_cache
@@ -21,6 +26,8 @@ from leto_sim.hosts.isolation.marshalling import is_user_module
 from leto_sim.hosts.points import is_called_by_c
 
 _VISITS_MAX: Final = 3  # of one point from one caller, so that loops stay cheap
+_ROUNDS_PER_SLEEP: Final = 1_000
+_SLEEP_STEP_S: Final = 0.0001  # by which each sleep of a loop is longer than the previous one
 _OPAQUE_PACKAGES: Final = {"_frozen_importlib", "importlib", "leto_sim", "threading"}
 _CALLS: Final = {"BEFORE_WITH", "CALL", "CALL_FUNCTION_EX", "CALL_KW", "RESUME"}
 _STORES: Final = {"STORE_ATTR", "STORE_DEREF", "STORE_GLOBAL", "STORE_SLICE", "STORE_SUBSCR"}
@@ -41,6 +48,7 @@ class SwitchPoints:
         self.with_gil: list[bool] = []
         self._wanted, self._switch = wanted, switch
         self._visits = Counter[tuple[object, ...]]()
+        self._sleep_count = 0
 
     def trace(self, call: Callable[[], object]) -> object:
         """Make the call. Meanwhile, a coverage tool does not see this thread."""
@@ -71,6 +79,9 @@ class SwitchPoints:
                     self.with_gil.append(points[offset])
                     if len(self.with_gil) - 1 == self._wanted:
                         self._switch(frame)
+                elif self._visits[call_site, offset] // _ROUNDS_PER_SLEEP > self._sleep_count:
+                    self._sleep_count += 1
+                    time.sleep(self._sleep_count * _SLEEP_STEP_S)
 
         frame.f_trace, frame.f_trace_opcodes = on_event, True
         return on_event

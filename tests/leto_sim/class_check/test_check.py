@@ -8,21 +8,29 @@ import re
 import shlex
 import sqlite3
 import threading
+import time
 import uuid
 import weakref
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
 import pytest
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from leto_sim import ClassBroken, check_class
 from leto_sim.class_check.case import Case
+from leto_sim.reports.notices import collectors
 
 
 def report_of(*arguments, **options):
     with pytest.raises(ClassBroken) as caught:
         check_class(*arguments, **options)
     return str(caught.value)
+
+
+def take_notices():
+    return "\n".join(collectors[-1].popitem()[1])
 
 
 # --- Threads ---
@@ -96,11 +104,42 @@ def test_the_printed_command_repeats_only_the_failure(calls, options, line, monk
     report = report_of(Stock, calls, count, **options)
     monkeypatch.setenv(*shlex.split(report.splitlines()[-1])[1].split("=", 1))
     runs, simulate = [], Case.simulate
-    monkeypatch.setattr(Case, "simulate", lambda *given: runs.append(0) or simulate(*given))
+    monkeypatch.setattr(Case, "simulate", lambda *rest: runs.append(0) or simulate(*rest))
 
     assert line in report
     assert report == report_of(Stock, calls, count, **options)
     assert 3 + 1 == len(runs)
+
+
+def test_a_thread_that_spins_lets_the_interrupted_one_continue():
+    def add(stock, me):
+        while vars(stock).setdefault("owner", me) != me:
+            pass
+        stock.count += 1
+        del stock.owner
+
+    calls = {"one": (add, 1), "other": (add, 2)}
+
+    assert check_class(Stock, calls, count, accept=[("one", "one"), ("other", "other")])["threads"]
+
+
+@contextmanager
+def adding(stock):
+    yield stock.add()
+
+
+def test_the_body_of_a_context_manager_runs():
+    assert "state → 1" in report_of(Stock, [adding], count)
+
+
+def test_a_generator_can_be_the_object():
+    assert "raises ValueError" in report_of(lambda: (abs(n) for n in (1, 2)), [next], bool)
+
+
+@settings(max_examples=1, deadline=None)
+@given(st.just(1))
+def test_cases_can_be_generated_within_a_test_of_hypothesis(amount):
+    assert check_class(Stock, [("add_safely", st.just(amount))], count, examples=1)["threads"]
 
 
 # --- Crashes ---
@@ -153,6 +192,16 @@ def test_a_change_that_stays_in_a_buffer_is_not_durable():
     assert report.startswith("a kill after write('a') undoes it")
 
 
+@asynccontextmanager
+async def overwriting(setting):
+    yield setting.overwrite("b")
+
+
+@pytest.mark.parametrize("call", [overwriting, lambda setting: overwriting.__wrapped__(setting)])  # noqa: PLW0108
+def test_the_body_of_an_async_generator_runs(call):
+    assert "state → ''" in report_of(Setting, [call], Setting.read, against="kill")
+
+
 def check_sqlite(synchronous):
     def create():
         db = sqlite3.connect("db", isolation_level=None)
@@ -187,6 +236,50 @@ def test_a_lock_that_a_cancelled_task_keeps_is_found():
 
     assert "in hold_carelessly: await asyncio.sleep(1)" in report
     assert "task 2, hold_carelessly → never returns" in report
+
+
+async def stream_carelessly(lock):
+    yield await hold_carelessly(lock)
+
+
+@pytest.mark.parametrize("call", [hold_carelessly, stream_carelessly])
+def test_a_leak_is_found_in_a_large_pool(call, monkeypatch):
+    def create():
+        return asyncio.Semaphore(100)
+
+    report = report_of(create, [call], against="cancel")
+    monkeypatch.setenv(*shlex.split(report.splitlines()[-1])[1].split("=", 1))
+
+    assert "repeatedly breaks a later call" in report
+    assert report == report_of(create, [call], against="cancel")
+
+
+def test_repeated_cancellations_do_not_exceed_a_rate_limit():
+    async def wait_for_turn(stock):
+        stock.count = max(stock.count, time.monotonic()) + 2
+        await asyncio.sleep(stock.count - time.monotonic())
+
+    assert check_class(Stock, [wait_for_turn], against="cancel")["cancel"]
+
+
+def test_a_state_that_only_a_cancellation_leaves_causes_a_notice():
+    async def lend(stock):
+        stock.count -= 1
+        await asyncio.sleep(20)
+        stock.count += 1
+
+    check_class(Stock, [lend], count, against="cancel")
+
+    assert "leaves the state -1, and not 0" in take_notices()
+
+
+def test_the_loop_of_an_async_test_keeps_running():
+    async def test():
+        loop = asyncio.get_running_loop()
+        report_of(asyncio.Lock, [hold_carelessly], against="cancel")
+        return loop is asyncio.get_running_loop()
+
+    assert asyncio.run(test())
 
 
 @pytest.mark.parametrize(
@@ -232,9 +325,40 @@ def test_no_object_is_left_to_be_finalized_in_the_real_directory(against, monkey
         (["take"], {"against": "kill"}, "no call changes a file"),
         (["take"], {"against": "cancel"}, "no call waits"),
         ([hold_carelessly], {}, "hold_carelessly is async"),
+        ([stream_carelessly], {}, "stream_carelessly is async"),
+        (["take"], {"state": lambda s: s.audit}, "state must return data"),
+        (["take"], {"state": lambda _: asyncio.Queue()}, "state must return data"),
+        (["take"], {"prepare": lambda _: time.sleep(100), "against": "kill"}, "within timeout_s"),
         ([lambda _: uuid.uuid4()], {}, "depends on the time or on chance"),
     ],
 )
 def test_a_mistake_in_the_test_is_an_error(calls, options, message):
     with pytest.raises((TypeError, ValueError), match=message):
         check_class(Stock, calls, **{"state": count} | options)
+
+
+def test_a_part_of_the_state_that_cannot_be_compared_causes_a_notice():
+    check_class(Stock, ["take"], lambda stock: [stock, threading.Event()])
+
+    assert take_notices().startswith("the content of the Event in the result of state is not")
+
+
+def test_state_that_outlives_a_run_is_an_error():
+    stock, seen = Stock(), set()
+
+    class Local:
+        is_used = False
+
+        def use(self):
+            Local.is_used = True
+
+        def see(self):
+            seen.add(1)
+
+    for create, call, name in [
+        (Local, "use", "Local.is_used"),
+        (Local, "see", "seen"),
+        (lambda: stock, "add", "an instance of Stock"),
+    ]:
+        with pytest.raises(ValueError, match=f"change {name}, which all runs share"):
+            check_class(create, [call], bool)
