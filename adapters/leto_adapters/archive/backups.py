@@ -132,7 +132,9 @@ class BackupArchiver:
         if self._retention_clock is None:
             self._retention_clock = RetentionClock(self._disk.settings.retention_ms)
             # A start with a wrong clock looks like a long downtime, so both count as a jump.
-            self._retention_clock.observe(end.complete_until_ms or unix_ms, monotonic_ms)
+            self._retention_clock.resume(
+                end.complete_until_ms or unix_ms, end.backup_times_ms, monotonic_ms
+            )
         return self._retention_clock.observe(unix_ms, monotonic_ms)
 
     def _own_slots(self) -> range | None:

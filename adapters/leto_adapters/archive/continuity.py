@@ -29,6 +29,7 @@ class FolderEnd:
         last_entries: Its entries from the last command on. Two copies of a cluster can use the same
             terms, but not the same commands, which have a timestamp.
         complete_until_ms: The last Unix time in its record, or 0.
+        backup_times_ms: The Unix times of its backups.
         is_of_other_copy: Whether it was written with another copy of the data directory.
     """
 
@@ -36,6 +37,7 @@ class FolderEnd:
     last_index: Index = 0
     last_entries: Mapping[Index, Entry] = attrs.field(factory=dict[Index, Entry])
     complete_until_ms: int = 0
+    backup_times_ms: tuple[int, ...] = ()
     is_of_other_copy: bool = False
 
     def differs_from(self, batches: Iterable[Batch]) -> bool:
@@ -77,12 +79,14 @@ def read_folder_end(
     if last_written is not None and last_written.follows(folder):  # it has vanished, or moved
         folder = Folder(archive / last_written.path.name)
     record, last_entries = folder.read_record(), _read_last_entries(folder)
-    last_index = max([last_index_outside_log(folder.read_catalog(), record), *last_entries])
+    catalog = folder.read_catalog()
+    last_index = max([last_index_outside_log(catalog, record), *last_entries])
     return FolderEnd(
         folder,
         last_index,
         last_entries,
         complete_until_ms=0 if record is None else record.complete_until_ms,
+        backup_times_ms=tuple([backup.unix_ms for backup in catalog.backups]),
         is_of_other_copy=own_index < last_index
         or bool(last_index and last_written and folder.follows(last_written)),
     )
