@@ -29,7 +29,7 @@ class Undecided:
 
 
 class _Succession(Enum):
-    """What the files say about whether one history has taken the place of another."""
+    """The evidence on whether one history has taken the place of another."""
 
     NO = auto()
     DOUBTFUL = auto()  # only the times speak against it

@@ -9,13 +9,7 @@ from collections.abc import Sequence
 import attrs
 
 from leto.archive.choice import choose_history
-from leto.archive.histories import (
-    History,
-    Medium,
-    find_related_ids,
-    group_into_histories,
-    overlap,
-)
+from leto.archive.histories import History, Medium, find_related_ids, group_into_histories, overlap
 from leto.kv.sharding.slots import format_slot_range
 from leto_adapters.recovery.choices import ChoiceNeeded
 from leto_adapters.recovery.observations import EVERY_SLOT, Node, Observations, Request, Shard

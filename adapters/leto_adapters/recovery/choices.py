@@ -238,6 +238,7 @@ class ShardHistories:
             and each.lifetime_ms
             and each.last_write.entry_index
             and self._shares_nodes(each)
+            and all(branch.parent_cluster_id != history.cluster_id for branch in each.lineage)
         ]
         choice = choose_history([history, *earlier], slots=self._slots)
         return (

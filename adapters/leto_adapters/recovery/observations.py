@@ -6,15 +6,10 @@ from typing import Final, Protocol
 
 import attrs
 
-from leto.archive.histories import (
-    LogCopy,
-    Medium,
-)
+from leto.archive.histories import LogCopy, Medium
 from leto.archive.outline import Outline, Sample
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
-from leto.lineage import (
-    decode_lineage,
-)
+from leto.lineage import decode_lineage
 from leto.raft.types import EntryId
 from leto_adapters.restoring.sources import Source
 

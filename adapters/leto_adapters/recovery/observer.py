@@ -11,11 +11,7 @@ from leto_adapters.recovery.directories import DirectoryReader, is_locked, read_
 from leto_adapters.recovery.manual_steps import find_pending
 from leto_adapters.recovery.nodes import Network, find_running_nodes
 from leto_adapters.recovery.observations import COPY_PREFIX, NodeState, Observations, Shard
-from leto_adapters.recovery.plan import (
-    Start,
-    Step,
-    Stop,
-)
+from leto_adapters.recovery.plan import Start, Step, Stop
 from leto_adapters.recovery.sources import SourceReader
 
 

@@ -5,16 +5,10 @@ from typing import ClassVar, TypeAlias
 
 import attrs
 
-from leto.archive.histories import (
-    History,
-)
-from leto.lineage import (
-    HistoryEnds,
-)
+from leto.archive.histories import History
+from leto.lineage import HistoryEnds
 from leto_adapters.recovery.observations import Shard
-from leto_adapters.restoring.point_in_time import (
-    State,
-)
+from leto_adapters.restoring.point_in_time import State
 
 
 class Phase(IntEnum):

@@ -12,13 +12,8 @@ from collections.abc import Sequence
 
 import attrs
 
-from leto.archive.histories import (
-    find_related_ids,
-    group_into_histories,
-)
-from leto.lineage import (
-    related_cluster_ids,
-)
+from leto.archive.histories import find_related_ids, group_into_histories
+from leto.lineage import related_cluster_ids
 from leto_adapters.errors import Failed
 from leto_adapters.recovery.archived_shards import find_archived_shards
 from leto_adapters.recovery.choices import ChoiceNeeded, ShardHistories

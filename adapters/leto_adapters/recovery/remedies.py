@@ -51,16 +51,10 @@ from leto_adapters.recovery.plan import (
     Stop,
     Wait,
 )
-from leto_adapters.restoring.point_in_time import (
-    State,
-)
-from leto_adapters.restoring.reports import (
-    describe_entry,
-)
+from leto_adapters.restoring.point_in_time import State
+from leto_adapters.restoring.reports import describe_entry
 from leto_adapters.restoring.restore import needs_import
-from leto_adapters.restoring.selection import (
-    explain_missing_base,
-)
+from leto_adapters.restoring.selection import explain_missing_base
 
 DEFAULT_DIRECTORY: Final = "/var/lib/leto"
 

@@ -4,13 +4,9 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import assert_never
 
-from leto.archive.histories import (
-    Medium,
-)
+from leto.archive.histories import Medium
 from leto.kv.sharding.slots import format_slot_range
-from leto.lineage import (
-    format_ends,
-)
+from leto.lineage import format_ends
 from leto.server.addresses import parse_address
 from leto_adapters.archive.folders import format_time
 from leto_adapters.recovery.plan import (
@@ -31,9 +27,7 @@ from leto_adapters.recovery.plan import (
     is_manual,
 )
 from leto_adapters.recovery.remedies import join_names
-from leto_adapters.restoring.reports import (
-    describe_size,
-)
+from leto_adapters.restoring.reports import describe_size
 
 
 def describe_step(step: Step) -> str:

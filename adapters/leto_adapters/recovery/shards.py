@@ -10,9 +10,7 @@ from collections.abc import Iterator, Sequence
 
 import attrs
 
-from leto.archive.histories import (
-    overlap,
-)
+from leto.archive.histories import overlap
 from leto.raft.types import EntryId
 from leto_adapters.recovery.observations import (
     EVERY_SLOT,

@@ -11,17 +11,11 @@ from pathlib import Path
 import attrs
 from cattrs import BaseValidationError, Converter
 
-from leto.lineage import (
-    related_cluster_ids,
-)
+from leto.lineage import related_cluster_ids
 from leto.raft.types import EntryId
 from leto_adapters.archive.folders import format_time
 from leto_adapters.errors import Failed
-from leto_adapters.recovery.observations import (
-    Observations,
-    Request,
-    Shard,
-)
+from leto_adapters.recovery.observations import Observations, Request, Shard
 from leto_adapters.recovery.planner import make_plan
 from leto_adapters.recovery.shards import follow_rebuild
 

@@ -24,10 +24,10 @@ _LARGE_FILE_BYTES: Final = 1 << 16
 
 @attrs.frozen
 class ArchivedEntries:
-    """What the log files of a folder show.
+    """The result of reading a folder's log files.
 
     Attributes:
-        builder: It has seen the intact entries.
+        builder: The reader of the intact entries.
         received_index: The last entry in the files, even if it is damaged.
         damage: The damaged files among those that were verified.
     """

@@ -13,19 +13,11 @@ from zlib import crc32
 
 import attrs
 
-from leto.archive.histories import (
-    LogCopy,
-)
+from leto.archive.histories import LogCopy
 from leto.control_commands import LEVEL, control_command, epoch_command
 from leto.kv.sharding import changes
 from leto.levels import EPOCHS_LEVEL, LINEAGE_LEVEL
-from leto.lineage import (
-    Branch,
-    HistoryEnds,
-    Lineage,
-    history_id_of,
-    lineage_at,
-)
+from leto.lineage import Branch, HistoryEnds, Lineage, history_id_of, lineage_at
 from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from leto.raft.entries import Command, Entry, HardState, Noop, SnapshotMark

@@ -20,10 +20,7 @@ from leto.archive.histories import Medium
 from leto.kv import KeyValueMachine
 from leto.kv.sharding.changes import HeldSlots
 from leto.levels import EPOCHS_LEVEL, HELD_SHARDS_LEVEL
-from leto.lineage import (
-    HistoryEnds,
-    Lineage,
-)
+from leto.lineage import HistoryEnds, Lineage
 from leto.machine import SnapshotUnreadable
 from leto.raft.types import EntryId
 from leto.server.log.machine_files import MACHINE_DIRECTORY

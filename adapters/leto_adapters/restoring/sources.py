@@ -26,9 +26,7 @@ from leto.server.log.machine_files import MACHINE_DIRECTORY
 from leto.server.log.members.exclusion import EXCLUSION_FILE, parse_exclusion
 from leto.wal import Corrupt, Owner, has_file
 from leto_adapters.archive.folders import Folder, find_folders
-from leto_adapters.archive.verification import (
-    last_index_outside_log,
-)
+from leto_adapters.archive.verification import last_index_outside_log
 from leto_adapters.errors import Failed
 from leto_adapters.restoring.archived_logs import outline_logs
 from leto_adapters.restoring.bases import (
@@ -40,10 +38,7 @@ from leto_adapters.restoring.bases import (
     slots_in,
     snapshot_base,
 )
-from leto_adapters.stored_files.backup_file import (
-    Backup,
-    read_backup,
-)
+from leto_adapters.stored_files.backup_file import Backup, read_backup
 from leto_adapters.stored_files.damaged_logs import last_intact_configuration
 from leto_adapters.stored_files.stored_node import (
     latest_configuration,

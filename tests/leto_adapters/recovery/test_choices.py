@@ -264,7 +264,7 @@ def test_a_rollback_of_staging_does_not_replace_the_production_that_it_came_from
         write(staging, [12])
 
     assert f"{site.machines[0].consensus.identity.cluster_id:016x}" not in str(staging.losses)
-    assert "healthy" == site.plan()["result"]
+    assert ("healthy", []) == (site.plan()["result"], site.plan()["histories"])
     assert 1 == restore_copy(site, site.archive)
 
 
