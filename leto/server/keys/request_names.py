@@ -1,4 +1,4 @@
-"""Names for the requests in the log, by which an operator can recognize a slow one.
+"""The names and sizes by which operators and flow control recognize a slow request.
 
 A name has only declared command names, and never a client's keys or values.
 """
@@ -75,7 +75,7 @@ def _data_bytes_of(machine: KeyValueMachine, request: Request) -> int:
 
 
 def redis_requests(machine: KeyValueMachine) -> RequestKinds:
-    """Return what flow control must know about the requests to this machine."""
+    """Return the functions that classify the requests to this machine."""
     return RequestKinds(
         describe=describe_request,
         kind_of=kind_of_request,

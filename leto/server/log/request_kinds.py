@@ -1,4 +1,4 @@
-"""What flow control must know about the requests of a state machine."""
+"""The functions with which flow control tells the requests of a state machine apart."""
 
 from collections.abc import Callable
 from typing import Final
@@ -10,7 +10,7 @@ from leto.resp import ErrorReply, Request
 
 @attrs.frozen(kw_only=True)
 class RequestKinds:
-    """The functions that tell a state machine's requests apart.
+    """The classification of one state machine's requests.
 
     Attributes:
         describe: Returns a name by which an operator can recognize a slow request.

@@ -40,7 +40,7 @@ _GROWTH_WITHOUT_PAUSE: Final = 8  # so many steps are still within the target
 
 
 class _Sample(NamedTuple):
-    """What the window knows of a write in which a step has ended."""
+    """The description of a write in which a step has ended."""
 
     first_word: bytes
     kind: str
