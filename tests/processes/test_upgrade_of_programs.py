@@ -16,6 +16,7 @@ pytestmark = pytest.mark.thorough
 
 FIFTH = "e37cc53efdd9a807a4808649fa57686638c8e785"
 SIXTH = "5d3008b67d71d26ae97288d2d8a1cd9befa8f82a"
+LEVEL_9 = "017ab3d4f53aa0098e361178c4fbe2a37b012d03"
 
 HOST = """
 import enum, heapq, json, sys
@@ -65,7 +66,7 @@ with replicate_blocking(Hall(), config=Config(snapshot_after_entries=10), **wher
 """
 
 
-@pytest.mark.parametrize("release", [THIRD, FIFTH, SIXTH])
+@pytest.mark.parametrize("release", [THIRD, FIFTH, SIXTH, LEVEL_9])
 def test_hosts_of_both_releases_serve_one_object(release, earlier, tmp_path, monkeypatch):
     addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     hosts, seats = {}, []
