@@ -191,7 +191,7 @@ In a cluster that starts at this level, the positions of the change feed identif
 # Level 10.
 
 REUSABLE_OBJECTS_LEVEL: Final = 10
-"""A command may change an object whose stored copy it has read. Only level 9 rejects that."""
+"""A command may reuse an object that it has stored, as below level 9 (`replicated.aliases`)."""
 
 RENAMEABLE_EXCEPTIONS_LEVEL: Final = 10
 """The checksums of a replicated object's results omit the names of the program's exceptions."""

@@ -5,18 +5,22 @@ names. So the copy is brought up to date when the command first reads it back, o
 command ends. After that read the command has two independent objects, as in earlier releases. It
 may reuse its own one, but the node logs that, because Python would have changed both.
 
+Programs for earlier releases may also store a buffer, clear it and fill it again. Following that
+would erase their data, so the copy of such a *reused* buffer stays as it is, with the same warning.
+
 Data that the machine also holds in another place is not followed: each place has its own copy, as
 it has after a restore.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from itertools import compress, starmap
 from operator import is_not
 from typing import Any
 
 import attrs
 
+from leto.levels import REUSABLE_OBJECTS_LEVEL
 from leto.replicated.codec import NotPlain
 from leto.replicated.mutable_parts import is_mutable_class
 from leto.replicated.values import attribute_names, is_identical, parts_of
@@ -34,7 +38,7 @@ class ValueAlias:
     _normalize: Callable[[object], object]
 
     def update(self, running: WorkingCopies) -> None:
-        if self._has_changed(running):
+        if self._has_changed(running) and not _skip_if_reused(self.source, self._stored, running):
             try:
                 _overwrite(self._stored, self._normalize(self.source))
             except NotPlain:
@@ -59,7 +63,9 @@ class FieldAlias:
         self._content = content_of(source)
 
     def update(self, running: WorkingCopies) -> None:
-        if self.has_unstored_change(running):
+        if self.has_unstored_change(running) and not _skip_if_reused(
+            self.source, self._stored, running
+        ):
             attributes = vars(self._machine)
             stored_type = attributes["_fields"][self._name].stored_type
             # The assignment has already recorded the old value for a rollback.
@@ -72,6 +78,52 @@ class FieldAlias:
             and vars(self._machine)[self._name] is self._stored
             and id(self.source) not in _stored_part_ids(running)
         )
+
+
+def _skip_if_reused(source: object, stored: object, running: WorkingCopies) -> bool:
+    """Return whether a changed object contains a reused buffer, and if so, note it for the log."""
+    is_reused = running.level >= REUSABLE_OBJECTS_LEVEL and _has_reused_part(
+        source, stored, running
+    )
+    if is_reused:
+        running.unstored_source = source
+    return is_reused
+
+
+def _has_reused_part(source: Any, stored: Any, running: WorkingCopies) -> bool:
+    """Look for a collection that has lost all its elements, or some and was stored repeatedly."""
+    if type(source) not in (list, dict, set, deque):
+        pairs = zip(parts_of(source), parts_of(stored), strict=False)
+        return any(_has_reused_part(part, stored_part, running) for part, stored_part in pairs)
+    if isinstance(stored, list):
+        stored = list.copy(stored)  # iterating over a field would make working copies
+    if type(source) is dict:
+        if not isinstance(stored, dict):
+            return False
+        has_only_grown = dict.items(stored) <= source.items()
+    elif not isinstance(stored, Collection):
+        return False
+    elif type(source) is set:
+        has_only_grown = source.issuperset(stored)
+    else:
+        has_only_grown = list(source)[: len(stored)] == list(stored)
+    if has_only_grown:
+        return False
+    if type(source) in (dict, set):
+        has_remainder = any(map(source.__contains__, stored))
+    else:
+        has_remainder = bool(source) and source[0] in stored  # more would take quadratic time
+    is_cleared = len(source) < len(stored) and not has_remainder
+    return is_cleared or _is_stored_repeatedly(source, running)
+
+
+def _is_stored_repeatedly(collection: object, running: WorkingCopies) -> bool:
+    while running.uncounted_sources:
+        source = running.uncounted_sources.pop()
+        is_field = isinstance(source, list | dict)  # then each element has an alias of its own
+        for part in [source] if is_field else _mutable_parts(source, running.level):
+            running.occurrences.setdefault(id(part), []).append(part)
+    return len(running.occurrences.get(id(collection), ())) > 1
 
 
 def _has_same_content(source: Any, stored: Any) -> bool:

@@ -59,7 +59,7 @@ class ValueType:
         if stored is MISSING:
             stored = self.codec.normalize(value)
         if self._has_aliases and stored is not value and (running := RUNNING_COMMAND.get()):
-            running.aliases[id(stored)] = ValueAlias(value, stored, self.codec.normalize)
+            running.follow(stored, ValueAlias(value, stored, self.codec.normalize))
         return stored
 
     to_element = to_stored
@@ -78,7 +78,7 @@ class ValueType:
             return self.to_stored(value, undo_log)
         stored = self._copy_checked(value)
         if stored is not value and (running := RUNNING_COMMAND.get()):
-            running.aliases[id(stored)] = ValueAlias(value, stored, self._copy_checked)
+            running.follow(stored, ValueAlias(value, stored, self._copy_checked))
         return stored
 
     def _copy_checked(self, value: object) -> object:

@@ -176,3 +176,27 @@ def test_only_level_9_rejects_the_reuse_of_a_buffer_whose_copy_was_read(field, b
     assert [[1], [1]] == [call(started(app(), level), "go") for level in (8, 10)]
     with pytest.raises(ReadOnly):
         call(started(app(), 9), "go")
+
+
+REFILL = "b = [1]; self.x[0] = Cart(b); b.clear(); b += [2, 1]; self.x[1] = Cart(b)"
+
+
+@pytest.mark.parametrize(
+    "field, body, expected, is_logged",
+    [
+        ("list[int]", "b = self.x = [1]; b.clear()", "[1]", True),
+        ("set[int]", "b = self.x = {1}; b.clear()", "{1}", True),
+        ("dict[int, int]", "b = self.x = {1: 1, 2: 2}; b.clear(); b[3] = 3", "{1: 1, 2: 2}", True),
+        ("list[Cart]", "b = [1]; self.x = [Cart(b)]; b[0] += 1", "[Cart(items=[2])]", False),
+        (CARTS, REFILL, "{0: Cart(items=[1]), 1: Cart(items=[2, 1])}", True),
+        ("list[int]", "b = self.x = [3, 2, 1]; b.pop(0); b.sort()", "[1, 2]", False),
+        ("list[int]", "b = self.x = [1]; b[0] += 1", "[2]", False),
+        ("list[int]", "b = self.x = self.y = [1]; b.append(2)", "[1, 2]", False),
+    ],
+)
+def test_reusing_a_buffer_erases_no_stored_data(field, body, expected, is_logged):
+    node = started(app_with(field, body)())
+
+    call(node, "go")
+
+    assert (expected, is_logged) == (repr(node.machine.x), "go" in node.commands.unstored_changes)
