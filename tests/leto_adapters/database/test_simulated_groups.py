@@ -16,6 +16,7 @@ import pytest
 from leto_adapters.database import NotCommitted, OutcomeUnknown, connect, stop_node
 from leto_adapters.database.file import DatabaseFile
 from leto_adapters.database.node import service
+from leto_adapters.database.node.protocol import LockMode
 from leto_sim.hosts import HostWorld
 from tests.leto_adapters.database.test_simulated import CONFIG, PEERS, default_hosting
 
@@ -87,6 +88,9 @@ def wait_for_burst():
 
 def write(history, number):
     with open_database() as db:
+        if number == 0:  # it commits alone, between the groups, as a worker of release 0.4 does
+            take_lock = db._leto_file._take_write_lock
+            db._leto_file._take_write_lock = lambda _mode: take_lock(LockMode.ALONE)
         is_contending = False
         while history.phase != "over":
             if not is_contending:  # all begin at one burst, so that none runs while others sleep
