@@ -20,7 +20,9 @@ from leto_adapters.archive import archiver as archiver_module
 from leto_adapters.archive import backups as backups_module
 from leto_adapters.archive import disk as disk_module
 from leto_adapters.archive import entries as entries_module
+from leto_adapters.archive import origin
 from leto_adapters.archive.archiver import Archiver
+from leto_adapters.archive.continuity import FolderEnd
 from leto_adapters.archive.folders import find_folders
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.archive.settings import ArchiveSettings, archive_settings_from
@@ -294,6 +296,27 @@ async def test_a_node_on_an_old_copy_continues_in_a_new_folder(
     assert old_contents == contents(old)
     shutil.rmtree(old.path)
     assert 2 == restored_keys(tmp_path, end_index)
+
+
+async def test_entries_that_are_applied_during_the_check_are_compared_too(node, monkeypatch):
+    is_checking, may_finish = threading.Event(), threading.Event()
+    compared, uncompared, append = [], [], LogWriter.append
+
+    def append_and_note(writer, batches):
+        uncompared.extend(batch for batch in batches if batch not in compared)
+        append(writer, batches)
+
+    async with node() as (client, _):
+        await client.set("key", 1)
+    monkeypatch.setattr(origin, "finish_check", lambda _: (is_checking.set(), may_finish.wait()))
+    monkeypatch.setattr(FolderEnd, "differs_from", lambda _, batches: compared.extend(batches))
+    monkeypatch.setattr(LogWriter, "append", append_and_note)
+    async with node():
+        await until(is_checking.is_set)
+        compared.clear()  # as if the node had applied its log only now
+        may_finish.set()
+
+    assert (True, []) == (bool(compared), uncompared)
 
 
 async def test_a_cluster_that_starts_empty_beside_its_archive_reports_that(node, tmp_path):

@@ -179,7 +179,7 @@ class Story:
             site.world.run_until(lambda: len(site.world.leader().members) == 3)
             assert OK == site.execute(site.world.leader(), "SET {b}foreign 1")
             site.archive_all()
-            self.recover(*self.answer(site.plan()))  # it only lists the histories
+            self.recover(is_serving=True)
         else:
             self.recover()
 
@@ -231,12 +231,14 @@ class Story:
             self.restarts_left -= 1
             self.site.start(machine)
 
-    def recover(self, *flags):
+    def recover(self, *flags, is_serving=False):
         site = self.site
         site.world.run(3_000)
         site.paths = [path for path in site.paths if (self.root / path).exists()]
         site.losses, self.restarts_left = [], self.rng.choice([0, 1, 3])
         self.run_neighbours()
+        if is_serving:  # then the command only lists the histories
+            flags += self.answer(site.plan())
 
         result = site.recover(*flags)
 

@@ -188,15 +188,16 @@ class EntryArchiver:
                 old_folder=str(end.folder.path),
             )
             end = FolderEnd(end.folder.successor, complete_until_ms=end.complete_until_ms)
-        if end is not self._found_end:
-            await disk.run_watched(_TASK_NAME, partial(self._finish_check, end.folder))
+        if end is self._found_end:
+            return folder
+        await disk.run_watched(_TASK_NAME, partial(self._finish_check, end.folder))
         self._found_end = end
         if end.folder is not folder:
             disk.replace_folder(folder, end.folder)
             self._pending = deque(
                 (end.folder if each is folder else each, batch) for each, batch in self._pending
             )
-        return end.folder
+        return await self._choose_folder(end.folder)  # more entries may have been applied meanwhile
 
     async def _read_end(self, folder: Folder) -> FolderEnd:
         disk, view = self._disk, self._disk.status().cluster_view
