@@ -101,7 +101,7 @@ def _call(function: Callable[[object], object], subject: object) -> object:
 def _reject_async(value: object) -> object:
     if inspect.iscoroutine(value):
         value.close()
-    elif inspect.isawaitable(value) or not is_async(value):  # a future needs nobody to await it
+    elif inspect.isawaitable(value) or not is_async(value):  # a future runs without an await
         return value
     name = getattr(value, "__qualname__", "a call")
     raise _AsyncCall(f'{name} is async, so check it with against="cancel"')

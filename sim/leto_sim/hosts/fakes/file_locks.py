@@ -28,7 +28,7 @@ POSIX_COMMANDS: Final = (
 """The commands of `fcntl.fcntl` that `control_posix_lock` implements."""
 
 OPEN_FILE_COMMANDS: Final = (fcntl.F_OFD_SETLK, fcntl.F_OFD_SETLKW) if POSIX_COMMANDS else ()
-"""Those for Linux's locks of byte ranges that belong to an open file."""
+"""The commands for Linux's open file description locks."""
 
 _REQUEST: Final = struct.Struct("hhqqi0q")  # struct flock: type, whence, start, length, process
 _END_OF_FILE: Final = 1 << 63
