@@ -311,6 +311,7 @@ async def test_entries_that_are_applied_during_the_check_are_compared_too(node, 
     monkeypatch.setattr(origin, "finish_check", lambda _: (is_checking.set(), may_finish.wait()))
     monkeypatch.setattr(FolderEnd, "differs_from", lambda _, batches: compared.extend(batches))
     monkeypatch.setattr(LogWriter, "append", append_and_note)
+    monkeypatch.setattr(entries_module.EntryArchiver, "checked_end", lambda _: None)  # no backups
     async with node():
         await until(is_checking.is_set)
         compared.clear()  # as if the node had applied its log only now
