@@ -32,7 +32,7 @@ class _Succession(Enum):
     """The evidence on whether one history has taken the place of another."""
 
     NO = auto()
-    DOUBTFUL = auto()  # only the times speak against it
+    UNCONFIRMED = auto()  # only the times speak against it
     YES = auto()
 
 
@@ -192,7 +192,7 @@ def _judge(
 
 
 def _confirm(*, do_times_agree: bool) -> _Succession:
-    return _Succession.YES if do_times_agree else _Succession.DOUBTFUL
+    return _Succession.YES if do_times_agree else _Succession.UNCONFIRMED
 
 
 def _is_ancestor(history: History, other: History, histories: Sequence[History]) -> bool:
