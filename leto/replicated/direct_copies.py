@@ -18,7 +18,7 @@ from typing import Any, Final, get_args
 
 import attrs
 
-from leto.replicated.codec import SCALARS, Convert, Type, origin_of
+from leto.replicated.codec import INT_BITS_MAX, SCALARS, Convert, Type, origin_of
 from leto.replicated.tagged import is_union
 
 # ruff: noqa: ANN401 - values of any type
@@ -77,7 +77,9 @@ def copy_untyped(value: Any, depth: int = 0) -> object:
         return list(map(copy_untyped, value, repeat(depth + 1)))
     if cls is tuple:
         for part in value:
-            if type(part) is not str and copy_untyped(part, depth + 1) is not part:
+            if type(part) is str or (type(part) is int and part.bit_length() <= INT_BITS_MAX):
+                continue
+            if copy_untyped(part, depth + 1) is not part:
                 return tuple(map(copy_untyped, value, repeat(depth + 1)))
         return value
     return _copy_float(value) if cls is float else SCALARS[cls](value)
