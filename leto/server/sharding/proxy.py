@@ -418,7 +418,7 @@ class ShardProxy:
             return ProxyRequest(
                 slot,
                 [(b"MULTI",), *queued, (b"EXEC",)],
-                is_read=False,
+                is_read=all(map(_only_reads_data, queued)),
                 watch_tokens=[token for _, _, token in decode_requests(inner_request[1])],
                 needs_user=is_named and any(map(self._is_user_owned_session_command, queued)),
             )
@@ -594,3 +594,8 @@ class ShardProxy:
         for pool in (self.own_pool, *self._pools.values()):
             pool.check_invariants()
         self.inbound.check_invariants(connected)
+
+
+def _only_reads_data(request: Request) -> bool:
+    command = command_for(request)
+    return isinstance(command, Command) and command.kind_of(request) is Kind.READ

@@ -238,6 +238,18 @@ def test_with_the_policy_wait_a_proxied_write_waits_for_slow_syncs(world, sync_m
     assert [reply] == worker.received()
 
 
+def test_a_read_only_transaction_for_a_silent_shard_gets_no_unknown(world):
+    slow = Slow(world, 1)
+    (client,) = slow.clients(1, slow.add_shard())
+    client.execute("GET a")
+    slow.nodes[0].is_frozen = True
+
+    client.send("MULTI", "GET a", "EXEC")
+    world.run(4_100)
+
+    assert client.received()[-1].message.startswith("CLUSTERDOWN")
+
+
 def test_proxied_writes_for_an_overloaded_shard_get_no_unknown(world):
     slow = Slow(world, 1)
     clients = slow.clients(16, slow.add_shard())
