@@ -42,8 +42,9 @@ _RETRY_MIN_US: Final = 10_000
 _RETRY_MAX_US: Final = 80_000
 _WAIT_POLL_US: Final = 500_000
 _OVERLOADED: Final = encode_reply(errors.OVERLOADED, RESP2)
+_FOLLOWER_FULL: Final = encode_reply(errors.LOCAL_DISK_FULL, RESP2)
 _REDIRECT_PREFIXES: Final = (b"-MOVED ", b"-not leader ")
-_REJECTION_PREFIXES: Final = (*_REDIRECT_PREFIXES, b"-CLUSTERDOWN ", b"-LOADING ")
+_REJECTION_PREFIXES: Final = (*_REDIRECT_PREFIXES, b"-CLUSTERDOWN ", b"-LOADING ", _FOLLOWER_FULL)
 _HALT_PREFIXES: Final = (b"-MOVED ", encode_reply(errors.SLOTS_CHANGED, RESP2))
 _MARKED_ERROR_PREFIX: Final = b"-" + EXECUTED_MARK.encode()
 # This script may have hung a leader, so only its client may decide to send it again.

@@ -134,6 +134,16 @@ def test_a_transaction_fails_if_the_node_that_watches_its_keys_has_died(divided,
     assert None is ask(world, client, "MULTI", "SET a 2", "EXEC")[-1]
 
 
+def test_a_write_is_repeated_if_it_reaches_a_former_leader_with_a_full_disk(divided, client, world):
+    former_leader = divided.new_leader
+    assert OK == client.execute("SET a 1")
+    assert OK == divided.execute(former_leader, "RAFT TRANSFER")
+
+    former_leader.tell(DiskSpaceMeasured(0))
+
+    assert [OK, QUEUED, (2,)] == ask(world, client, "MULTI", "INCR a", "EXEC")
+
+
 def test_a_client_that_was_blocked_before_the_division_gets_its_element(undivided, world):
     client = world.client(undivided.old[1])
     assert OK == client.execute("SELECT 2")
