@@ -33,7 +33,6 @@ Invariants:
 import asyncio
 import contextlib
 import json
-import os
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -55,7 +54,7 @@ from leto.server.world import Stop
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.machine import Machine, attach_caller
 from leto_adapters.replicated.node import RETRY_S, NodeHandle, ReplicatedNode, cancel_when_stopped
-from leto_adapters.replicated.socket_paths import socket_path
+from leto_adapters.replicated.socket_paths import listen_in, socket_path
 from leto_adapters.runtime.directory import DirectoryInUse
 
 ResultT = TypeVar("ResultT")
@@ -533,10 +532,7 @@ async def _serve_workers(machine: Machine, directory: Path) -> AsyncGenerator[No
             del connections[writer]
             closed.set_result(None)
 
-    with socket_path(directory, SOCKET_NAME) as path:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(path)  # noqa: PTH108 - too fast to block the loop
-        server = await asyncio.start_unix_server(serve, path)
+    server = await asyncio.start_server(serve, sock=listen_in(directory, SOCKET_NAME))
     try:
         yield
     finally:

@@ -9,14 +9,13 @@ unknown fields, and answer an unknown request like `STATUS`.
 import json
 import logging
 import socket
-from contextlib import ExitStack
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
 from leto_adapters.database.node.users import FOLDER
 from leto_adapters.logs import LOGGER
-from leto_adapters.replicated.socket_paths import socket_path
+from leto_adapters.replicated.socket_paths import listen_in, socket_path
 
 SOCKET_NAME: Final = f"{FOLDER}/control"
 NO_SIGNAL: Final[int] = getattr(socket, "MSG_NOSIGNAL", 0)
@@ -46,13 +45,7 @@ class Report(TypedDict):
 
 def bind(directory: Path) -> socket.socket:
     """Return the listening socket. The caller must hold the lock of the node's process."""
-    (directory / SOCKET_NAME).unlink(missing_ok=True)
-    with ExitStack() as on_failure, socket_path(directory, SOCKET_NAME) as path:
-        listener = on_failure.enter_context(socket.socket(socket.AF_UNIX))
-        listener.bind(path)
-        listener.listen(socket.SOMAXCONN)
-        on_failure.pop_all()
-    return listener
+    return listen_in(directory, SOCKET_NAME)
 
 
 def send(directory: Path, request: Request, **fields: object) -> socket.socket | None:

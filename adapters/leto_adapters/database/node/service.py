@@ -1,7 +1,6 @@
 """The node's side of the requests of connections."""
 
 import asyncio
-import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn
@@ -33,7 +32,7 @@ from leto_adapters.database.storage.commits import ID_BYTES, CommitPart, Verdict
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.replicated.disk_adapter import DiskAdapter
 from leto_adapters.replicated.disk_node import DiskNode
-from leto_adapters.replicated.socket_paths import socket_path
+from leto_adapters.replicated.socket_paths import listen_in
 
 _ATTACH_INTERVAL_S: Final = 0.5
 _CHECK_INTERVAL_US: Final = 1_000_000  # each comparison of checksums costs a log entry
@@ -65,10 +64,8 @@ class Service:
         self.machine.on_new_version = self._lock_queue.drop
         self.machine.on_damage = self._report_damage
         self._attach()
-        with socket_path(self._directory, SOCKET_NAME) as path:
-            with suppress(FileNotFoundError):
-                os.unlink(path)  # noqa: PTH108 - too fast to block the loop
-            server = await asyncio.start_unix_server(self._start_session, path, start_serving=False)
+        listener = listen_in(self._directory, SOCKET_NAME)
+        server = await asyncio.start_server(self._start_session, sock=listener, start_serving=False)
         self._tasks.add(
             asyncio.create_task(maintenance.verify_daily(self.machine, self._directory))
         )
