@@ -6,6 +6,7 @@ Hypothesis explores anew on a desk, and repeats itself exactly where CI is set.
 import gc
 import os
 import shutil
+import signal
 from importlib import import_module
 
 import hypothesis
@@ -23,6 +24,10 @@ hypothesis.settings.register_profile("thorough", deadline=None, max_examples=2_0
 hypothesis.settings.load_profile(
     os.environ.get("HYPOTHESIS_PROFILE", "ci" if os.environ.get("CI") else "default")
 )
+
+# A shell starts background jobs with Ctrl-C ignored, and the tests' programs would inherit that.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # Hypothesis draws constants from the source of all imported modules. Parsing them takes seconds,
 # and makes the examples depend on which tests a worker has run before. There is no setting for it.

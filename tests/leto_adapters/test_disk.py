@@ -158,6 +158,7 @@ def test_a_failed_sync_is_told(directory, monkeypatch, call, step, failure):
     assert [DiskJobDone(1), DiskJobFailed(2, failure)] == answered
 
 
+@pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="this Python was built without that call")
 @pytest.mark.parametrize("takes", [3, 2, None])
 def test_a_write_and_its_sync_are_one_call_if_the_system_can(
     tmp_path, directory, monkeypatch, takes

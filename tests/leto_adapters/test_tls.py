@@ -248,7 +248,8 @@ async def test_plain_bytes_within_a_connection_end_it(certificates):
     accepted.data_received(b"*1\r\n$8\r\nSHUTDOWN\r\n")
     accepted.data_received(b"*1\r\n$8\r\nSHUTDOWN\r\n")
 
-    assert "TLS: wrong version number" == str(await end.ended)
+    # The reason depends on the version of OpenSSL.
+    assert str(await end.ended) in {"TLS: wrong version number", "TLS: record layer failure"}
     assert b"abc" == end.heard
 
 

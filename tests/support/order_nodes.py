@@ -101,7 +101,7 @@ class DatabaseNode(Node):
 class SqliteNode(DatabaseNode):
     def start(self, first=None):
         self.db = replicate_blocking(
-            Sqlite(),
+            Sqlite(allow_mixed_versions=True),  # it also opens the files in tests/released
             name=self.name,
             directory=self.directory,
             address=self.address,

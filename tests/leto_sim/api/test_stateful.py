@@ -86,7 +86,8 @@ class HiddenCounters(ClusterStateMachine):
 
 @pytest.mark.timeout(600)
 def test_the_built_in_rules_restore_snapshots_and_the_violation_is_reported():
-    unshrunk = settings(FEW, max_examples=100, stateful_step_count=30, phases=[Phase.generate])
+    # The examples depend on the version of Python, and the search ends at the first failure.
+    unshrunk = settings(FEW, max_examples=1000, stateful_step_count=30, phases=[Phase.generate])
 
     with pytest.raises(SimulationFailed, match="deterministic") as failure:
         run_state_machine_as_test(HiddenCounters, settings=unshrunk)
