@@ -81,14 +81,13 @@ ON_LOWER_BOUNDS ?= tests/released tests/leto/replicated tests/leto/kv/lua tests/
 USER_EXTRAS := $(addprefix --extra ,certs client database django sim sqlalchemy uvloop)
 OLDEST := build/lower-bounds
 
-# The ignored warning is how an old Hypothesis reacts to `gc.freeze` in tests/conftest.py.
 thorough-lower-bounds: UV := $(RELEASE_TOOLS)/bin/uv --quiet
 thorough-lower-bounds: $(RELEASE_TOOLS)/stamp ## Tests with the oldest dependencies that users may have, on Python 3.11
 	$(UV) venv --clear --no-python-downloads --python 3.11 $(OLDEST)
 	$(UV) pip compile --python $(OLDEST) --resolution lowest-direct --no-deps $(USER_EXTRAS) \
 		--output-file $(OLDEST)/bounds.txt pyproject.toml
 	$(UV) pip install --python $(OLDEST) --requirement $(OLDEST)/bounds.txt --editable ".[test]"
-	HYPOTHESIS_PROFILE=quick $(OLDEST)/bin/python -m pytest -W 'ignore:It looks like `register_random`' $(ON_LOWER_BOUNDS)
+	HYPOTHESIS_PROFILE=quick $(OLDEST)/bin/python -m pytest $(ON_LOWER_BOUNDS)
 
 thorough-tests: $(VENV)/bench.stamp $(VENV)/check.stamp ## The long tests, except for those of the next five parts
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi

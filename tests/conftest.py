@@ -31,7 +31,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 # Hypothesis draws constants from the source of all imported modules. Parsing them takes seconds,
 # and makes the examples depend on which tests a worker has run before. There is no setting for it.
-if hypothesis.settings.default.derandomize:
+if os.environ.get("HYPOTHESIS_PROFILE") != "thorough":
     providers.is_local_module_file = lambda _path: False
 
 

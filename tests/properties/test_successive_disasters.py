@@ -271,7 +271,7 @@ def is_named(index, losses):
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(4), *[pytest.param(n, marks=pytest.mark.thorough) for n in range(4, 200)]]
+    "seed", [pytest.param(n, marks=[] if n in {2, 3} else pytest.mark.thorough) for n in range(200)]
 )
 def test_no_write_is_lost_unannounced_and_none_returns(tmp_path, monkeypatch, seed):
     if seed % 4 == 3:

@@ -111,7 +111,7 @@ def _members_of(kind: type) -> set[str]:
     names: set[str] = set()
     for one in kind.__mro__:
         if one.__module__.partition(".")[0] in _OURS:
-            names |= vars(one).keys() | vars(one).get("__annotations__", {}).keys()
+            names |= vars(one).keys() | inspect.get_annotations(one).keys()
     return {name for name in names if not name.startswith("_")}
 
 
