@@ -8,6 +8,7 @@ JSON has no binary type, and encodings such as base64 are slow and large. The pl
 """
 
 import json
+from collections.abc import Callable, Iterable
 from typing import Any, Final, cast
 
 _BYTES_PLACEHOLDER: Final = "\0"  # JSON escapes it, so the first zero byte ends the JSON
@@ -22,11 +23,26 @@ def _raise_has_bytes(_value: object) -> object:
     raise _HasBytes
 
 
+def _make_encoder() -> Callable[..., Iterable[str]]:
+    """Return the undocumented encoder in C, or the public one if this Python's is different."""
+    try:
+        # The flags are sort_keys, skipkeys and allow_nan.
+        options = json.encoder.encode_basestring, None, ":", ",", *(False, False, True)
+        make_in_c: Callable[..., Callable[..., Iterable[str]]]
+        make_in_c = vars(json.encoder)["c_make_encoder"]
+        return make_in_c(None, _raise_has_bytes, *options)
+    except (KeyError, TypeError):
+        return json.JSONEncoder(
+            ensure_ascii=False,
+            check_circular=False,
+            separators=(",", ":"),
+            default=_raise_has_bytes,
+        ).iterencode
+
+
 # `json` builds this encoder for each value, and wraps the scanner in two more functions. For a
 # typical call, that takes longer than the conversion.
-_encode_json: Final = cast("Any", json.encoder).c_make_encoder(
-    None, _raise_has_bytes, json.encoder.encode_basestring, None, ":", ",", *(False, False, True)
-)  # the flags are sort_keys, skipkeys and allow_nan
+_encode_json: Final = _make_encoder()
 _scan_json: Final = cast("Any", json.JSONDecoder()).scan_once
 
 
