@@ -48,11 +48,12 @@ def versions_of(name):
 
 
 @pytest.mark.parametrize("name", mostly_thorough(EDITS))
-def test_the_verdict_for_given_calls(name):
+@pytest.mark.parametrize("seeds", [[], pytest.param([1], marks=pytest.mark.thorough)])
+def test_the_verdict_for_given_calls(name, seeds):
     old, new, calls = versions_of(name)
 
     with verdict(name, HARMFUL):
-        check_machine(new, earlier=old, earlier_commands=calls, seeds=[1], events=300, examples=1)
+        check_machine(new, earlier=old, earlier_commands=calls, seeds=seeds, events=300, examples=1)
 
 
 @pytest.mark.thorough
