@@ -22,7 +22,7 @@ from leto_adapters.archive.folders import Folder, build_backup_description
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.cluster_client.connection import Unreachable
 from leto_adapters.commands import recover
-from leto_adapters.recovery.remedies import DEFAULT_DIRECTORY
+from leto_adapters.recovery.inventory import DEFAULT_DIRECTORY
 from leto_adapters.runtime.directory import LOCK_FILE, DataDirectory
 from leto_adapters.stored_files.backup_file import write_backup
 from tests.leto.server.conftest import World

@@ -25,13 +25,13 @@ from leto_adapters.commands.typed_times import parse_time
 from leto_adapters.errors import EXIT_FAILURE, Failed
 from leto_adapters.recovery import report, swap
 from leto_adapters.recovery.directories import read_owner_name
+from leto_adapters.recovery.inventory import join_names
 from leto_adapters.recovery.manual_steps import next_manual_steps
 from leto_adapters.recovery.nodes import Network
 from leto_adapters.recovery.observations import Request
 from leto_adapters.recovery.observer import Observer
 from leto_adapters.recovery.plan import Copy, Plan, Start, Step, Stop
 from leto_adapters.recovery.previews import Previews
-from leto_adapters.recovery.remedies import join_names
 from leto_adapters.recovery.runner import Outcome, Runner
 from leto_adapters.recovery.sources import SourceReader
 from leto_adapters.startup.option_values import WrongOption, read_secret

@@ -8,6 +8,7 @@ These modules change nothing:
 - `observations` has the facts from which a plan is made, and `plan` has its steps.
 - `shards` and `archived_shards` derive the cluster's shards and their nodes from the observations.
 - `choices` finds the history with which each shard continues, or asks the operator.
+- `inventory` lists the nodes, logs and archived states that a shard has of that history.
 - `remedies` chooses what to do about a shard without a leader, and `planner` makes the whole plan.
 - `report` formats a plan.
 

@@ -17,6 +17,7 @@ from leto.lineage import related_cluster_ids
 from leto_adapters.errors import Failed
 from leto_adapters.recovery.archived_shards import find_archived_shards
 from leto_adapters.recovery.choices import ChoiceNeeded, ShardHistories
+from leto_adapters.recovery.inventory import describe_silence, join_names, place_of
 from leto_adapters.recovery.observations import (
     Node,
     NodeState,
@@ -35,13 +36,7 @@ from leto_adapters.recovery.plan import (
     Stop,
     Wait,
 )
-from leto_adapters.recovery.remedies import (
-    Remedies,
-    continue_rebuild,
-    describe_silence,
-    join_names,
-    place_of,
-)
+from leto_adapters.recovery.remedies import Remedies, continue_rebuild
 from leto_adapters.recovery.shards import find_shards
 
 

@@ -13,22 +13,21 @@ If they are equal, the earlier one in this list wins, since it is less work. How
 is known only after the nodes have been stopped, so until then the plan assumes the best.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
 
 from leto.archive.outline import Sample
-from leto.kv.sharding.slots import format_slot_range
 from leto.levels import LINEAGE_LEVEL
 from leto.raft.types import EntryId
 from leto_adapters.archive.folders import format_time
 from leto_adapters.recovery.choices import ShardHistories
+from leto_adapters.recovery.inventory import ANY_ENTRY, NO_ENTRY, Inventory, join_names, place_of
 from leto_adapters.recovery.observations import (
     COPY_PREFIX,
     EVERY_SLOT,
     LogReport,
-    Merge,
     Node,
     NodeState,
     Observations,
@@ -36,7 +35,6 @@ from leto_adapters.recovery.observations import (
     Request,
     RunningNode,
     Shard,
-    StoredNode,
 )
 from leto_adapters.recovery.plan import (
     Copy,
@@ -56,37 +54,7 @@ from leto_adapters.restoring.reports import describe_entry
 from leto_adapters.restoring.restore import needs_import
 from leto_adapters.restoring.selection import explain_missing_base
 
-DEFAULT_DIRECTORY: Final = "/var/lib/leto"
-
-_UNKNOWN_DIRECTORY: Final = "/path/to/its/directory"
-_NO_ENTRY: Final = EntryId(0, 0)
-_ANY_ENTRY: Final = EntryId(1 << 63, 1 << 63)
 _REJOIN: Final = Wait("the other nodes have joined again; the steps for that follow later")
-
-
-def place_of(node: Node, observations: Observations) -> Place:
-    """Return where a node's data directory is."""
-    local_directory = observations.local_directories.get(node.name)
-    default_directory = _UNKNOWN_DIRECTORY if observations.is_embedded else DEFAULT_DIRECTORY
-    return Place(
-        name=node.name,
-        address=node.address,
-        directory=local_directory or node.directory or default_directory,
-        is_local=local_directory is not None,
-        is_embedded=observations.is_embedded,
-    )
-
-
-def describe_silence(node: Node, observations: Observations) -> str:
-    """Say that a node does not answer, with the reason if its address is known."""
-    text = observations.silent.get(node.address, " does not answer")
-    return node.name + text.removeprefix(node.address)
-
-
-def join_names(names: Iterable[str]) -> str:
-    """Return a list of names as a phrase, such as `a1, a2 and a3`."""
-    *others, last = sorted(names)
-    return f"{', '.join(others)} and {last}" if others else last
 
 
 def continue_rebuild(shard: Shard, observations: Observations) -> Plan | None:
@@ -147,7 +115,7 @@ class Remedies:
 
     def plan_without_leader(self) -> Plan:
         """Return the plan that gives the shard a leader, and loses least."""
-        problems = (f"{self._shard.label} has no leader", *self._describe_nodes())
+        problems = (f"{self._shard.label} has no leader", *self._inventory.describe_nodes())
         plan = (
             self._stop_discarded_leader()
             or self._plan_election()
@@ -164,7 +132,8 @@ class Remedies:
         state = self._histories.find_past_state(sources, before_ms)
         if state is None or state.loss is not None:
             sources += [
-                observations.files.read_source(node, before_ms) for node in self._past_directories
+                observations.files.read_source(node, before_ms)
+                for node in self._inventory.past_directories
             ]
             state = self._histories.find_past_state(sources, before_ms)
         if before_ms > observations.unix_ms and (state is None or state.loss or state.warnings):
@@ -232,18 +201,18 @@ class Remedies:
             running = self._observations.running_named(node.name)
             if running is not None and running.state is NodeState.STARTING:
                 return self._keep(Wait(f"{node.name} has loaded its data", Phase.ELECT))
-        running_ids = {node.node_id for node in self._survivors}
+        running_ids = {node.node_id for node in self._inventory.survivors}
         running_voters = [node for node in voters if node.node_id in running_ids]
         startable = [
             node
-            for _, node in self._startable_nodes
+            for _, node in self._inventory.startable_nodes
             if node in voters and node.name not in stopped_names
         ]
-        last_ids = [node.last_id or _ANY_ENTRY for node in self._survivors]
-        last_ids += [last_id for last_id, _ in self._startable_nodes]
+        last_ids = [node.last_id or ANY_ENTRY for node in self._inventory.survivors]
+        last_ids += [last_id for last_id, _ in self._inventory.startable_nodes]
         # Any majority has every committed entry, unless one of its directories is an old copy.
-        state = self._find_own_state()
-        if state is not None and _has_more(state, max(last_ids, default=_NO_ENTRY)):
+        state = self._inventory.find_own_state()
+        if state is not None and _has_more(state, max(last_ids, default=NO_ENTRY)):
             return None
         if 2 * len(running_voters) > len(voters):
             names = join_names([node.name for node in running_voters])
@@ -255,7 +224,7 @@ class Remedies:
     def _advise_on_split(self) -> Plan | None:
         """Return a refusal if the shard was lost during its split, since its keys still exist."""
         names = set(self._shard.names)
-        for node in self._observations.running if names and not self._survivors else ():
+        for node in self._observations.running if names and not self._inventory.survivors else ():
             if node.is_leader and names.issubset(node.unserved_names):
                 return self._refuse(
                     f"{self._shard.label} has never served, so {node.name} still has its keys: start"
@@ -266,127 +235,35 @@ class Remedies:
 
     def _plan_with_loss(self) -> Plan:
         """Choose between a forced recovery, a repair and a restore."""
-        survivor = next(iter(self._survivors), None)
-        survivor_id = (survivor and survivor.last_id) or _NO_ENTRY
-        repair_id = self._best_repair_result
+        survivor = next(iter(self._inventory.survivors), None)
+        survivor_id = (survivor and survivor.last_id) or NO_ENTRY
+        repair_id = self._inventory.best_repair_result
         stopped_id, stopped_node = max(
-            self._startable_nodes, key=lambda item: item[0], default=(_NO_ENTRY, None)
+            self._inventory.startable_nodes, key=lambda item: item[0], default=(NO_ENTRY, None)
         )
         best_id = max(survivor_id, repair_id, stopped_id)
-        if best_id == _NO_ENTRY:
+        if best_id == NO_ENTRY:
             state = self._histories.find_own_state() or self._histories.find_other_state()
         else:
-            state = self._find_own_state()
+            state = self._inventory.find_own_state()
         if state is not None and _has_more(state, best_id):
             # A damaged node does not say which history it has, so its directory is read first.
-            is_certain = not (self._histories.has_unknown_logs and self._unread_nodes)
+            is_certain = not (self._histories.has_unknown_logs and self._inventory.unread_nodes)
             return self._restore(state) if is_certain else self._repair()
         if survivor is not None and survivor_id == best_id:
             return self._force(survivor)
-        if repair_id == best_id != _NO_ENTRY:
+        if repair_id == best_id != NO_ENTRY:
             return self._repair()
         if stopped_node is not None:  # the logs cannot be merged, but this one can be used
             shard = attrs.evolve(self._shard, repair_limit=repair_id)
             return Plan(steps=(Start(self._place(stopped_node)),), shards=(shard,))
-        return self._refuse(self._describe_missing_data())
-
-    # --- what there is -----------------------------------------------------------------------
-
-    def _find_own_state(self) -> State | None:
-        """Return the shard's latest archived state. An ancestor's terms could not be compared."""
-        state = self._histories.find_own_state()
-        return state if state and state.source.cluster_id == self._shard.shard_id else None
-
-    @property
-    def _past_directories(self) -> list[StoredNode]:
-        """The intact directories of the present history, and of one from which it was restored."""
-        present, observations = self._histories.present, self._observations
-        if present is None:
-            return []
-        parent_ids = [each.parent_cluster_id for each in present.lineage[-1:] if not each.is_forced]
-        stored = observations.stored_nodes_of(present.cluster_id)
-        stored += [node for node in observations.stored if node.cluster_id in parent_ids]
-        return [node for node in stored if not node.is_damaged]
-
-    @property
-    def _survivors(self) -> list[RunningNode]:
-        """The intact running members, with the most up-to-date log first."""
-        ids = {node.node_id for node in self._shard.nodes if node.role}
-        return [
-            node
-            for node in self._observations.intact_nodes_of(self._shard.shard_id)
-            # The newest log may end with its own node's removal, which need not be committed.
-            if node.node_id in ids or node.last_id == self._shard.known_up_to
-        ]
-
-    @property
-    def _silent_nodes(self) -> list[Node]:
-        """The members that do not answer."""
-        return [
-            node
-            for node in self._shard.nodes
-            if node.role and self._observations.running_named(node.name) is None
-        ]
-
-    def _find_log(self, node: Node) -> StoredNode | None:
-        """Return a node's present log, if that has been read.
-
-        Older logs may have the same name: a copy, or the files that an earlier recovery set aside.
-        """
-        for stored in self._observations.stored_nodes_of(self._shard.shard_id):
-            has_same_id = node.node_id in {0, stored.node_id}
-            is_current = stored.is_damaged or stored.last_id >= (node.last_id or _NO_ENTRY)
-            if stored.name == node.name and has_same_id and is_current:
-                return stored
-        return None
-
-    @property
-    def _unread_nodes(self) -> list[Node]:
-        """The nodes that have a log which a repair needs, and which has not been read yet."""
-        return [
-            node
-            for node in self._shard.nodes
-            if node.has_log
-            and node.name not in self._request.unreadable_names
-            and self._find_log(node) is None
-            # A local directory is read as soon as its node has stopped.
-            and not (node in self._silent_nodes and self._place(node).is_local)
-        ]
-
-    @property
-    def _merge(self) -> Merge:
-        stored = self._observations.stored_nodes_of(self._shard.shard_id)
-        return self._observations.files.merge(stored)
-
-    @property
-    def _best_repair_result(self) -> EntryId:
-        """The last entry that a repair can keep at best."""
-        if not self._unread_nodes:
-            return self._merge.last_id
-        stored = self._observations.stored_nodes_of(self._shard.shard_id)
-        best_id = max(
-            [
-                *[node.last_id or _ANY_ENTRY for node in self._unread_nodes],
-                *[node.last_id for node in stored],
-            ]
-        )
-        return min(best_id, self._shard.repair_limit or _ANY_ENTRY)
-
-    @property
-    def _startable_nodes(self) -> list[tuple[EntryId, Node]]:
-        """The stopped members whose directories are intact, each with its last entry."""
-        return [
-            (log.last_id, node)
-            for node in self._silent_nodes
-            if (log := self._find_log(node))
-            and not (log.is_damaged or log.is_set_aside or log.log.is_excluded)
-        ]
+        return self._refuse(self._inventory.describe_missing_data())
 
     # --- the remedies ------------------------------------------------------------------------
 
     def _force(self, survivor: RunningNode) -> Plan:
         """Return the plan to continue with the running intact nodes."""
-        surviving_ids = {node.node_id for node in self._survivors}
+        surviving_ids = {node.node_id for node in self._inventory.survivors}
         lost = [node for node in survivor.members if node.node_id not in surviving_ids]
         lost_names = tuple(sorted([node.name for node in lost]))
         first = Node(name=survivor.name, address=survivor.address, directory=survivor.directory)
@@ -402,19 +279,19 @@ class Remedies:
             losses=(
                 (
                     f"{self._shard.label} keeps the log of {survivor.name}, up to"
-                    f" {describe_entry((survivor.last_id or _NO_ENTRY).index, unix_ms)}{keys_text}."
+                    f" {describe_entry((survivor.last_id or NO_ENTRY).index, unix_ms)}{keys_text}."
                     f" Later writes that only {join_names(lost_names)} had are lost, if there are any"
                 ),
                 *self._histories.describe_losses(),
             ),
-            notes=self._describe_silent_nodes(),
-            excluded_names=tuple([node.name for node in self._silent_nodes]),
+            notes=self._inventory.describe_silent_nodes(),
+            excluded_names=tuple([node.name for node in self._inventory.silent_nodes]),
             shards=(attrs.evolve(self._shard, keeps_nodes=True, is_history_chosen=True),),
         )
 
     def _repair(self) -> Plan:
         """Return the plan to merge the logs of all nodes, after those have been stopped."""
-        shard, merge, unread = self._shard, self._merge, self._unread_nodes
+        shard, merge, unread = self._shard, self._inventory.merge, self._inventory.unread_nodes
         stored = self._observations.stored_nodes_of(shard.shard_id)
         copies = [self._plan_copy(node) for node in unread if not self._place(node).is_local]
         paths = [node.path for node in stored]
@@ -423,7 +300,8 @@ class Remedies:
         unknown = [
             node.name
             for node in shard.voters
-            if node not in unread and not ((log := self._find_log(node)) and log.has_complete_end)
+            if node not in unread
+            and not ((log := self._inventory.find_log(node)) and log.has_complete_end)
         ]
         losses = self._histories.describe_losses()
         if merge.lost_up_to and not unread:
@@ -525,8 +403,10 @@ class Remedies:
         return Plan(
             steps=(*stops, Rebuild(place, order, self._histories.replaced_ends), start, _REJOIN),
             losses=tuple(losses),
-            notes=self._describe_silent_nodes() if self._request.before_ms is None else (),
-            excluded_names=tuple([node.name for node in self._silent_nodes]),
+            notes=self._inventory.describe_silent_nodes()
+            if self._request.before_ms is None
+            else (),
+            excluded_names=tuple([node.name for node in self._inventory.silent_nodes]),
             shards=(attrs.evolve(shard, nodes=nodes, rebuild=rebuild),),
         )
 
@@ -534,7 +414,7 @@ class Remedies:
         """Return a level that the new log reaches. A preview may show a higher one."""
         if isinstance(order, RestoreOrder):
             return int(order.state.base.description["command_level"])
-        return max([node.command_level for node in self._survivors], default=0)
+        return max([node.command_level for node in self._inventory.survivors], default=0)
 
     def _choose_first_node(self) -> Node | None:
         """Return the node to rebuild: preferably on this host, or else one whose host is up."""
@@ -566,6 +446,10 @@ class Remedies:
 
     # --- helpers -----------------------------------------------------------------------------
 
+    @property
+    def _inventory(self) -> Inventory:
+        return Inventory(self._shard, self._observations, self._request, self._histories)
+
     def _place(self, node: Node) -> Place:
         return place_of(node, self._observations)
 
@@ -575,65 +459,3 @@ class Remedies:
 
     def _refuse(self, need: str) -> Plan:
         return Plan(needs=(need,), shards=(self._shard,))
-
-    def _describe_nodes(self) -> list[str]:
-        """Return a line about each member of the shard."""
-        lines: list[str] = []
-        for node in self._shard.nodes:
-            running, files = self._observations.running_named(node.name), self._find_log(node)
-            if running is not None:
-                has_end = running.last_id is not None and running.state is not NodeState.EMPTY
-                end = (
-                    f", with a log up to entry {running.last_id.index}"
-                    if running.last_id and has_end
-                    else ""
-                )
-                lines.append(f"{node.name} is running and {running.state.value}{end}")
-            elif files is not None:
-                state = "damaged" if files.is_damaged else "intact"
-                lines.append(
-                    f"{node.name} does not answer; {files.path} is {state}, with a log up to entry"
-                    f" {files.last_id.index}"
-                )
-            elif node.role:
-                lines.append(describe_silence(node, self._observations))
-        if (saved := self._find_own_state()) is not None:
-            lines.append(f"{saved.source.location} has the log up to entry {saved.index}")
-        if any(not node.address for node in self._silent_nodes):
-            addresses = {node.address for node in self._shard.nodes}
-            lines += [text for at, text in self._observations.silent.items() if at not in addresses]
-        return lines
-
-    def _describe_silent_nodes(self) -> tuple[str, ...]:
-        """Return a note about the members of which nothing is known, if there are any."""
-        names = [
-            node.name
-            for node in self._silent_nodes
-            if not (self._find_log(node) or self._observations.files_of(node.name))
-            and node not in self._unread_nodes
-        ]
-        if not names:
-            return ()
-        return (
-            (
-                f"nothing is known about the data of {join_names(names)}. A node that does not answer"
-                " may still be serving behind a network fault. Starting such a node, or passing the"
-                " path of its data directory, may lose less than this plan"
-            ),
-        )
-
-    def _describe_missing_data(self) -> str:
-        """Return what the operator must provide, because no data of the shard was found."""
-        shard = self._shard
-        reason = f" ({self._merge.error})" if self._merge.error else ""
-        start_hint = f"start {join_names(shard.names)}, or " if self._silent_nodes else ""
-        text = (
-            f"no usable data of {shard.label} was found{reason}: {start_hint}pass the path of a data"
-            " directory, an archive or a backup"
-        )
-        if shard.slots and shard.slots != EVERY_SLOT:
-            text += (
-                ". To continue without these keys, create the shard's first node with leto restore"
-                f" --empty --slots {format_slot_range(shard.slots)}, and start it"
-            )
-        return text

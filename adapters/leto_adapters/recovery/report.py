@@ -9,6 +9,7 @@ from leto.kv.sharding.slots import format_slot_range
 from leto.lineage import format_ends
 from leto.server.addresses import parse_address
 from leto_adapters.archive.folders import format_time
+from leto_adapters.recovery.inventory import join_names
 from leto_adapters.recovery.plan import (
     Candidate,
     Connect,
@@ -26,7 +27,6 @@ from leto_adapters.recovery.plan import (
     Wait,
     is_manual,
 )
-from leto_adapters.recovery.remedies import join_names
 from leto_adapters.restoring.reports import describe_size
 
 
