@@ -114,7 +114,7 @@ def test_a_member_that_was_reached_has_a_clean_slate(bench):
     bench.routes.on_connected(ABOVE.node_id)
 
     assert ("", None, False) == (route.logged_error, route.suspect_until, route.is_dialing)
-    assert LIMITS.dial_backoff_min_us == route.backoff_us
+    assert route.backoff.next_delay_us() <= LIMITS.dial_backoff_min_us
 
 
 def test_of_two_lives_of_a_node_the_later_one_is_met(bench):

@@ -270,3 +270,12 @@ def test_an_internal_write_can_go_ahead_of_queued_ones_and_reports_its_outcome()
 
     assert [errors.NOT_PROPOSED] == outcomes
     assert [patient] == batches.open_batch.pending_replies
+
+
+def test_other_writes_stay_queued_while_an_urgent_one_is_sent():
+    batches = WriteBatcher(Turn(), Limits(), 1)
+    ordinary = batches.submit([(b"SET", b"a", b"1")])
+    urgent = batches.submit([(b"DEL", b"b")], first=True)
+
+    assert [urgent] == batches.seal_urgent(1).pending_replies
+    assert [ordinary] == batches.seal(1).pending_replies

@@ -4,6 +4,7 @@ import attrs
 import pytest
 
 from leto.resp import OK
+from leto.server.world import Dial
 from leto_adapters.startup.options import read_options
 from tests.leto.server.conftest import QUICK, Machine
 from tests.support.deployments import environments
@@ -67,6 +68,17 @@ def test_an_operator_names_the_dead_node_and_the_others_found_without_it(world, 
     blank[0].start()
     world.run_until(lambda: len(blank[0].members) == 3)
     assert 1 == len(clusters(blank))
+
+
+def test_raft_found_does_not_wait_for_the_end_of_a_backoff(world, blank):
+    for machine in blank[1:]:
+        machine.start()
+    world.run(10_000)
+    blank[1].orders.clear()
+
+    world.client(blank[1]).send("RAFT FOUND WITHOUT 127.0.0.1:1379")
+
+    assert any(isinstance(action, Dial) for action in blank[1].orders)
 
 
 def test_the_operators_word_is_for_once(world, blank):

@@ -261,3 +261,11 @@ def test_a_joiner_contacts_no_other_node_until_its_cluster_id_is_durable(world):
     joiner.release_disk()
     world.run(1_000)
     assert 1 == len(talk.founder.ends)
+
+
+def test_a_node_that_has_joined_does_not_ask_again(world):
+    _, joiner = world.cluster(2)
+
+    world.run(7_000)
+
+    assert 1 == len(joiner.messages("asking to join"))
