@@ -106,11 +106,13 @@ class ReplyDeadlines:
         if oldest_at <= cutoff:
             self._reject_unsent(cutoff)
 
-    def _reject_late_slow_writes(self, oldest_at: Micros, margin_us: Micros) -> None:
+    def _reject_late_slow_writes(self, oldest_at: Micros, return_us: Micros) -> None:
         """Reject the old writes of the kinds that have been slow, which also spares the others."""
         limit, is_slow = self._overload.slow_start_limit, self._batches.window.is_slow
-        # A write that needs an entry of its own may take any time, and so may those ahead of it.
-        shedding_margin_us = self._reply_timeout_us // 8 if self._batches.window.size == 1 else 0
+        margin_us = shedding_margin_us = 0
+        if self._batches.window.size == 1:
+            # A write that needs an entry of its own may take any time, and so may those before it.
+            margin_us, shedding_margin_us = return_us, self._reply_timeout_us // 8
         cutoff = limit.cutoff(oldest_at, margin_us, shedding_margin_us)
         late = {
             pending: pending.received_at

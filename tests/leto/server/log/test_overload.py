@@ -358,6 +358,16 @@ def test_overload_wastes_no_work_and_ends_with_the_load(world, count, node, poli
     assert (100, ended_at) == (slow.admin.execute("LLEN jobs"), world.now_us)
 
 
+def test_a_follower_starts_short_slow_writes_until_they_are_three_seconds_old(world):
+    slow = Slow(world, 2)
+    (client,) = slow.clients(1, node=1)
+    slow.keep_busy([client], [SCAN_LIST] * 6, SECOND // 10)
+
+    outcomes = slow.keep_busy([client], [SCAN_LIST] * 64, SECOND // 10)
+
+    assert {OK: 64} == outcomes
+
+
 def test_a_pipeline_that_is_split_over_entries_keeps_its_order(world):
     slow = Slow(world, 3)
     (client,) = slow.clients(1, node=1)
