@@ -82,3 +82,12 @@ def copy_of(text):
 )
 def test_only_what_raft_cannot_produce_counts_as_a_branch(first, second, expected):
     assert expected == have_diverged(copy_of(first), copy_of(second))
+
+
+def test_a_write_before_many_internal_entries_is_not_overlooked():
+    internal = [command(index, 1, "DATABASE 0 CLOCK 0", 1_000 + index) for index in range(2, 200)]
+
+    outline = outline_of([Batch((command(1, 1, "INCR n", 1_000), *internal), 0)])
+
+    assert 1 <= outline.last_write.entry_index < 199
+    assert len(outline.samples) < 100

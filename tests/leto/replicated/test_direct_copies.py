@@ -54,3 +54,22 @@ def test_the_result_is_that_of_a_level_without_the_shortcut(annotation, data):
     assert outcome(codec_of(annotation, PYDANTIC_LEVEL), value) == outcome(
         codec_of(annotation), value
     )
+
+
+class Doubling:
+    def __get__(self, record, _owner):
+        return 0 if record is None else vars(record)["doubled"]
+
+    def __set__(self, record, value):
+        vars(record)["doubled"] = 2 * value
+
+
+@dataclass(frozen=True)
+class WithDescriptor:
+    number: int = Doubling()
+
+
+def test_a_record_whose_descriptor_changes_a_field_does_not_take_the_shortcut():
+    expected = outcome(codec_of(WithDescriptor, PYDANTIC_LEVEL), WithDescriptor(1))
+
+    assert expected == outcome(codec_of(WithDescriptor), WithDescriptor(1))

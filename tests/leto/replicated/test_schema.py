@@ -110,3 +110,13 @@ def test_a_value_fits_a_new_type(old, value, new, expected):
 def test_a_value_that_does_not_fit_is_named(old, value, new, message):
     with pytest.raises(ProgramTooOld, match=f"the field x: .*{message}"):
         converted(old, value, new)
+
+
+def test_a_pydantic_field_that_was_added_or_never_given_stays_unset():
+    template = "class M(BaseModel, frozen=True):\n a: int = 0\n b: int = 0\n{}"
+    template += "class App(Machine):\n x: M = M(a=1)"
+    first, second = load(template.format("")), load(template.format(" c: int = 0\n"))
+
+    node = restored(second["App"](), started(first["App"]()).snapshot(100))
+
+    assert {"a"} == node.machine.x.model_fields_set

@@ -383,3 +383,13 @@ def test_strings_that_a_script_does_not_keep_do_not_count(with_alike):
         return size"""
 
     assert 12_000 * 505 == with_alike.eval(read)
+
+
+@pytest.mark.parametrize(
+    "fields, missing",
+    [("function_name='f'", "callback"), ("callback=function() end", "function name")],
+)
+def test_a_function_needs_a_name_and_a_callback(fields, missing):
+    reply = Leader().do("FUNCTION", "LOAD", f"#!lua name=lib\nredis.register_function{{{fields}}}")
+
+    assert f"must get a {missing} argument" in reply.message

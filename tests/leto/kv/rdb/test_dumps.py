@@ -279,3 +279,9 @@ def test_a_stream_whose_ids_are_far_apart_is_dumped(last_id):
 
     entries = machine.read((b"XRANGE", b"b", b"-", b"+"), 0)
     assert [entry_id for entry_id, _ in entries] == [b"1-1", last_id]
+
+
+def test_the_padding_after_the_values_of_a_zipmap_is_skipped():
+    zipmap = b"\x02" + b"\x01a\x01\x021.." + b"\x01b\x01\x002" + b"\xff"
+
+    assert [[b"a", b"1", b"b", b"2"]] == list(decode_zipmap(zipmap))

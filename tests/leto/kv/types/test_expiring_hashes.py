@@ -3,6 +3,7 @@ import pytest
 from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
 from leto.kv.script_effects import ScriptEffects
+from leto.kv.types.field_expiry import FIELD_EXPIRY_MS_MAX
 from leto.resp import OK, MapReply
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, run_steps
 
@@ -165,3 +166,11 @@ def test_while_expiry_is_held_fields_stay_though_they_are_due(machine):
     do(machine, "HOLDEXPIRY 0", NOW_MS + 500)
 
     assert 0 == machine.key_count
+
+
+def test_the_latest_possible_expiry_time_is_accepted():
+    machine = KeyValueMachine()
+    machine.apply((b"HSET", b"h", b"f", b"v"), 1)
+    request = (b"HPEXPIREAT", b"h", b"%d" % FIELD_EXPIRY_MS_MAX, b"FIELDS", b"1", b"f")
+
+    assert (1,) == machine.apply(request, 1)

@@ -1,10 +1,11 @@
 import pytest
 
-from leto.kv import errors
+from leto.kv import KeyValueMachine, errors
 from leto.kv.errors import call_or_error_reply
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types import strings
 from leto.resp import OK, ErrorReply
+from leto.steps import Incremental
 
 NOW_MS = 1_000_000
 MAX = 2**63 - 1
@@ -308,3 +309,10 @@ def test_msetnx_sets_all_or_nothing(keyspace):
 
     assert 1 == strings.msetnx(keyspace, (b"MSETNX", b"a", b"1", b"b", b"2"), NOW_MS)
     assert (b"1", b"2") == (keyspace.get(b"a"), keyspace.get(b"b"))
+
+
+def test_other_clients_are_served_after_a_long_lcs():
+    machine = KeyValueMachine()
+    machine.apply((b"MSET", b"a", b"x" * 20_000, b"b", b"x"), NOW_MS)
+
+    assert isinstance(machine.begin_read((b"LCS", b"a", b"b"), NOW_MS), Incremental)

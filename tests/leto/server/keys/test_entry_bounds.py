@@ -143,3 +143,13 @@ def test_a_long_read_only_transaction_sees_one_state():
 
     assert isinstance(started, Incremental)
     assert (0,) * 30 == run_to_end(started)
+
+
+def test_a_short_write_that_would_exceed_the_memory_limit_by_far_is_rejected(world):
+    client = world.client(world.founded())
+    assert OK == client.execute("CONFIG SET maxmemory 1000000")
+
+    reply = client.execute("SETBIT k 2000000000 1")
+
+    assert reply.message.startswith("OOM")
+    assert 0 == client.execute("DBSIZE")

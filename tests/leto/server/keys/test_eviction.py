@@ -273,3 +273,11 @@ def test_eviction_waits_for_its_command_level(world):
     assert {} == store(machine).settings
 
     assert OK == client.execute("RAFT UPGRADE") == configure(client, policy="ALLKEYS-LRU")
+
+
+def test_a_deletion_does_not_wait_if_memory_is_full_of_keys_that_must_stay(client):
+    assert OK == configure(client, limit=LIMIT_BYTES, policy="allkeys-lru", keys="cache:*")
+    assert OK == client.execute("SET large " + "x" * 6_000_000)
+    client.world.run(100)
+
+    assert 1 == client.execute("DEL large")

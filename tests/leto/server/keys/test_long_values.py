@@ -72,3 +72,16 @@ def test_long_replies_are_whole_and_in_order(world, hello):
     elements = tuple(LONG[at:][:100_000] for at in range(60))
     expected = [LONG, LONG[:2], elements, (LONG, None, LONG), None, elements[:59], LONG, None, 1]
     assert [OK, 60, *expected] == client.received()
+
+
+def test_a_write_does_not_overtake_the_read_behind_a_long_reply(world):
+    machine = world.founded()
+    client = world.client(machine)
+    client.execute("RPUSH list" + " x" * 50_000)
+    client.execute("SET k old")
+
+    machine.receive_together({client: b"LRANGE list 0 -1\r\nGET k\r\n"})
+    client.send("SET k new")
+    world.run(100)
+
+    assert [(b"x",) * 50_000, b"old", OK] == client.received()

@@ -443,3 +443,13 @@ def test_content_that_no_state_machine_wrote_is_corrupt_though_its_checksum_is_r
     (text,) = restoring.corrupt
     assert text.startswith("snapshot-5-1.snapshot: ")
     assert restoring.storage.is_restoring
+
+
+def test_the_log_is_filled_with_zeros_ahead_of_its_writes(world):
+    machine = world.founded(limits=Limits(log_ahead_bytes=4_096))
+    client = world.client(machine)
+
+    for _ in range(50):
+        client.execute("SET a " + "x" * 200)
+
+    assert max(machine.files.values(), key=len).endswith(bytes(1_024))

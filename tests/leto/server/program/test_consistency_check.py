@@ -5,7 +5,7 @@ import pytest
 from leto.replicated import Machine, command
 from leto.server.program import ObjectMachine
 from leto.server.program.calls import CallSubmitter
-from leto.server.program.consistency_check import OutcomesDiffer
+from leto.server.program.consistency_check import DIFFER, OutcomesDiffer, ResultChecksum
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.world import ClockTicked
 
@@ -160,3 +160,12 @@ def test_a_new_program_cannot_rewrite_what_is_in_the_log(hosts, world):
     world.run(5_000)
 
     assert ["OutcomesDiffer"] * 3 == [type(host.error).__name__ for host in hosts]
+
+
+def test_the_votes_on_old_checks_are_forgotten():
+    checksum = ResultChecksum()
+
+    for number in range(2_000):
+        checksum.apply((DIFFER, b"leader.%d" % number, b"voter", b"7", b"2"))
+
+    checksum.check_invariants()

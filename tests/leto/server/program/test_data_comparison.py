@@ -2,9 +2,11 @@
 
 import pytest
 
+from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.server.world import Port
 from tests.support.program_edits import EDITS
 
-from .hosts import cluster
+from .hosts import cluster, load
 
 RANDOM_IDS = """
 class App(Machine):
@@ -90,3 +92,17 @@ def test_results_from_a_rewritten_past_do_not_prevent_the_rollback(world, count)
         world.run(2_000)
 
     assert ([-8, -7], "") == (results, hosts[0].difference)
+
+
+def test_a_comparison_that_is_refused_adds_nothing_to_the_log(world):
+    computer = world.machine(listen=":1379", peer_bind=":1379")
+    computer.content = ReplicatedMachine(load(RANDOM_IDS)["App"]())  # it announces no version
+    computer.start()
+    world.run(3_000)
+    last_entry = computer.raft.last_log
+
+    reply = world.client(computer, Port.PEER).execute("RAFT COMPARE")
+    world.run(1_000)
+
+    assert reply.message.startswith("ERR comparing data needs")
+    assert last_entry == computer.raft.last_log

@@ -53,3 +53,8 @@ def test_the_committed_rows_restore_the_state_and_do_not_pile_up(seed, monkeypat
 def test_the_notes_of_a_newer_release_are_rejected():
     with pytest.raises(SnapshotUnreadable, match="newer Leto"):
         Notes().load({b"header": b"\xff"})
+
+
+def test_rows_without_a_header_are_reported_as_another_programs():
+    with pytest.raises(SnapshotUnreadable, match="not created by Leto"):
+        Notes().load({})
