@@ -13,7 +13,7 @@ from leto.kv.hooks import NO_NODE_HOOKS
 from leto.kv.lua import Sandbox
 from leto.kv.requests.transactions import TRANSACTION, encode_transaction
 from leto.kv.script_effects import ScriptEffects, has_script
-from leto.levels import COMMAND_LEVEL
+from leto.levels import COMMAND_LEVEL, SESSION_OWNERS_LEVEL
 from leto.resp import NULL_ARRAY, OK, ErrorReply
 from leto.steps import run_steps
 
@@ -23,11 +23,11 @@ ROOM_BYTES = 10_000
 class Cluster:
     """A machine that leads, and one that follows its log."""
 
-    def __init__(self):
+    def __init__(self, level=COMMAND_LEVEL):
         self.leader, self.follower = KeyValueMachine(), KeyValueMachine()
         self.stamp_ms = 1_000
         self.index = 0
-        self.apply([control_command(LEVEL, b"%d" % COMMAND_LEVEL)])
+        self.apply([control_command(LEVEL, b"%d" % level)])
 
     def apply(self, requests):
         self.stamp_ms += 10
@@ -405,3 +405,19 @@ def test_a_stall_of_the_process_rejects_only_one_script():
         turn_us[0] = 0
 
     assert [False, True, True] == [machine.apply(outcome, 1_000) == 1 for outcome in outcomes]
+
+
+def test_a_user_runs_a_script_in_a_session_at_the_first_level_with_owners():
+    cluster = Cluster(SESSION_OWNERS_LEVEL)
+    for machine in cluster.leader, cluster.follower:
+        machine.change_users((b"SETUSER", b"bank", b"on", b"+@all"))
+    (session,) = cluster.do((b"AS", b"bank", b"SESSION", b"REGISTER"))
+    perform = (b"AS", b"bank", b"SESSION", b"PERFORM", b"%d" % session, b"1", b"1")
+
+    assert [7] == cluster.do((*perform, *script("return 7")))
+
+
+def test_many_short_scripts_share_each_step(cluster):
+    effects = ScriptEffects(cluster.leader, 2_000, 1 << 20)
+
+    assert 1 <= len(list(effects.rewrite_requests([script("return 1")] * 700))) < 50

@@ -73,3 +73,7 @@ def test_a_record_whose_descriptor_changes_a_field_does_not_take_the_shortcut():
     expected = outcome(codec_of(WithDescriptor, PYDANTIC_LEVEL), WithDescriptor(1))
 
     assert expected == outcome(codec_of(WithDescriptor), WithDescriptor(1))
+
+
+def test_an_ordinary_value_takes_the_shortcut():
+    assert (1.5, "a") == direct_copier(tuple[float, str])((1.5, "a"))

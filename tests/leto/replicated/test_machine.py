@@ -10,6 +10,7 @@ import attrs
 import pytest
 
 from leto.replicated import BytesAdapter, Machine, NotPlain, ReadOnly, UnknownCommand, command
+from leto.replicated.machine import find_caller
 from leto.replicated.state import UnknownField
 
 T = TypeVar("T")
@@ -307,3 +308,11 @@ def test_types_that_only_the_type_checker_knows_are_named():
         BytesAdapter(unknown())
     with pytest.raises(NotPlain, match="Wrong: the type Missing is not defined"):
         machine_with("Missing")()
+
+
+def test_a_machine_that_is_not_replicated_has_no_caller():
+    class Alone(Machine):
+        number: int = 0
+
+    with pytest.raises(TypeError, match="call it once the machine is replicated"):
+        find_caller(Alone(), "add")

@@ -155,3 +155,19 @@ def test_a_machine_that_is_tested_raises_at_once(plain):
 @pytest.fixture
 def plain():
     return BytesAdapter(Shop())
+
+
+def test_a_constant_may_contain_itself():
+    class Looped(Machine):
+        table: ClassVar[list] = []
+        table.append(table)
+
+        @command
+        def size(self) -> int:
+            return len(self.table)
+
+    commands = CommandTable(Looped())
+
+    assert 1 == commands.decode_result(
+        "size", commands.perform(commands.build_call("size", (), {}).body)
+    )

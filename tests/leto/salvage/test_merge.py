@@ -157,3 +157,8 @@ def test_a_split_is_refused_while_it_runs_and_afterwards_the_old_shard_is_left_o
         merge(scan(log_files(1, before)))
     after = scan(log_files(1, [*before, append(new_shard, replaces=True, cluster_id=8)]))
     assert new_shard == merge(after).entries[-1]
+
+
+def test_logs_without_any_intact_snapshot_cannot_be_salvaged():
+    with pytest.raises(CannotSalvage, match="no directory has an intact snapshot"):
+        merge_logs([scan(LOGS[1])], [])

@@ -71,3 +71,10 @@ def test_chunk_is_not_in_the_log():
 
     assert attrs.evolve(write, chunk=None) == decode_record(body)
     assert b"content" not in body
+
+
+@given(marks)
+def test_a_snapshot_with_a_lineage_has_a_kind_that_older_releases_reject(mark):
+    mark = attrs.evolve(mark, configuration=attrs.evolve(mark.configuration, lineage="x"))
+
+    assert 0x43 == b"".join(encode_record(Write(seq=1, snapshot=mark)))[0]

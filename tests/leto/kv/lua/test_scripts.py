@@ -393,3 +393,11 @@ def test_a_function_needs_a_name_and_a_callback(fields, missing):
     reply = Leader().do("FUNCTION", "LOAD", f"#!lua name=lib\nredis.register_function{{{fields}}}")
 
     assert f"must get a {missing} argument" in reply.message
+
+
+def test_a_message_pack_map_is_unpacked(leader):
+    assert 7 == leader.eval("return cmsgpack.unpack(cmsgpack.pack({[0.5] = 7}))[0.5]")
+
+
+def test_an_invalid_struct_format_is_named(leader):
+    assert "invalid format option '?'" in leader.eval("return struct.size('?')").message

@@ -14,14 +14,13 @@ from leto.kv.rdb import (
     Key,
     Library,
     MalformedRdb,
-    RdbInput,
     StringBatch,
     Unsupported,
     read_dump,
     write_dump,
 )
 from leto.kv.rdb.checksum import _DEGREE, _SHIFTS, crc64
-from leto.kv.rdb.input import decompress
+from leto.kv.rdb.input import RdbInput, decompress
 from leto.kv.rdb.output import encode_string
 from leto.kv.rdb.packed import (
     CorruptEncoding,
@@ -285,3 +284,11 @@ def test_the_padding_after_the_values_of_a_zipmap_is_skipped():
     zipmap = b"\x02" + b"\x01a\x01\x021.." + b"\x01b\x01\x002" + b"\xff"
 
     assert [[b"a", b"1", b"b", b"2"]] == list(decode_zipmap(zipmap))
+
+
+def test_the_fast_path_reads_keys_with_a_length_of_two_bytes_but_no_integers():
+    records = b"\x00\x40\x64" + b"k" * 100 + b"\x01v" + b"\x00\xc0\x01\x01v"
+    source = RdbInput([b"." + records + b"\xff" * 9])
+    source.read_byte()  # which fills the buffer
+
+    assert [b"k" * 100, b"v"] == source.read_string_pairs()

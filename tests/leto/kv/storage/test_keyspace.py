@@ -3,8 +3,16 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from leto.kv import KeyValueMachine
 from leto.kv.storage import keyspace as module
-from leto.kv.storage.keyspace import EXPIRY_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES, Keyspace
+from leto.kv.storage.keyspace import (
+    BUCKET_COUNT,
+    EXPIRY_OVERHEAD_BYTES,
+    KEY_OVERHEAD_BYTES,
+    Keyspace,
+)
+from leto.kv.storage.undo import UndoLog
+from leto.kv.types.lists import List
 
 
 @pytest.fixture
@@ -228,3 +236,22 @@ TestAgainstAPlainModelUnswept = AgainstAPlainModelUnswept.TestCase
 TestAgainstAPlainModel.settings = TestAgainstAPlainModelUnswept.settings = settings(
     max_examples=40, stateful_step_count=40
 )
+
+
+def test_a_collection_is_copied_only_once_for_the_same_undo_log():
+    machine = KeyValueMachine()
+    machine.apply((b"RPUSH", b"list", b"a"), 1)
+    keyspace = machine.keyspace(0)
+    keyspace.undo = UndoLog()
+
+    assert keyspace.get_for_update(b"list", List) is keyspace.get_for_update(b"list", List)
+
+
+def test_a_random_key_of_many_is_found_without_looking_at_all():
+    keyspace, seen = Keyspace(), []
+    for number in range(BUCKET_COUNT // 8):
+        keyspace.put(b"%d" % number, b"v")
+    keyspace.key_filter = lambda key: seen.append(key) is None
+
+    assert keyspace.random_key(keyspace.next_prng()) in seen
+    assert len(seen) < keyspace.key_count // 2

@@ -174,3 +174,10 @@ def test_the_latest_possible_expiry_time_is_accepted():
     request = (b"HPEXPIREAT", b"h", b"%d" % FIELD_EXPIRY_MS_MAX, b"FIELDS", b"1", b"f")
 
     assert (1,) == machine.apply(request, 1)
+
+
+def test_hsetex_sets_many_fields_in_each_step():
+    count = 2 * ELEMENTS_AT_ONCE
+    request = (b"HSETEX", b"h", b"FIELDS", b"%d" % count, *[b"f", b"v"] * count)
+
+    assert 1 <= len(list(KeyValueMachine().begin(request, 1).steps)) < count // 10

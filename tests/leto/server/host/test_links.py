@@ -385,3 +385,9 @@ def test_a_node_that_meets_itself_is_introduced_and_keeps_no_link(world):
     assert OK == reply
     assert not machine.consensus.links.is_up(machine.raft.node_id)
     assert [] == machine.messages("link up")
+
+
+def test_a_node_that_has_only_accepted_links_knows_its_host(world):
+    _, joiner = world.cluster(2)
+
+    assert "127.0.0.1" == joiner.consensus.links.own_host

@@ -277,7 +277,9 @@ def test_eviction_waits_for_its_command_level(world):
 
 def test_a_deletion_does_not_wait_if_memory_is_full_of_keys_that_must_stay(client):
     assert OK == configure(client, limit=LIMIT_BYTES, policy="allkeys-lru", keys="cache:*")
-    assert OK == client.execute("SET large " + "x" * 6_000_000)
+    # Only a limit that the node has derived itself holds writes back without a margin.
+    client.world.machines[0].node.status.runtime_config.derives_memory_max = True
+    assert OK == client.execute("SET large " + "x" * 2 * LIMIT_BYTES)
     client.world.run(100)
 
     assert 1 == client.execute("DEL large")

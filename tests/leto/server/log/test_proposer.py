@@ -148,3 +148,16 @@ def test_while_commits_are_slow_writes_share_an_entry_although_the_leaders_disk_
     world.run(10)
 
     assert (list(range(1, 12)), index + 2) == (client.received(), leader.raft.last_log.index)
+
+
+def test_a_key_expires_although_the_entry_that_would_have_expired_it_was_given_up(world):
+    machine = world.founded()
+    client = world.client(machine)
+    client.execute("SET k v PX 100")
+    world.now_us, world.unix_ms = world.now_us + 200_000, world.unix_ms + 200
+
+    machine.receive_together({client: b'EVAL "for i = 1, 3e6 do end" 0\r\n' * 3})
+    world.now_us, world.unix_ms = world.now_us + 9_000_000, world.unix_ms + 9_000
+    world.run(500)
+
+    assert world.client(machine).execute("GET k") is None

@@ -17,10 +17,19 @@ from leto.sessions.table import COMMANDS_IN_FLIGHT_MAX, SESSION_TTL_MS
 from leto.steps import run_to_end
 
 from ..conftest import QUICK  # noqa: TID252 - the world of these tests
+from . import hosts
 
 THRIFTY = attrs.evolve(
     QUICK, snapshot_after_entries=5, snapshot_after_bytes=1, trailing_entries=0, trailing_bytes=0
 )
+
+RECORDER = """
+class App(Machine):
+    numbers: list[int]
+    @command
+    def add(self, number: int) -> None:
+        self.numbers.append(number)
+"""
 
 
 class Tally(Machine):
@@ -378,3 +387,26 @@ def test_groups_and_the_calls_in_flight_are_bounded():
     while log.requests:
         log.apply_next()
     assert COMMANDS_IN_FLIGHT_MAX + 2 == len(log.told)
+
+
+def test_a_call_does_not_overtake_an_earlier_one_with_an_idempotency_key(world):
+    [host] = hosts.cluster(world, RECORDER, 1)
+    host.run("m.add(0)")
+    first, second, third = [host.machine.commands.build_call("add", (n,), {}) for n in (1, 2, 3)]
+    results = []
+
+    host.calls.call(first, results.append)
+    host.calls.call_by_name("key", second, results.append)
+    host.calls.call(third, results.append)
+    host.computer.tell(ClockTicked())
+    world.run(100)
+
+    assert "[0, 1, 2, 3]" == host.view("list(m.numbers)")
+
+
+def test_a_program_refuses_to_export_keys_and_continues(world):
+    [host] = hosts.cluster(world, RECORDER, 1)
+    client = world.client(host.computer, Port.PEER)
+
+    assert "use leto backup" in client.execute("RAFT BACKUP BEGIN RDB").message
+    assert host.computer.node.status.clients.connected[client.connection].backup is None

@@ -299,3 +299,16 @@ def test_a_change_that_misses_the_stored_copy_is_logged_once(world):
 
     [line] = host.computer.messages("a command changed an object, but not its stored copy")
     assert "put" == line["command"]
+
+
+def test_a_pydantic_field_that_keeps_its_first_default_stays_unset(world):
+    template = "class M(BaseModel, frozen=True):\n a: int = 0\n{}"
+    template += "class App(Machine):\n x: M = M(a=1)\n @command\n def touch(self) -> None: ..."
+    [host] = cluster(world, template.format(""), 1)
+    host.run("m.touch()")
+
+    for default in 1, 2:
+        host.restart(template.format(f" b: int = {default}\n"), crashes=True)
+        host.run("m.touch()")
+
+    assert "(1, {'a'})" == host.view("m.x.b, set(m.x.model_fields_set)")

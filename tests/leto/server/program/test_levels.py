@@ -197,3 +197,17 @@ def test_an_alias_survives_augmented_assignment_from_level_8(level, format_byte,
 
     assert items == call(basket, "add_through_alias")
     assert format_byte == next(basket.snapshot(50))[0]
+
+
+def test_a_call_has_the_old_format_until_the_log_has_schemas():
+    call = ReplicatedMachine(Gate()).commands.build_call("name", (), {})
+
+    assert b'["name",[]]' == call.body
+
+
+def test_the_last_entry_of_the_stored_log_counts_as_previewed():
+    deployment = ReplicatedMachine(Gate()).deployment
+
+    deployment.preview([], last_index=5)
+
+    assert [True, False] == [deployment.has_previewed(index) for index in (5, 6)]
