@@ -21,6 +21,7 @@ from benchmarks.support.database_hosts import new_process, open_database, query,
 
 ROW_COUNT = 10_000
 READS_PER_ROUND = 500
+READS_PER_NEW_CONNECTION = 10
 ROUNDS = 31
 CREATE = f"""
     create table items (id integer primary key, name text, count integer);
@@ -34,6 +35,7 @@ class Outcome:
 
     local_read_us: float
     read_us: float
+    new_connection_ratio: float  # the cost of a short request, to that on a local file
     barrier_us: float
     local_commits_per_s: float
     commits_per_s: float  # of one writer, as the median of the hosts
@@ -50,6 +52,7 @@ class Outcome:
         """Format the outcome as text."""
         return [
             f"read: {self.read_us:.0f} µs, {self.read_us / self.local_read_us:.2f} of a local file",
+            f"request with a new connection: {self.new_connection_ratio:.2f} of a local file",
             f"read barrier at a follower or the leader: {self.barrier_us:.0f} µs",
             (
                 f"one writer: {self.commits_per_s:.0f} commits/s,"
@@ -63,15 +66,16 @@ class Outcome:
         ]
 
 
-def measure_reads(directory: Path, local_file: Path) -> tuple[float, float]:
+def measure_reads(directory: Path, local_file: Path) -> tuple[float, float, float]:
     """Return the processor time of a read from the file and from the cluster, in microseconds.
 
-    Both are from the round with the median ratio, because a machine's speed drifts.
+    Both are from the round with the median ratio, because a machine's speed drifts. The third
+    result is the ratio for a short request that opens its connection, as Django's do by default.
     """
     import django  # noqa: PLC0415 - only this process needs it
     from django.conf import settings  # noqa: PLC0415
     from django.core.signals import request_started  # noqa: PLC0415
-    from django.db import models  # noqa: PLC0415
+    from django.db import connections, models  # noqa: PLC0415
 
     settings.configure(
         DATABASES={
@@ -95,8 +99,17 @@ def measure_reads(directory: Path, local_file: Path) -> tuple[float, float]:
             Item.objects.using(alias).get(id=1 + number * 7919 % ROW_COUNT)
         return (time.thread_time() - started_at) / READS_PER_ROUND * 1e6
 
+    def measure_request(alias: str) -> float:
+        started_at = time.thread_time()
+        connections[alias].close()
+        request_started.send(None)
+        for number in range(READS_PER_NEW_CONNECTION):
+            Item.objects.using(alias).get(id=1 + number * 7919 % ROW_COUNT)
+        return time.thread_time() - started_at
+
     pairs = [(measure("default"), measure("replicated")) for _ in range(ROUNDS)]
-    return sorted(pairs, key=lambda pair: pair[1] / pair[0])[ROUNDS // 2]
+    ratios = [measure_request("replicated") / measure_request("default") for _ in range(ROUNDS)]
+    return *sorted(pairs, key=lambda pair: pair[1] / pair[0])[ROUNDS // 2], median(ratios)
 
 
 def measure_barrier(directory: Path) -> float:
@@ -165,11 +178,14 @@ def measure(root: Path, seconds: float) -> Outcome:
         host, worker = writers[-1]
         [(count,)] = worker.submit(query, host.directory, "select max(count) from items").result()
         barrier_us = worker.submit(measure_barrier, host.directory).result()
-        local_read_us, read_us = worker.submit(measure_reads, host.directory, local_file).result()
+        local_read_us, read_us, new_connection_ratio = worker.submit(
+            measure_reads, host.directory, local_file
+        ).result()
     local_count = write_until(partial(open_local, local_file), time.time() + seconds)
     return Outcome(
         local_read_us=local_read_us,
         read_us=read_us,
+        new_connection_ratio=new_connection_ratio,
         barrier_us=barrier_us,
         local_commits_per_s=local_count / seconds,
         commits_per_s=median(alone) / seconds,
