@@ -616,6 +616,8 @@ class Proposer:
             assert not self.is_building_entry, "only a leader builds entries"
             assert not self._forwarded_queue, "a former leader has returned all batches"
             assert not self._last_batch_by_node, "duplicates are detected within one term"
+        if self.is_building_entry:
+            assert self._step_timer.deadline is not None, "the entry's next step is scheduled"
         for _, batch in self._forwarded_queue:
             assert batch.term == driver.status.current_term, "a batch is proposed only in its term"
         if not (driver.events or driver.status.proposals_outstanding):
