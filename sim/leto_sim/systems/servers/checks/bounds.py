@@ -127,7 +127,7 @@ def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:
         # Chunks queued behind a forwarded command. They are limited in bytes, and may be tiny.
         "RequestParser._unjoined_chunks": 10_000,
         "FrameReader._buffer": FRAME_BYTES_MAX,
-        "ChangeLog._records": CHANGES_MAX,
+        "ChangeLog._groups": CHANGES_MAX,
         "ReplyDeadlines._pending": COMPLETED_KEPT_MAX + 2 * _PENDING_PIPELINES_MAX,
         # The files on disk are bounded separately; only a few more can be in flight.
         "WriteAheadLog._segments": _segment_count(machine) + DEFAULT_SIZE_MAX,
@@ -193,6 +193,7 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "Links._sending_links": member_count,
         "PeerDialer._routes": member_count,
         "Links._ever_members": cluster.incarnation_count,
+        "OwnMembership._excluded_ids": cluster.incarnation_count,  # lost in forced recoveries
         "_CheckRound.awaited_nodes": member_count,  # nodes that missed a consistency check
         "_CheckRound.digests": member_count,
         "HashCollisionCounter._counts": DEFAULT_SIZE_MAX,  # for the last script
