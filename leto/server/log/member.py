@@ -479,6 +479,7 @@ class LocalMember(LinkListener):
         if announcement.role is RoleName.LEADER:
             configuration = self.raft_driver.status.configuration
             log.log_clock.peer_clocks.set_configuration(configuration, self.identity.node_id)
+            self._proposer.begin_term(announcement.term)
             self._turn.log_info("leading", term=announcement.term)
         else:
             log.log_clock.end_term()

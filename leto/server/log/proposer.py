@@ -129,7 +129,8 @@ class Proposer:
         self._forwarded_first = False  # true if the last entry could not fit all forwarded batches
         self._is_own_batch_partial = False  # the last entry held only the start of our own batch
         # For detecting duplicates: the sender's process id (incarnation), the batch id and any
-        # rejection of each node's last batch in this term.
+        # rejection of each node's last batch in the last term that this process has led.
+        self._last_led_term = -1
         self._last_batch_by_node: dict[NodeId, tuple[int, int, BatchRejected | None]] = {}
         self._proposed_bytes = 0  # the total size of the uncommitted proposals
         self._was_commit_slow = False  # the last proposal has waited long for its outcome
@@ -145,6 +146,12 @@ class Proposer:
         """True while an entry is being built over several turns."""
         return self._build_steps is not None
 
+    def begin_term(self, term: int) -> None:
+        """Start to record the followers' batches of a term, on becoming its leader."""
+        if term != self._last_led_term:
+            self._last_led_term = term
+            self._last_batch_by_node.clear()
+
     def end_term(self) -> None:
         """Return the forwarded batches and drop any partly built entry, on losing leadership.
 
@@ -153,7 +160,6 @@ class Proposer:
         self._return_forwarded_batches(errors.NOT_PROPOSED)
         self._build_steps = None
         self._step_timer.set(None)
-        self._last_batch_by_node.clear()
 
     def on_forwarded_batch(self, sender: NodeId, batch: ForwardedBatch) -> None:
         """Queue a follower's batch for the next entry, or reject it. Duplicates are not queued.
@@ -161,8 +167,10 @@ class Proposer:
         A batch is a duplicate if the same process has already sent this or a higher batch id; any
         rejection is then repeated. A withdrawn batch is one that the follower no longer wants
         proposed, because one of its clients has timed out.
+
+        A former leader returns a late batch too, since its record shows that it never proposed it.
         """
-        if not self._raft_driver.is_leading or batch.term != self._raft_driver.status.current_term:
+        if batch.term != self._last_led_term:
             return  # the sender will learn of the new term, and find the outcome in the log
         last_incarnation, last_batch_id, last_rejection = self._last_batch_by_node.get(
             sender, (0, 0, None)
@@ -172,7 +180,7 @@ class Proposer:
                 self._links.send(sender, last_rejection)
             return
         self._last_batch_by_node[sender] = batch.incarnation, batch.batch_id, None
-        if batch.is_withdrawn:
+        if batch.is_withdrawn or not self._raft_driver.is_leading:
             self._reject_forwarded(sender, batch, _too_late_rejection(batch))
             return
         rejection = self._admission.check_forwarded_batch(sender, batch)
@@ -615,7 +623,8 @@ class Proposer:
         if not driver.is_leading:
             assert not self.is_building_entry, "only a leader builds entries"
             assert not self._forwarded_queue, "a former leader has returned all batches"
-            assert not self._last_batch_by_node, "duplicates are detected within one term"
+        else:
+            assert self._last_led_term == driver.status.current_term, "the record is of this term"
         if self.is_building_entry:
             assert self._step_timer.deadline is not None, "the entry's next step is scheduled"
         for _, batch in self._forwarded_queue:

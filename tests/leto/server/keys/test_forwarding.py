@@ -156,6 +156,25 @@ def test_no_second_leader_is_sent_a_script_that_the_first_one_was_lost_with(worl
     assert [2] == other.received()
 
 
+def test_a_script_that_reaches_a_former_leader_goes_to_the_new_one(world, cluster):
+    leader, heir, follower = cluster
+    client, term = world.client(follower), leader.raft.current_term
+    assert 1 == client.execute("INCR a")
+    follower.is_frozen = True  # so that it does not learn of the new term yet
+    world.client(leader).send("RAFT TRANSFER id2")
+    world.step_until(lambda: leader.raft.current_term > term)
+    heir.is_frozen = True
+    world.run(1)
+    follower.is_frozen = False
+
+    client.send("EVAL return(redis.call('INCR','a')) 0")
+    world.run(500)  # so that the follower would suspect the script
+    heir.is_frozen = False
+    world.run(1_000)
+
+    assert [2] == client.received()
+
+
 def test_a_command_whose_fate_is_unknown_is_not_sent_again(world, cluster):
     leader, follower, other = cluster
     client = world.client(follower)
