@@ -344,6 +344,8 @@ class ServerLoop(LogListener):
         self._frontend.end_turn()
         if self._shutdown is not None and not self._has_stopped:
             self._shutdown.advance()
+            while self._frontend.clients.flush():  # it may have rejected requests
+                pass
 
     # --- shutdown ----------------------------------------------------------------------
 

@@ -142,7 +142,7 @@ class ClientTable(ConnectionOwner):
     def close_instead_of_rejecting(self) -> None:
         """Close the drained clients' connections before any error that says that the node stops."""
         for connection in self.connected.values():
-            if connection.closing:
+            if connection.closing and self._is_draining:  # QUIT alone also sets `closing`
                 connection.close_instead_of_rejecting()
 
     def abandon_reads(self) -> None:

@@ -81,3 +81,17 @@ def test_of_the_writes_that_cannot_finish_only_those_in_the_log_get_an_error(wor
     assert not machine.has_ended
     world.run(200)
     assert ([errors.UNKNOWN], 0) == (client.received(), machine.exit_code)
+
+
+def test_a_removed_node_answers_a_pipeline_that_ends_with_quit(world):
+    leader, _, removed = world.cluster(writes=WriteMode.FORWARD)
+    client = world.client(removed)
+    assert OK == world.client(leader).execute("LEAVE id3")
+    leader.is_frozen = True
+
+    world.client(removed).send("SET first 1")  # the next batch waits for this one
+    world.run(1)
+    client.send("SET second 1", "QUIT")
+    world.run_until(lambda: removed.has_ended)
+
+    assert [errors.STOPPING, OK] == client.received()
