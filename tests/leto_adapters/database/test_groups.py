@@ -41,6 +41,7 @@ class Host:
         monkeypatch.setattr(writers.WriterQueue, "add", add_and_record)
         monkeypatch.setattr(writers, "propose", record_and_propose)
         monkeypatch.setattr(writers, "_SLOW_WRITER_S", 60)
+        monkeypatch.setattr(writers, "_TENURE_S", 0)  # or the holder's might end within the group
 
     def connect(self, **options):
         return self.cluster.connect(check_same_thread=False, **options)
