@@ -5,7 +5,8 @@ passes only on redis-server must be listed in `redis_tests.toml`, with the reaso
 
     .venv/bin/python -m benchmarks.faults.redis_tests PATH [--leto PATH] [UNIT ...]
 
-PATH is the source of Redis, as `apt-get source redis` unpacks it.
+PATH is the source of Redis, as `apt-get source redis` unpacks it. Put Redis 7.4's programs first on
+the search path, so that the tests of later features do not count.
 """
 
 import re
@@ -27,6 +28,7 @@ from benchmarks.support.report import parser, run, table
 WITHIN_S = 4 * 3600
 UNIT_WITHIN_S = 1800
 TAGS = "-slow -needs:debug -needs:repl"
+FOLDERS = ("unit", "unit/type", "integration")
 PROGRAMS = ("redis-server", "redis-cli", "redis-benchmark")
 LEFT_OUT = Path(__file__).with_suffix(".toml")
 
@@ -75,10 +77,13 @@ def measure(source: Path, parent: Path | None, leto: Path | None, units: Sequenc
         for program in PROGRAMS:
             (suite / "src" / program).unlink(missing_ok=True)
             (suite / "src" / program).symlink_to(installed(program))
-        helper = (suite / "tests" / "test_helper.tcl").read_text("utf-8")
-        listed = re.search(r"all_tests \{(.*?)\}", helper, re.DOTALL)
-        assert listed is not None, "no list of tests"
-        return Result([_compare(suite, unit, leto) for unit in units or listed[1].split()])
+        return Result([_compare(suite, unit, leto) for unit in units or _list_units(suite)])
+
+
+def _list_units(suite: Path) -> list[str]:
+    tests = suite / "tests"
+    files = [file for folder in FOLDERS for file in sorted((tests / folder).glob("*.tcl"))]
+    return [file.relative_to(tests).with_suffix("").as_posix() for file in files]
 
 
 def _compare(suite: Path, unit: str, leto: Path | None) -> Unit:
@@ -106,7 +111,7 @@ def _passed(suite: Path, unit: str, port: int) -> Counter[str]:
 def main() -> int:
     """Parse the flags and measure."""
     flags = parser(__doc__)
-    flags.add_argument("source", type=Path, metavar="PATH", help="the source of Redis 7.0.15")
+    flags.add_argument("source", type=Path, metavar="PATH", help="the source of Redis 8.0.2")
     flags.add_argument("units", nargs="*", metavar="UNIT", help="such as unit/type/list")
     flags.add_argument("--leto", type=Path, metavar="PATH", help="test this `leto` executable")
     chosen = flags.parse_intermixed_args()
