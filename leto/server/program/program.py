@@ -171,11 +171,15 @@ class Program:
             else:
                 on_readable(outcome)
 
-        self.queued_work.append(
-            lambda member: member.raft_driver.request_read(
-                lambda outcome: on_outcome(member, outcome), policy
+        def request(member: LocalMember) -> None:
+            # A repair empties the state machine, so even a stale read must wait for the new copy.
+            is_rejoining = self._host.settings.repairs and self._status.repair_state.damaged_files
+            member.raft_driver.request_read(
+                lambda outcome: on_outcome(member, outcome),
+                ReadPolicy.INDEX if is_rejoining else policy,
             )
-        )
+
+        self.queued_work.append(request)
 
     def transfer(self, name: str | None, on_result: ResultCallback) -> None:
         """Transfer leadership to another node.

@@ -2,6 +2,7 @@
 
 import shutil
 import sqlite3
+import time
 from contextlib import closing
 
 import pytest
@@ -16,6 +17,7 @@ from leto_adapters.database import (
     Unavailable,
     connect,
 )
+from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.database.storage.store import find_store
 from leto_adapters.replicated import replicate_blocking
 from leto_adapters.replicated.sqlite import Sqlite
@@ -202,6 +204,32 @@ def test_a_damaged_node_fetches_a_new_copy_under_open_connections(new_cluster, f
 
     db.execute("insert into t values ('second')")
     assert ["first", "second"] == values(db) == values(cluster.connect(1))
+
+
+@pytest.mark.parametrize(
+    "step, sql",
+    [
+        ("install", "update t set v = v returning v"),  # the new pages are visible early
+        ("open", "select v from t"),  # the store is empty
+    ],
+)
+def test_a_repair_is_not_mistaken_for_a_restore(in_threads, new_cluster, monkeypatch, step, sql):
+    def run_slowly(*arguments):
+        results.append(run(*arguments))
+        time.sleep(0.5)
+        return results[-1]
+
+    cluster = new_cluster().start()
+    cluster.connect(0).executescript(CREATE)
+    assert values(cluster.connect(1)) == values(cluster.connect(2))
+    db, run, results = cluster.connect(2, stale=True), getattr(PageMachine, step), []
+    monkeypatch.setattr(PageMachine, step, run_slowly)
+    garble(cluster.directories[2])
+    with pytest.raises(PageDamaged):
+        values(db)
+    wait_for(lambda: results)
+
+    assert [("first",)] == db.execute(sql).fetchall()
 
 
 def test_an_operator_checks_exports_backs_up_and_restores(

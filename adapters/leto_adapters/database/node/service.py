@@ -231,6 +231,9 @@ class _Session:
         if not writer.reply.done():
             self._unlock()
             raise Failure(ReplyType.LOCKED, await ask_for_holder(self._node))
+        if self._service.adapter.cluster_id == NO_CLUSTER:
+            # A repair has emptied the machine. The connection would take that for a restore.
+            await self._pass_barrier(timeout_s)
         admission = writer.reply.result()
         assert isinstance(admission, bytes), "an admission cannot fail"
         return admission
