@@ -62,6 +62,7 @@ EXAMPLES := $(addprefix thorough-examples-,core kv redis other)
 THOROUGH := $(addprefix thorough-,tests hosts processes applications web-servers dask compiled mutants lower-bounds)
 PYTHONS := $(addprefix thorough-python-,3.11 3.12 3.13 3.14)
 LONG_TESTS := $(PYTEST) --timeout 2400 -m "thorough and not hypothesis"
+INSTALL_NODE_CLIENTS := if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
 .PHONY: list-thorough $(THOROUGH)
 
 thorough: $(VENV)/bench.stamp ## Run each of the following parts (takes hours)
@@ -98,10 +99,11 @@ thorough-hosts: $(VENV)/bench.stamp ## The long tests of simulated hosts
 	$(LONG_TESTS) --dist worksteal tests/leto_sim/hosts
 
 thorough-processes: $(VENV)/bench.stamp ## The long tests of real processes
+	$(INSTALL_NODE_CLIENTS)
 	$(LONG_TESTS) tests/processes tests/benchmarks
 
 thorough-applications: $(VENV)/bench.stamp ## The long tests of third-party programs
-	if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
+	$(INSTALL_NODE_CLIENTS)
 	$(LONG_TESTS) tests/applications --ignore tests/applications/test_web_servers.py
 
 thorough-web-servers: $(VENV)/test.stamp ## The replicated database under gunicorn, uWSGI, uvicorn and Celery

@@ -22,7 +22,8 @@ import attrs
 from benchmarks.support.client import HOST
 
 # Below Linux's ephemeral range, so no outgoing connection takes a port while its node is down.
-PORTS = range(20_000, 30_000)
+# The tests that run meanwhile use higher ones.
+PORTS = range(10_000, 15_000)
 TERMINATE_WITHIN_S = 5.0
 POLL_S = 0.02
 _USER_TICKS_FIELD = 11  # `utime` in /proc/PID/stat, counted from the field after the name

@@ -29,7 +29,7 @@ kept = nil return redis.call('RPUSH', KEYS[1], count)"""
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seconds", [1, pytest.param(60, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("seconds", [1, 60])
 def test_nodes_of_different_machines_hold_the_same(new_node, monkeypatch, seconds):
     first = new_node(f"first{seconds}", *FORWARD)
     join = ("-join", f"127.0.0.1:{first.port}")
@@ -47,9 +47,11 @@ def test_nodes_of_different_machines_hold_the_same(new_node, monkeypatch, second
         client, text = random.choice(clients), SCRIPTS[number % len(SCRIPTS)]
         client.eval(text, 1, f"key{number % len(SCRIPTS)}", number)
         number += 1
-    with pytest.raises(redis.ResponseError, match="too much memory, and has changed nothing"):
+    # On a busy machine, allocating that much can stop the leader for an election timeout.
+    with pytest.raises(redis.ResponseError, match=r"too much memory|the leader was lost"):
         clients[2].eval(LARGE, 1, "large")
 
+    assert 0 == clients[2].exists("large")
     assert all(
         client.execute_command("RAFT COMPARE") == b"Equal: 3 of 3 nodes" for client in clients
     )

@@ -332,6 +332,8 @@ def test_an_upgrade_loses_nothing_and_does_nothing_twice(
         start(node)
         # An old node fails a read in this way when it stops, or loses its connection to the leader.
         del writer.errors["no leader has confirmed the read in time"]
+        if commit == SECOND:  # it gives up its forwarded writes in the same cases
+            del writer.errors["UNKNOWN the write may still be applied"]
     time.sleep(0.3)
     for writer in writers:
         writer.stop()

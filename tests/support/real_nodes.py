@@ -11,6 +11,7 @@ from leto_adapters.processes import NodeProcess, wait_until
 
 # Below the ports that Linux lends to outgoing connections. Each worker of pytest-xdist has a share
 # of its own, and takes each port once in a while only: it looks free while its node is down.
+EPHEMERAL_PORT_MIN = 32_768
 WORKERS_MAX = 10
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % WORKERS_MAX
 PORTS = itertools.cycle(random.sample(range(20_000 + WORKER, 30_000, WORKERS_MAX), 1_000))
@@ -18,7 +19,8 @@ PORTS = itertools.cycle(random.sample(range(20_000 + WORKER, 30_000, WORKERS_MAX
 
 def free_ports(count, also=0):
     """Ports of 127.0.0.1 that nothing uses, nor those `also` above them."""
-    free = (port for port in PORTS if is_free(port) and is_free(port + also))
+    low = (port for port in PORTS if port + also < EPHEMERAL_PORT_MIN)
+    free = (port for port in low if is_free(port) and is_free(port + also))
     return list(itertools.islice(free, count))
 
 
