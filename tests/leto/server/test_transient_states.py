@@ -105,6 +105,11 @@ def start_pop(cluster, node):
     cluster.begin(node, "BLPOP {b}jobs 0")
 
 
+def start_snapshot(cluster, node):
+    cluster.execute("SET {b}large " + "x" * 5_000)  # a new entry, and several chunks
+    cluster.begin(node, "SNAPSHOT")
+
+
 # For each kind of work: the node that does it, and how to start it.
 STARTS = {
     "a client's write": ("follower", sending("SET b 1")),
@@ -112,7 +117,7 @@ STARTS = {
     "a blocking pop": ("follower", start_pop),
     "an uncommitted entry": ("leader", sending("SET b 1")),
     "a partly applied entry": ("leader", sending("RPUSH {b}long" + " x" * 10_000)),
-    "taking a snapshot": ("leader", sending("SNAPSHOT")),
+    "taking a snapshot": ("leader", start_snapshot),
     "receiving a snapshot": ("follower", Cluster.leave_behind),
     "restoring a snapshot": ("follower", Cluster.start_restore),
     "an election": (

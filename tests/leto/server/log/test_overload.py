@@ -354,8 +354,10 @@ def test_overload_wastes_no_work_and_ends_with_the_load(world, count, node, poli
     assert outcomes[OK] * SCAN_US > 0.8 * (world.now_us - started_at)
     allowed = {OK} if policy is OverloadPolicy.WAIT else {OK, errors.OVERLOADED}
     assert set(outcomes) <= allowed
-    ended_at = world.now_us
-    assert (100, ended_at) == (slow.admin.execute("LLEN jobs"), world.now_us)
+    meter = slow.nodes[0].node.status.store.meter  # an idle follower applies the last entry later
+    work_done = meter.work_done
+    world.run(1_000)
+    assert (work_done, 100) == (meter.work_done, slow.admin.execute("LLEN jobs"))
 
 
 def test_a_follower_starts_short_slow_writes_until_they_are_three_seconds_old(world):
