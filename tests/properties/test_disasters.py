@@ -123,6 +123,11 @@ def check_recovery(root, disasters, local_numbers, interrupt_after):
             assert "refused" == result["result"], result
             assert "pass the path of a" in " ".join(result["needs"])
             return
+        if result["result"] == "refused" and [0] == [each.best_key_count for each in disasters]:
+            # Until its first write, a log has a level that cannot record a restore. So the result
+            # looks like an empty cluster that has started by accident, and the command must ask.
+            assert "started an empty cluster" in " ".join(result["needs"])
+            result = site.recover("--history", result["histories"][0]["id"])
         assert result["result"] in {"healthy", "recovered"}, (result, site.actions)
         site.operations_until_interrupt = None
         for position, disaster in enumerate(disasters):
