@@ -17,6 +17,7 @@ Invariants:
     4. While a restored cluster lacks some shards, a new node joins only the shard of its first
        target. The other shards cannot know that it belongs to a missing one.
     5. A node with a restored backup joins only a cluster that has started with that backup.
+    6. If a shard makes a new node wait, the node does not join the shard of a later target instead.
 """
 
 from __future__ import annotations
@@ -113,6 +114,7 @@ class Joiner:
         self._next_log_at: Micros = 0
         self._warn_after = self._turn.now + _WARNING_DELAY_US
         self._first_other_target = ""  # the first target that is not this node, in this round
+        self._awaited_cluster_id = NO_CLUSTER  # the shard that has made it wait, in this round
         self._sleeper = Sleeper(host.timers)
         self._probe: Probe | None = None  # the latest one
         start_task(self._run())
@@ -198,6 +200,7 @@ class Joiner:
     def _ask_all_targets(self) -> Task[bool]:
         """Record why each target does not admit this node; return False if the node must exit."""
         self._failure_reasons, self._first_other_target = {}, ""
+        self._awaited_cluster_id = NO_CLUSTER
         for position, target in enumerate(self._targets):
             if position:
                 yield from self._pause(0)
@@ -336,6 +339,10 @@ class Joiner:
         while (old_id := self._find_member_to_replace(info, reply)) is not None:
             self._send_replace(probe, old_id)
             reply = yield from self._next_reply(probe)
+        message = reply.message if isinstance(reply, ErrorReply) else ""
+        # A node without a leader may belong to a shard that has been replaced.
+        if info.is_leader and message.startswith(_TRANSIENT_ERROR_PREFIXES):
+            self._awaited_cluster_id = info.cluster_id
         return reply
 
     def _next_reply(self, probe: Probe) -> Task[Reply | str]:
@@ -375,11 +382,16 @@ class Joiner:
         """Return why this node must not join the probed node's cluster, or None if it may."""
         if info.cluster_id == NO_CLUSTER:
             return _STILL_BLANK
-        if self._may_belong_to_missing_shard(info):
-            return (
-                "its cluster lacks a shard, to which this node may belong; to join this shard now,"
-                " list one of its nodes first in -join"
-            )
+        if self._may_belong_to_other_shard(info):
+            if info.has_missing_shards or info.is_held:
+                self._awaited_cluster_id = self._awaited_cluster_id or info.cluster_id
+                return (
+                    "its cluster lacks a shard, to which this node may belong; to join this shard"
+                    " now, list one of its nodes first in -join"
+                )
+            awaited_id = self._awaited_cluster_id
+            if awaited_id != info.cluster_id and awaited_id in info.known_shard_ids:
+                return "this node is waiting for the shard of an earlier address in -join"
         own = self._data_that_differs(info.initial_data)
         has_other_backup = own is not None and own.origin is DataOrigin.RESTORED
         if has_other_backup and info.cluster_id != self._identity.cluster_id:
@@ -389,12 +401,11 @@ class Joiner:
             )
         return None
 
-    def _may_belong_to_missing_shard(self, result: NodeInfo) -> bool:
-        """Return whether this node must not join the probed node's shard yet (invariant 4)."""
+    def _may_belong_to_other_shard(self, result: NodeInfo) -> bool:
+        """Return whether the probed shard has neither this node's name nor its first target."""
         own_addresses = [member.client_address for member in result.members]
         return (
-            (result.has_missing_shards or result.is_held)
-            and self._first_other_target not in {"", *own_addresses}
+            self._first_other_target not in {"", *own_addresses}
             and result.member_named(self._identity.settings.name) is None
         )
 
