@@ -69,5 +69,6 @@ def test_only_the_cache_is_evicted_and_no_write_fails_for_lack_of_memory(cluster
     assert report["acknowledged"] > 0
     assert [] == report["lost"]
     assert lock.owned()
-    assert [] == [error for error in errors + report["errors"] if "memory" in error.lower()]
+    errors = [error for error in errors + report["errors"] if "is loading the dataset" not in error]
+    assert [] == [error for error in errors if "memory" in error.lower()]
     assert b"Equal: 3 of 3 nodes" == client.execute_command("RAFT", "COMPARE")
