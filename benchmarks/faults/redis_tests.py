@@ -54,8 +54,7 @@ class Result:
     @property
     def violations(self) -> Sequence[str]:
         """The failed tests that `redis_tests.toml` does not list."""
-        reasons = tomllib.loads(LEFT_OUT.read_text("utf-8"))["redis"]
-        known = {test for reason in reasons for test in reason["tests"]}
+        known = _known_failures()
         return [f"{u.name}: {test}" for u in self.units for test in u.missing if test not in known]
 
     def lines(self) -> Sequence[str]:
@@ -80,6 +79,12 @@ def measure(source: Path, parent: Path | None, leto: Path | None, units: Sequenc
         return Result([_compare(suite, unit, leto) for unit in units or _list_units(suite)])
 
 
+def _known_failures() -> dict[str, bool]:
+    """Return the names in `redis_tests.toml`, and whether each test is skipped on Leto."""
+    reasons = tomllib.loads(LEFT_OUT.read_text("utf-8"))["redis"]
+    return {test: reason.get("skip", False) for reason in reasons for test in reason["tests"]}
+
+
 def _list_units(suite: Path) -> list[str]:
     tests = suite / "tests"
     files = [file for folder in FOLDERS for file in sorted((tests / folder).glob("*.tcl"))]
@@ -91,16 +96,19 @@ def _compare(suite: Path, unit: str, leto: Path | None) -> Unit:
         expected = _passed(suite, unit, server.port)
     if not expected:
         return Unit(unit, 0, [])  # the unit starts its own servers
+    skips = [
+        word for test, skip in _known_failures().items() if skip for word in ("--skiptest", test)
+    ]
     with scratch_directory(suite.parent) as scratch, one_node(scratch, leto) as node:
-        missing = expected - _passed(suite, unit, node.port)
+        missing = expected - _passed(suite, unit, node.port, *skips)
     print(f"{unit}: {missing.total()} of {expected.total()} fail", file=sys.stderr)
     return Unit(unit, expected.total(), list(missing.elements()))
 
 
-def _passed(suite: Path, unit: str, port: int) -> Counter[str]:
+def _passed(suite: Path, unit: str, port: int, *flags: str) -> Counter[str]:
     """Run a unit against a server, and count the passes by test name."""
     command = ["./runtest", "--host", HOST, "--port", str(port), "--single", unit]
-    command += ["--ignore-encoding", "--ignore-digest", "--tags", TAGS]
+    command += ["--ignore-encoding", "--ignore-digest", "--tags", TAGS, *flags]
     command += ["--clients", "1", "--durable", "--baseport", str(free_ports(1)[0])]
     done = subprocess.run(
         command, cwd=suite, capture_output=True, timeout=UNIT_WITHIN_S, check=False
