@@ -2,6 +2,7 @@
 
 import enum
 import ipaddress
+import re
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -160,12 +161,20 @@ def nested(inner):
             lambda one: st.lists(one[1]).map(lambda some: (tuple[one[0], ...], tuple(some)))
         ),
         st.lists(inner, min_size=1, max_size=3).flatmap(several),
-        st.lists(inner, min_size=2, max_size=3).flatmap(
+        st.lists(inner, min_size=2, max_size=3)
+        .flatmap(
             lambda some: st.one_of([pair[1] for pair in some]).map(
                 lambda value: (_union([pair[0] for pair in some]), value)
             )
-        ),
+        )
+        .filter(lambda pair: not _is_ambiguous(pair[0])),
     ).map(lambda pair: (pair[0], st.just(pair[1])))
+
+
+def _is_ambiguous(union):
+    """`Box(0)` is a `Box[float]` as well as a `Box[int]`, and may arrive as either."""
+    generic = " ".join(repr(member) for member in get_args(union) if get_args(member))
+    return {"int", "float"} <= set(re.findall(r"\w+", generic))
 
 
 def _union(kinds):
