@@ -46,7 +46,7 @@ _KEEPALIVE_OPTIONS: Final = (
 
 _CORK: Final = getattr(socket, "TCP_CORK", None)  # Linux only
 _TCP_INFO: Final = getattr(socket, "TCP_INFO", None) if sys.platform == "linux" else None
-_BYTES_ACKED: Final = slice(120, 128)  # the field `tcpi_bytes_acked` of Linux's `struct tcp_info`
+_BYTES_ACKED_OFFSET: Final = 120  # of the field `tcpi_bytes_acked` of Linux's `struct tcp_info`
 _OUTPUT_POLL_S: Final = 0.25
 _RESET_POLL_AFTER_S: Final = 4.0  # until their deadline, the writes of a departed client still run
 _RESET_POLL_S: Final = 1.0
@@ -393,7 +393,8 @@ def _bytes_acked(sock: socket.socket) -> bytes:
     """Return the kernel's raw count of the output that has arrived; empty if it is unknown."""
     if _TCP_INFO is not None:
         with suppress(OSError):  # a Unix socket, or the client has disconnected
-            return sock.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, _BYTES_ACKED.stop)[_BYTES_ACKED]
+            info = sock.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, _BYTES_ACKED_OFFSET + 8)
+            return info[_BYTES_ACKED_OFFSET:]
     return b""
 
 
