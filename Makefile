@@ -116,9 +116,9 @@ thorough-dask: $(VENV)/test.stamp ## A campaign on a Dask scheduler with two wor
 
 thorough-compiled: ## More tests on the compiled build, with gcc as users have it
 	$(MAKE) compiled TCC= ON_COMPILED="tests/tools/native/test_same_runs.py tests/examples/test_counters.py \
-		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire tests/leto/kv/lua \
-		tests/leto/kv/requests/test_sessions.py tests/leto/kv/test_every_command_is_bounded.py \
-		$(addprefix tests/leto/server/,clients sharding host keys log)"
+		tests/leto/raft tests/leto/resp tests/leto/wal tests/leto/wire tests/leto/kv tests/properties \
+		$(addprefix tests/leto_adapters/,test_dialer.py test_runtime.py test_tls.py) \
+		$(addprefix tests/leto/server/,admin clients sharding host keys log program)"
 
 thorough-mutants: $(VENV)/test.stamp ## Search for every planted bug
 	$(BIN)/leto-sim mutants --time-each 5m --jobs 2
@@ -193,6 +193,7 @@ ON_COMPILED ?= tests/released tests/traces/test_traces.py \
 	tests/leto/kv/storage/test_packed_dict.py tests/leto/kv/storage/test_packed_scores.py \
 	tests/leto/kv/types/test_expiring_hashes.py tests/properties/test_redis_packed_values.py \
 	tests/leto/resp/test_requests.py \
+	tests/leto_adapters/test_runtime.py::test_output_that_cannot_leave_is_told_until_it_has_left \
 	tests/leto/wal/test_recovery.py tests/leto/server/test_server.py \
 	tests/leto_sim/hosts/test_services.py::test_the_nodes_of_replicate_are_checked \
 	tests/leto_adapters/sqlite/test_database.py::test_the_statements_of_the_manual \

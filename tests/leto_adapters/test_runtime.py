@@ -319,6 +319,7 @@ async def test_deadline_may_move_in_both_directions(tmp_path):
     assert 40_000 <= ticks[0] < 1_000_000
 
 
+@pytest.mark.plain
 async def test_a_deadline_is_kept_though_the_machine_was_suspended(tmp_path, monkeypatch):
     def answer(event):
         is_first = isinstance(event, Started)

@@ -5,6 +5,7 @@ otherwise: a disk would have to hang while thousands of messages wait for it.
 """
 
 import attrs
+import pytest
 
 from leto.raft import write_queue
 from leto.raft.write_queue import WriteQueue
@@ -20,6 +21,7 @@ def with_slow_disks(seed):
     return attrs.evolve(scenario, disk=attrs.evolve(scenario.disk, sync_least_us=30_000))
 
 
+@pytest.mark.plain
 def test_messages_beyond_what_is_held_are_lost_and_nothing_else_is(monkeypatch):
     held = []
     hold = WriteQueue.delay_message

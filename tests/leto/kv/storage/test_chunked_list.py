@@ -36,6 +36,7 @@ def change(runs, model, changes):
                 assert element == runs.replace(index, b"new")
 
 
+@pytest.mark.plain
 @given(CHANGES, CHANGES, CHANGES)
 def test_elements_are_those_of_a_list_and_a_copy_does_not_change(before, after, copys):
     runs, model = ChunkedList(), []

@@ -133,6 +133,7 @@ def test_a_program_that_waits_for_a_change_is_woken_by_a_snapshot(world, offices
 
 
 @pytest.mark.parametrize("is_named", [False, True])
+@pytest.mark.plain
 def test_a_call_that_was_done_is_not_called_refused_when_the_disks_are_full_by_then(
     world, offices, is_named
 ):
