@@ -26,6 +26,8 @@ from leto.kv.script_effects import has_script
 from leto.resp import ErrorReply, Request
 from leto.server.log.request_kinds import RequestKinds
 
+_MEASURED_ARGS_MAX: Final = 4096
+_SMALL_KEY_BYTES: Final = 128
 _SAMPLED_COMMANDS_MAX: Final = 100
 _SCRIPT_NAMES: Final = frozenset({"EVAL", "EVALSHA", "FCALL"})
 
@@ -61,6 +63,8 @@ def _data_bytes_of(machine: KeyValueMachine, request: Request) -> int:
     if request[0] == TRANSACTION:
         queued = islice(decode_requests(request[2]), _SAMPLED_COMMANDS_MAX)
         return sum([_data_bytes_of(machine, each) for each in queued])
+    if len(request) > _MEASURED_ARGS_MAX:  # looking up so many keys would block the node
+        return len(request) * _SMALL_KEY_BYTES
     command, data = command_for(request), machine.data
     if isinstance(command, ErrorReply) or data is None:
         return 0

@@ -7,11 +7,13 @@ from collections import Counter
 
 import pytest
 
+from leto.kv import KeyValueMachine
 from leto.levels import COMMAND_LEVEL
 from leto.raft import Config
 from leto.resp import OK, ErrorReply, encode_requests
 from leto.server import Limits, OverloadPolicy, WriteMode
 from leto.server.admin.health import find_conditions
+from leto.server.keys.request_names import redis_requests
 from leto.server.log import errors
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.sharding import gossip
@@ -596,3 +598,14 @@ def test_a_snapshot_spares_the_next_restart_a_slow_entry(world, duration_us, is_
     machine.start()
     world.leader()
     assert is_taken == (machine.node.status.store.meter.work_done < 2 * LIST_LENGTH)
+
+
+@pytest.mark.plain
+def test_the_size_of_a_huge_request_is_estimated_without_looking_at_each_key(monkeypatch):
+    machine, looked_up = KeyValueMachine(), []
+    machine.begin((b"SET", b"a", b"1"), 0)
+    monkeypatch.setattr(type(machine.keyspace(0)), "get", lambda _, key: looked_up.append(key))
+
+    size_bytes = redis_requests(machine).data_bytes_of((b"DEL", *[b"a"] * 100_000))
+
+    assert len(looked_up) < 10_000 < size_bytes
