@@ -60,11 +60,14 @@ def _data_bytes_of(machine: KeyValueMachine, request: Request) -> int:
     """Return the size of a write's keys, except for those that the write itself may enlarge."""
     db_index, request = split_database(request)
     request = unwrap_envelope(request)
-    if request[0] == TRANSACTION:
-        queued = islice(decode_requests(request[2]), _SAMPLED_COMMANDS_MAX)
-        return sum([_data_bytes_of(machine, each) for each in queued])
-    if len(request) > _MEASURED_ARGS_MAX:  # looking up so many keys would block the node
-        return len(request) * _SMALL_KEY_BYTES
+    is_transaction, parts = request[0] == TRANSACTION, [request]
+    if is_transaction:
+        parts = list(islice(decode_requests(request[2]), _SAMPLED_COMMANDS_MAX))
+    arg_count = sum(map(len, parts))
+    if arg_count > _MEASURED_ARGS_MAX:  # looking up so many keys would block the node
+        return arg_count * _SMALL_KEY_BYTES
+    if is_transaction:
+        return sum([_data_bytes_of(machine, each) for each in parts])
     command, data = command_for(request), machine.data
     if isinstance(command, ErrorReply) or data is None:
         return 0

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from leto.kv import KeyValueMachine
+from leto.kv import TRANSACTION, KeyValueMachine
 from leto.levels import COMMAND_LEVEL
 from leto.raft import Config
 from leto.resp import OK, ErrorReply, encode_requests
@@ -601,11 +601,17 @@ def test_a_snapshot_spares_the_next_restart_a_slow_entry(world, duration_us, is_
 
 
 @pytest.mark.plain
-def test_the_size_of_a_huge_request_is_estimated_without_looking_at_each_key(monkeypatch):
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_the_size_of_a_huge_request_is_estimated_without_looking_at_each_key(
+    monkeypatch, is_transaction
+):
     machine, looked_up = KeyValueMachine(), []
     machine.begin((b"SET", b"a", b"1"), 0)
     monkeypatch.setattr(type(machine.keyspace(0)), "get", lambda _, key: looked_up.append(key))
+    request = (b"DEL", *[b"a"] * 100_000)
+    if is_transaction:
+        request = (TRANSACTION, b"", encode_requests([request[:1_000]] * 100))
 
-    size_bytes = redis_requests(machine).data_bytes_of((b"DEL", *[b"a"] * 100_000))
+    size_bytes = redis_requests(machine).data_bytes_of(request)
 
     assert len(looked_up) < 10_000 < size_bytes
