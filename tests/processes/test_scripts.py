@@ -48,9 +48,13 @@ def test_nodes_of_different_machines_hold_the_same(new_node, monkeypatch, second
         client.eval(text, 1, f"key{number % len(SCRIPTS)}", number)
         number += 1
     # On a busy machine, allocating that much can stop the leader for an election timeout.
-    with pytest.raises(redis.ResponseError, match=r"too much memory|the leader was lost"):
-        clients[2].eval(LARGE, 1, "large")
+    for _ in range(5):
+        with pytest.raises(redis.ResponseError) as rejection:
+            clients[2].eval(LARGE, 1, "large")
+        if "the leader was lost" not in str(rejection.value):
+            break
 
+    assert rejection.match("too much memory, and has changed nothing")
     assert 0 == clients[2].exists("large")
     assert all(
         client.execute_command("RAFT COMPARE") == b"Equal: 3 of 3 nodes" for client in clients
