@@ -17,7 +17,8 @@ Invariants:
     4. While a restored cluster lacks some shards, a new node joins only the shard of its first
        target. The other shards cannot know that it belongs to a missing one.
     5. A node with a restored backup joins only a cluster that has started with that backup.
-    6. If a shard makes a new node wait, the node does not join the shard of a later target instead.
+    6. If a shard's leader or invariant 4 makes a new node wait, the node does not join the shard of
+       a later target instead.
 """
 
 from __future__ import annotations
