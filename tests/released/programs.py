@@ -58,6 +58,7 @@ HANDED_OUT = {
     "ClusterView",
     "Connection",
     "FollowerStatus",
+    "HostProcess",
     "NodeView",
     "Program",
     "RealWorld",
