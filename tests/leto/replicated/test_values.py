@@ -32,7 +32,7 @@ from hypothesis import strategies as st
 
 from leto.replicated import BytesAdapter, Machine, NotPlain, command
 from leto.replicated.encoding import from_bytes, to_bytes
-from leto.replicated.tagged import is_union
+from leto.replicated.tagged import first_spelling, is_union
 from leto.replicated.values import codec_of
 
 T = TypeVar("T")
@@ -178,11 +178,12 @@ def _is_ambiguous(union):
 
 
 def _union(kinds):
-    """A program must write each union in only one order, so sort the members."""
+    """A process must write each union in only one order, and other tests write None last."""
     members = [
         member for kind in kinds for member in (get_args(kind) if is_union(kind) else [kind])
     ]
-    return reduce(or_, sorted(members, key=repr))
+    members.sort(key=lambda member: (member is type(None), repr(member)))
+    return first_spelling(reduce(or_, members))
 
 
 TYPES = st.recursive(st.sampled_from(LEAVES), nested, max_leaves=4)
