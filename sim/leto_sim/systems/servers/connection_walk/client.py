@@ -65,6 +65,7 @@ class Modes:
     is_transaction_refused: bool = False
     watched: dict[DatabaseKey, KeyState] = attrs.Factory(dict)
     is_watched_key_written: bool = False  # perhaps with the value that it had
+    has_watch_failed: bool = False  # unlike in Redis, this fails the next EXEC
     # By the first letter that the commands and messages of the kind have in front.
     subscriptions: dict[bytes, dict[bytes, None]] = attrs.Factory(
         lambda: {b"": {}, b"p": {}, b"s": {}}
@@ -81,6 +82,10 @@ class Modes:
     def can_only_subscribe(self) -> bool:
         """True if the connection is restricted, because replies would look like messages."""
         return self.protocol == RESP2 and self.is_subscribed
+
+    def reset_transaction(self) -> None:
+        """Forget the queued commands and each WATCH."""
+        self.queued, self.watched, self.has_watch_failed = None, {}, False
 
 
 @attrs.frozen

@@ -141,6 +141,9 @@ class ServerModel:
         rejection = self._find_rejection(modes, request)
         if rejection is not None:
             modes.is_transaction_refused |= modes.queued is not None
+            modes.has_watch_failed |= name == b"WATCH" and len(request) > 1
+            if name == b"EXEC":
+                modes.reset_transaction()
             client.expect_reply(request, ErrorReply("EXECABORT") if name == b"EXEC" else rejection)
         elif modes.queued is not None and name not in _NEVER_QUEUED:
             modes.queued.append(request)
@@ -234,12 +237,13 @@ class ServerModel:
                 for key in request[1:]:
                     modes.watched.setdefault((modes.db_index, key), states[modes.db_index, key])
             case (b"UNWATCH", None) | (b"DISCARD", list()):
-                modes.queued, modes.watched = None, {}
+                modes.reset_transaction()
             case b"EXEC", list(queued):
-                watched, modes.queued, modes.watched = modes.watched, None, {}
+                watched, has_watch_failed = modes.watched, modes.has_watch_failed
+                modes.reset_transaction()
                 if modes.is_transaction_refused:
                     return ErrorReply("EXECABORT")
-                if any(states[key] != state for key, state in watched.items()):
+                if has_watch_failed or any(states[key] != state for key, state in watched.items()):
                     return NULL_ARRAY
                 return tuple(
                     self._execute(client, command)

@@ -638,6 +638,8 @@ class ConnectionWalk(Walk):
         self.system.settle()  # an earlier transfer may be under way
         machine = rng.choice(self._cluster.machines)
         if not machine.is_leader:
+            # The leader learns from the reply to a heartbeat that a follower has caught up.
+            self._wait(2 * self.system.scenario.config.heartbeat_interval_us)
             self._administer(machine, b"RAFT TRANSFER " + machine.name.encode(), ANY_SUCCESS)
 
     @action(share=0.3, weight=0.5)
