@@ -59,7 +59,7 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 
 # Each part of `thorough` is a target of its own, and takes less than 45 minutes on two processors.
 EXAMPLES := $(addprefix thorough-examples-,core kv redis other)
-THOROUGH := $(addprefix thorough-,tests hosts processes applications web-servers dask compiled mutants lower-bounds)
+THOROUGH := $(addprefix thorough-,tests database hosts processes applications web-servers dask compiled mutants lower-bounds)
 PYTHONS := $(addprefix thorough-python-,3.11 3.12 3.13 3.14)
 LONG_TESTS := $(PYTEST) --timeout 2400 -m "thorough and not hypothesis"
 INSTALL_NODE_CLIENTS := if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
@@ -90,9 +90,12 @@ thorough-lower-bounds: $(RELEASE_TOOLS)/stamp ## Tests with the oldest dependenc
 	$(UV) pip install --python $(OLDEST) --requirement $(OLDEST)/bounds.txt --editable ".[test]"
 	HYPOTHESIS_PROFILE=quick $(OLDEST)/bin/python -m pytest $(ON_LOWER_BOUNDS)
 
-thorough-tests: $(VENV)/bench.stamp $(VENV)/check.stamp ## The long tests, except for those of the next five parts
+thorough-tests: $(VENV)/bench.stamp $(VENV)/check.stamp ## The long tests, except for those of the next six parts
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
-	$(LONG_TESTS) tests $(addprefix --ignore tests/,leto_sim/hosts processes benchmarks applications)
+	$(LONG_TESTS) tests $(addprefix --ignore tests/,leto_adapters/database leto_sim/hosts processes benchmarks applications)
+
+thorough-database: $(VENV)/bench.stamp ## The long tests of the replicated database
+	$(LONG_TESTS) tests/leto_adapters/database
 
 # One file takes most of the time, so the workers share its tests.
 thorough-hosts: $(VENV)/bench.stamp ## The long tests of simulated hosts
