@@ -124,7 +124,7 @@ class ClientTable(ConnectionOwner):
     @property
     def are_drained(self) -> bool:
         """True if the requests that arrived before `drain` all have their replies."""
-        return all(client.is_drained for client in self.connected.values() if client.closing)
+        return all(client.is_drained for client in self._shutdown_clients())
 
     def drain(self) -> None:
         """Finish the requests that have arrived, and ignore later ones, as the node is stopping."""
@@ -135,20 +135,19 @@ class ClientTable(ConnectionOwner):
 
     def close_undrained(self) -> None:
         """Stop serving the clients that `drain` has not finished, and close after their replies."""
-        for connection in self.connected.values():
-            if connection.closing and not connection.is_drained:
+        for connection in self._shutdown_clients():
+            if not connection.is_drained:
                 connection.close_after_replies()
 
     def close_instead_of_rejecting(self) -> None:
         """Close the drained clients' connections before any error that says that the node stops."""
-        for connection in self.connected.values():
-            if connection.closing and self._is_draining:  # QUIT alone also sets `closing`
-                connection.close_instead_of_rejecting()
+        for connection in self._shutdown_clients():
+            connection.close_instead_of_rejecting()
 
     def abandon_reads(self) -> None:
         """Close the drained clients' connections before the reads that no write follows."""
-        for connection in self.connected.values():
-            for pending in reversed(connection.pending) if connection.closing else ():
+        for connection in self._shutdown_clients():
+            for pending in reversed(connection.pending):
                 if isinstance(pending, PendingRead):
                     pending.reject(errors.STOPPING)
                 elif isinstance(pending, PendingReply) and pending.requests:
@@ -317,6 +316,10 @@ class ClientTable(ConnectionOwner):
         return True
 
     # --- internals ---
+
+    def _shutdown_clients(self) -> list[ClientConnection]:
+        """Return the clients that `drain` has covered. A node that exits at once has none."""
+        return [client for client in self.connected.values() if client.closes_for_shutdown]
 
     def _reject_client(self, connection: ClientConnection, reason: str) -> None:
         """Reject a new client, and log the reason at most once per minute."""

@@ -121,6 +121,9 @@ class ClientState:
         self.local_address = "" if accepted.is_unix_socket else accepted.local
         self.remote_address = accepted.remote
         self.closing = Closing.NO  # see `connections`
+        # Set by a graceful stop, which may close the connection instead of rejecting requests. A
+        # client that is `closing` only for another reason must get all its replies.
+        self.closes_for_shutdown = False
         self.guard: Guard | None = None  # checks each request of a restricted connection
         # Whether a read barrier has made the ACL current, so that a denial is final.
         self.has_passed_barrier = True

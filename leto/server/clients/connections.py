@@ -443,6 +443,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
         The connection stays open until the node exits, so that a subscriber still gets messages.
         """
+        self.closes_for_shutdown = True
         self._start_closing(Closing.NODE_STOPPING)
 
     def close_instead_of_rejecting(self) -> None:

@@ -94,9 +94,9 @@ class Interceptors:
         self._retry_paused_clients()
 
     def close_paused_clients(self) -> None:
-        """Close the connections that are paused and closing, without serving their requests."""
+        """Close the paused clients of a stopping node, without serving their requests."""
         for connection, placeholder in self.paused_clients.items():
-            if connection.closing:
+            if connection.closes_for_shutdown:
                 connection.close_after_replies()
                 placeholder.resolve(())
 

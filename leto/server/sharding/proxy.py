@@ -162,7 +162,8 @@ class _PendingProxiedBlock(PendingProxied):
 
     def finish(self, replies: list[bytes]) -> None:
         """Store the reply; if it only says that this node is stopping, close instead."""
-        if self.client.closing and replies == [encode_reply(errors.STOPPING, self.protocol)]:
+        stopping_reply = encode_reply(errors.STOPPING, self.protocol)
+        if self.client.closes_for_shutdown and replies == [stopping_reply]:
             self.client.close_after_replies()
             replies = []
         self._interrupt = None  # it refers to this reply, and the cycle would keep it in memory

@@ -5,6 +5,7 @@ import pytest
 from leto.resp import OK, Simple
 from leto.server import WriteMode
 from leto.server.log import errors
+from leto.server.world import InputEnded
 
 
 @pytest.mark.parametrize("node", [0, 1])
@@ -95,3 +96,16 @@ def test_a_removed_node_answers_a_pipeline_that_ends_with_quit(world):
     world.run_until(lambda: removed.has_ended)
 
     assert [errors.STOPPING, OK] == client.received()
+
+
+def test_a_removed_node_answers_the_whole_pipeline_of_a_client_that_has_half_closed(world):
+    leader, _, removed = world.cluster(writes=WriteMode.FORWARD)
+    client = world.client(removed)
+    assert OK == world.client(leader).execute("LEAVE id3")
+    leader.is_frozen = True
+
+    client.send("SET a 1", "WATCH a", "SET b 1")  # WATCH holds back the next request
+    removed.tell(InputEnded(client.connection))
+    world.run_until(lambda: removed.has_ended)
+
+    assert [errors.STOPPING] == client.received()[2:]
