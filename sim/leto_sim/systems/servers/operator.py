@@ -291,6 +291,7 @@ class ServerOperator(Operator[ServerMachine]):
         The delay gives the removed server time to exit by itself.
         """
         removal = self._removal = _PendingRemoval(machine)
+        mates = list(self._cluster.shard_mates(machine))
 
         def finish() -> None:
             """End the removal and call `on_removed`, unless the removal was cancelled."""
@@ -298,9 +299,15 @@ class ServerOperator(Operator[ServerMachine]):
                 self._removal = None
                 on_removed(machine)
 
-        def on_reply(_: Reply) -> None:
+        def on_reply(reply: Reply) -> None:
             """Finish the confirmed removal after `after_us`, unless it was cancelled."""
-            if self._removal is removal:
+            if self._removal is not removal:
+                return
+            current_mates = self._cluster.shard_mates(machine)
+            if reply != OK and any(mate not in current_mates for mate in mates):
+                # After a split, "no such member" may be the answer of another shard.
+                self._request_leave(machine, on_removed, after_us)
+            else:
                 self._cluster.log_event(f"{machine.name} has left")
                 if after_us:
                     self._cluster.scheduler.after(after_us, finish)
@@ -309,7 +316,7 @@ class ServerOperator(Operator[ServerMachine]):
 
         addresses = [
             candidate.client_address
-            for candidate in self._cluster.shard_mates(machine)
+            for candidate in mates
             if not candidate.awaits_old_member_removal
         ]
         removal.disconnect = self.send_command(

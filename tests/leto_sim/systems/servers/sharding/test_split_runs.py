@@ -8,7 +8,7 @@ from leto.server import WriteMode
 from leto_sim.checkers import Checkers
 from leto_sim.command_line import main
 from leto_sim.faults import Crash, CutPower, PlannedServerFault, SendCommand
-from leto_sim.levels import level_named
+from leto_sim.levels import level_named, run_seed
 from leto_sim.scenario_files import SavedScenario, read_scenario, write_scenario
 from leto_sim.systems.servers.clients.workloads import RedisWorkload
 from leto_sim.systems.servers.scenario import ServerScenario
@@ -101,3 +101,9 @@ def test_the_command_line_splits_only_at_server_level(capsys):
     assert "id2" in capsys.readouterr().out
     assert 2 == main([*replay, "--divide"])  # the former name of the flag
     assert "--split needs --level server" in capsys.readouterr().err
+
+
+def test_the_operator_repeats_a_leave_that_has_reached_a_newly_split_shard():
+    result = run_seed(level_named("shard-walk"), 793012816, nodes=None, events_max=10_000)
+
+    assert result.violation is None
