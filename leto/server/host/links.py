@@ -132,6 +132,10 @@ class LinkListener(Protocol):
         """Handle a new link, whose handshake may have reported a new address for the peer."""
         ...
 
+    def on_peer_stopping(self, sender: NodeId) -> None:
+        """Handle a peer's notice that it stops, or leaves for a new shard."""
+        ...
+
     def on_peer_message(self, sender: NodeId, message: ServerMessage) -> None:
         """Handle a peer's message that is for the server and not for the Raft core."""
         ...
@@ -714,6 +718,7 @@ class Links(LinkOwner):
                 case GoodbyeCode.DATA_LOST:
                     self._listener.on_data_loss_notice(link.hello, goodbye.text)
                 case GoodbyeCode.STOPPING:
+                    self._listener.on_peer_stopping(link.hello.node_id)
                     self._emit_event(PeerGone(link.hello.node_id))
                 case GoodbyeCode.REFUSED:
                     self._dialer.on_rejected(link.hello.node_id)

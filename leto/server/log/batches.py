@@ -121,6 +121,7 @@ class Batch:
         "closed_loop_count",
         "command_count",
         "may_grow",
+        "may_have_hung_leader",
         "needs_preparation",
         "pending_replies",
         "preconditions",
@@ -140,6 +141,7 @@ class Batch:
         self.may_grow = False  # some command may increase the size of the data
         self.needs_preparation = False  # the leader must first run scripts or check memory use
         self.closed_loop_count = 0  # the runs whose clients write again as soon as they get a reply
+        self.may_have_hung_leader = True  # false once its leader has announced that it stops
         # `WriteBatcher.seal` sets the next five attributes.
         self.slow_count = 0  # the writes that the window counts
         self.append_timeout_ms = 0  # the time after sealing within which it may enter the log
@@ -503,12 +505,14 @@ class WriteBatcher:
 
         If a lost batch was sent a while ago, its scripts may be what hung the previous leader.
         Writes with scripts are then rejected instead, so that they cannot hang the next leader too.
+        That does not apply if the previous leader has announced its stop.
         """
         self.applied_term = term
         lost = [batch for batch in self._in_flight.values() if batch.term < term]
         suspect_cutoff = self._turn.now - _SCRIPT_SUSPECT_AGE_US
         for batch in reversed(lost):
-            self.requeue(batch, _reject_scripts if batch.sent_at <= suspect_cutoff else _accept_all)
+            is_suspect = batch.may_have_hung_leader and batch.sent_at <= suspect_cutoff
+            self.requeue(batch, _reject_scripts if is_suspect else _accept_all)
 
     def requeue(self, batch: Batch, check: WriteCheck = _accept_all) -> None:
         """Move an in-flight batch that will never be committed to the front of the open batch.

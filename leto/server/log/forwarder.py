@@ -71,6 +71,7 @@ class Forwarder:
         self._linger_timer = Timer(host.timers, lambda: None)
         self._background_jobs = host.background
         self._last_sent_batch_id = 0  # the id of the last sent batch
+        self._sent_to: NodeId | None = None  # the leader for which that batch was sealed
         self._acl_fingerprint = 0  # a hash of the ACL rules that authorised that batch
         self._append_deadline_ms = 0  # the log time by which the leader must propose it
         self._sent_on_connection: ConnectionId | None = None
@@ -109,6 +110,7 @@ class Forwarder:
             if sealed.needs_preparation:
                 self._overload.on_scripts_forwarded(sealed.append_timeout_ms * 1000)
             self._last_sent_batch_id, self._sent_on_connection = sealed.batch_id, None
+            self._sent_to = leader
             self._acl_fingerprint = self._admission.policy.users_fingerprint()
             self._append_deadline_ms = self._log_clock.log_time_ms() + sealed.append_timeout_ms
         if (
@@ -216,6 +218,15 @@ class Forwarder:
             case RejectionCode.GROWTH:
                 self._admission.on_leader_out_of_space(error)
                 self._batches.requeue(batch, lambda pending: error if pending.may_grow else None)
+
+    def on_peer_stopping(self, peer: NodeId) -> None:
+        """Stop suspecting the scripts that were sent to a peer, since it could still say goodbye.
+
+        The batch stays in flight, because only the log shows whether the peer has proposed it.
+        """
+        batch = self._batches.find_in_flight(self._last_sent_batch_id)
+        if batch is not None and peer == self._sent_to:
+            batch.may_have_hung_leader = False
 
     def _may_send(self) -> bool:
         """Return whether writes are queued, no retry delay runs, and this node can apply them."""

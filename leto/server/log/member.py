@@ -585,6 +585,10 @@ class LocalMember(LinkListener):
         """Check for changed member addresses, which a new link's handshake may have reported."""
         self._address_changes.schedule_poll()
 
+    def on_peer_stopping(self, sender: NodeId) -> None:
+        """Tell the forwarder, whose last batch may have come too late for that peer."""
+        self._forwarder.on_peer_stopping(sender)
+
     def on_peer_message(self, sender: NodeId, message: ServerMessage) -> None:
         """Dispatch a non-Raft message to the proposer, the forwarder or the frontend."""
         if isinstance(message, ForwardedBatch):

@@ -208,7 +208,7 @@ class Proposer:
             return  # the common case
         if not self._log_clock.is_leader_clock_running:
             return  # the log time is unknown until the entries of earlier terms are applied
-        if self._admission.forwards_writes and self._raft_driver.status.transfer_target is not None:
+        if self._defers_to_next_leader:
             return  # leadership is being transferred; the next leader will propose the batches
         if self._overload.is_busy and self._is_behind():
             self._note_waiting_batches()
@@ -230,6 +230,12 @@ class Proposer:
             self._log_clock.needs_time_entry
         ):
             self._check_and_propose()
+
+    @property
+    def _defers_to_next_leader(self) -> bool:
+        """True during a leadership transfer, if the batches can be forwarded after it."""
+        is_transferring = self._raft_driver.status.transfer_target is not None
+        return is_transferring and self._admission.forwards_writes
 
     def _has_unapplied_partial_batch(self) -> bool:
         """Return whether the log ends with a partial batch of this node that is not applied yet."""
@@ -426,7 +432,7 @@ class Proposer:
         """Run the scripts in the entry's batches, then propose the rewritten batches.
 
         It gives up, and requeues the batches, as soon as the deadline of one of them for entering
-        the log has passed.
+        the log has passed, or a leadership transfer has begun.
         """
         rewritten: list[Rope] = []
         preparation = self._machine.prepare(stamp_ms, self._limits.write_bytes_max)
@@ -437,6 +443,11 @@ class Proposer:
             if self._requeue_if_overdue(draft, stamp_ms):
                 return
             yield
+            if self._defers_to_next_leader:
+                # If the term ended first, the senders would suspect their scripts, and fail them.
+                self._log_clock.on_entry_lost(stamp_ms)
+                self._on_proposal_refused(Refusal.TRANSFER_PENDING, draft)
+                return
         yield from self._assemble_and_propose(draft, encode_entry(stamp_ms, rewritten), stamp_ms)
 
     def _rewrite_batches(

@@ -175,6 +175,26 @@ def test_a_script_that_reaches_a_former_leader_goes_to_the_new_one(world, cluste
     assert [2] == client.received()
 
 
+def test_a_script_that_crosses_the_goodbye_of_a_stopping_leader_goes_to_the_new_one(world, cluster):
+    leader, heir, follower = cluster
+    client = world.client(follower)
+    assert 1 == client.execute("INCR a")
+    leader.is_frozen = heir.is_frozen = True  # the leader does not read the script
+    client.send("EVAL return(redis.call('INCR','a')) 0")
+    world.run(1)
+    leader.is_frozen = False
+    follower.holds_disk = True  # so that it cannot take over yet
+
+    leader.ask_to_stop()
+    world.run_until(lambda: leader.has_ended)
+    world.run(200)  # so that the follower would suspect the script
+    follower.release_disk()
+    heir.is_frozen = False
+    world.run(1_000)
+
+    assert [2] == client.received()
+
+
 def test_a_command_whose_fate_is_unknown_is_not_sent_again(world, cluster):
     leader, follower, other = cluster
     client = world.client(follower)

@@ -173,6 +173,24 @@ def test_with_the_policy_wait_a_blocking_pop_in_a_slow_entry_gets_its_element(wo
     assert [(b"jobs", b"job")] == worker.received()
 
 
+@pytest.mark.parametrize("node", [0, 1, 2])
+def test_a_script_that_a_leadership_transfer_interrupts_runs_on_the_new_leader(world, node):
+    slow = Slow(world, 3)
+    leader, (client,) = slow.nodes[0], slow.clients(1, node)
+    script = (
+        b"for _ = 1, 40 do redis.call('LPOS', 'backlog', 'y') end return redis.call('INCR', 'a')"
+    )
+    slow.send(client, (b"EVAL", script, b"0"))
+    world.step_until(lambda: leader.node_at_work.is_building_entry)
+    world.now_us += SECOND // 5  # long enough for the script to be suspected
+
+    slow.send(slow.admin, (b"RAFT", b"TRANSFER", b"id2"))
+    slow.run(3 * SECOND)
+
+    assert [OK] == slow.admin.received()
+    assert [1] == client.received()
+
+
 @pytest.mark.parametrize("node", [0, 1])
 def test_with_the_policy_wait_a_script_that_is_too_slow_is_not_run_again(world, node):
     slow = Slow(world, 2, OverloadPolicy.WAIT)
