@@ -531,21 +531,32 @@ class Proposer:
         self._build_steps = None
 
     def _submit_to_raft(self, draft: EntryDraft, encoded_entry: Part, stamp_ms: int) -> None:
-        """Pass an encoded entry to the Raft core, with the followers that await its commit.
-
-        Those are the senders of the forwarded batches, and the peers whose clients read stale data.
-        The core sends them the new commit index without delay.
-        """
+        """Pass an encoded entry to the Raft core, with the followers that await its commit."""
+        awaited_by = self._followers_awaiting(draft)
         self._proposed_bytes += len(encoded_entry)
         self._raft_driver.propose(
             encoded_entry,
             partial(self._on_proposal_outcome, draft, len(encoded_entry), stamp_ms, self._turn.now),
             may_grow=draft.may_grow,
             term=draft.term,
-            awaited_by=(
-                *[sender for sender, _ in draft.forwarded_batches],
-                *self._links.peers_with_stale_reads,
-            ),
+            awaited_by=awaited_by,
+        )
+
+    def _followers_awaiting(self, draft: EntryDraft) -> tuple[NodeId, ...]:
+        """Return the followers to which the core should send an entry's commit without delay.
+
+        Those are the senders of the forwarded batches, and the peers whose clients read stale data.
+        In a backlog of slow requests, they are all followers: one that starts to apply the entry
+        late also acknowledges the next one late, while the leader is idle.
+        """
+        has_slow_backlog = self._overload.is_busy and self._overload.slowest is not None
+        # The core keeps one awaited entry for each follower, so do not displace an uncommitted one.
+        if has_slow_backlog and not self._proposed_bytes:
+            members = self._raft_driver.status.configuration.members
+            return tuple([member.node_id for member in members])
+        return (
+            *[sender for sender, _ in draft.forwarded_batches],
+            *self._links.peers_with_stale_reads,
         )
 
     def _on_proposal_outcome(

@@ -31,10 +31,10 @@ POP = (b"LPOP", b"jobs")
 class Slow:
     """A cluster with a long list and 100 jobs, whose nodes share one slow processor."""
 
-    def __init__(self, world, count, policy=OverloadPolicy.REJECT):
-        limits = Limits(overload_policy=policy)
+    def __init__(self, world, count, policy=OverloadPolicy.REJECT, commit_delay_us=0):
+        limits, raft = Limits(overload_policy=policy), Config(commit_delay_us=commit_delay_us)
         self.world = world
-        self.nodes = world.cluster(count, writes=WriteMode.FORWARD, raft=Config(), limits=limits)
+        self.nodes = world.cluster(count, writes=WriteMode.FORWARD, raft=raft, limits=limits)
         self.admin = world.client(self.nodes[0])
         for _ in range(LIST_LENGTH // 1_500):
             self.admin.execute("RPUSH backlog" + " x" * 1_500)
@@ -633,3 +633,16 @@ def test_the_size_of_a_huge_request_is_estimated_without_looking_at_each_key(
     size_bytes = redis_requests(machine).data_bytes_of(request)
 
     assert len(looked_up) < 10_000 < size_bytes
+
+
+def test_followers_apply_a_backlog_of_slow_writes_at_the_same_time_as_the_leader(world):
+    slow = Slow(world, 3, commit_delay_us=SECOND // 5)
+    leader, *followers = slow.nodes
+    slow.start_transaction(2 * SCAN_US)
+    slow.run(SECOND // 5)
+    index = leader.raft.last_log.index + 1
+
+    slow.send(slow.admin, (b"MULTI",), *[SCAN_LIST] * 3, (b"EXEC",))
+    world.step_until(lambda: leader.raft.last_applied == index)
+
+    assert [index, index] == [follower.raft.commit_index for follower in followers]
