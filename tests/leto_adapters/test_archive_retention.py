@@ -1,10 +1,13 @@
 """The settings of an archive, and which folders a node may delete."""
 
+import errno
 import os
+from pathlib import Path
 
 import pytest
 
 from leto.archive.folder_record import FolderRecord
+from leto_adapters.archive import retention
 from leto_adapters.archive.folders import Folder, find_folders
 from leto_adapters.archive.retention import delete_former_folders, find_other_folders
 from leto_adapters.archive.settings import archive_settings_from
@@ -108,3 +111,53 @@ def test_a_node_without_a_backup_deletes_no_folder(tmp_path):
     own.create()
 
     assert [] == delete_expired(own, 2 * HOUR_MS, HOUR_MS)
+
+
+@pytest.mark.parametrize("deleted_count", range(4))
+def test_an_interrupted_deletion_leaves_only_whole_folders_and_is_finished_later(
+    tmp_path, monkeypatch, deleted_count
+):
+    make_folder(tmp_path, "a", 3, FolderRecord(retention_ms=1))
+    middle = make_folder(tmp_path, "a", 2, FolderRecord(retention_ms=1, predecessor_id=3))
+    own = make_folder(tmp_path, "a", 1, FolderRecord(retention_ms=1, predecessor_id=2))
+    os.utime(middle.path / "record", (1, 1))
+    unlink, deleted = Path.unlink, []
+
+    def unlink_or_crash(path, **options):
+        if len(deleted) == deleted_count:
+            raise SystemExit
+        deleted.append(path)
+        unlink(path, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "unlink", unlink_or_crash)
+        with pytest.raises(SystemExit):
+            delete_expired(own, HOUR_MS, 1)
+
+    assert all(each.read_catalog().backups for each in find_folders(tmp_path))
+    delete_expired(own, HOUR_MS, 1)
+    assert [own.path] == list(tmp_path.iterdir())
+
+
+def test_a_folder_expires_on_a_disk_that_is_too_full_to_rename_it(tmp_path, monkeypatch):
+    def fail(*_arguments):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    make_folder(tmp_path, "a", 2, None)
+    own = make_folder(tmp_path, "a", 1, FolderRecord(retention_ms=1, predecessor_id=2))
+    monkeypatch.setattr(Path, "rename", fail)
+
+    delete_expired(own, HOUR_MS, 1)
+
+    assert [own.path] == list(tmp_path.iterdir())
+
+
+def test_each_deletion_is_durable_before_the_next_one(tmp_path, monkeypatch):
+    paths, synced = [tmp_path / "1", tmp_path / "2"], []
+    for path in paths:
+        path.touch()
+    monkeypatch.setattr(retention, "sync_directory", lambda path: synced.append([*path.iterdir()]))
+
+    retention.delete_files(paths)
+
+    assert [paths[1:], []] == synced

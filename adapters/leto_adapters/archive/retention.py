@@ -4,16 +4,22 @@ Invariants:
     1. No folder is deleted before the retention period in its own record has passed.
     2. A folder is deleted only by its own cluster, or by a cluster that continues or replaces it.
     3. A folder that a node has left because its log contradicts it is not deleted by that node.
+    4. A deletion that a crash or a power failure interrupts leaves nothing that looks like damage.
 """
 
+import os
 from collections.abc import Container, Iterable
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 import attrs
 
 from leto.archive.folder_record import FolderRecord
-from leto_adapters.archive.folders import RECORD_FILE, Folder, find_folders
+from leto_adapters.archive.folders import RECORD_FILE, Folder, find_folders, is_folder_name
+from leto_adapters.runtime.directory import sync_directory
+
+_EXPIRED_SUFFIX: Final = ".expired"  # hides a folder from `find_folders` while it is being deleted
 
 
 def delete_expired_files(
@@ -84,39 +90,67 @@ def delete_former_folders(
 ) -> list[Folder]:
     """Delete those of the `former` folders that have expired, and return them.
 
-    Nothing is deleted until the node's own folder has a backup.
+    Nothing is deleted until the node's own folder has a backup. Interrupted deletions are finished.
     """
     if not own_folder.read_catalog().backups:
         return []
-    deleted: list[Folder] = []
+    _finish_interrupted_deletions(own_folder)
+    expired: dict[Folder, float] = {}
     for folder in former:
         with suppress(PermissionError):  # the folder belongs to another user
             record = folder.read_record()
             longest_retention_ms = max(retention_ms, 0 if record is None else record.retention_ms)
-            if _delete_if_older(folder, unix_ms - longest_retention_ms):
-                deleted.append(folder)
+            times_ms = [path.stat().st_mtime * 1000 for path in _list_archived_files(folder)]
+            # An empty folder may be one that another node has just created.
+            if times_ms and max(times_ms) < unix_ms - longest_retention_ms:
+                expired[folder] = max(times_ms)
+    deleted: list[Folder] = []
+    # The oldest goes first, because only its successor's record may show that it is related.
+    for folder in sorted(expired, key=expired.__getitem__):
+        with suppress(PermissionError):
+            _delete_folder(folder)
+            deleted.append(folder)
     return deleted
 
 
 def delete_files(paths: Iterable[Path]) -> None:
-    """Delete these files, unless they are gone already."""
+    """Delete these files durably and in order, unless they are gone already."""
     for path in paths:
-        path.unlink(missing_ok=True)
+        with suppress(FileNotFoundError):
+            path.unlink()
+            # Otherwise a power failure could bring back a log file without the next one.
+            sync_directory(path.parent)
 
 
-def _delete_if_older(folder: Folder, unix_ms: int) -> bool:
-    """Delete a folder if none of its files was written since `unix_ms`; return whether it was."""
+def _list_archived_files(folder: Folder) -> list[Path]:
     catalog = folder.read_catalog()
-    paths = [
+    return [
         *[folder.path / backup.file_name for backup in catalog.backups],
         *[folder.path / log.file_name for log in catalog.logs],
         *folder.unfinished_backups(),
         *folder.path.glob(RECORD_FILE),  # last, so that an interrupted deletion can continue
     ]
-    # An empty folder may be one that another node has just created.
-    if not paths or any(path.stat().st_mtime * 1000 >= unix_ms for path in paths):
-        return False
-    delete_files(paths)
+
+
+def _delete_folder(folder: Folder) -> None:
+    """Take a folder out of the archive in one step, by renaming it, and then delete its files."""
+    if not os.access(folder.path, os.W_OK):  # it could be renamed, but not deleted
+        raise PermissionError(folder.path)
+    # If the disk is too full for the new name, or cannot rename directories, still free the space.
+    with suppress(OSError):
+        folder = Folder(folder.path.rename(f"{folder.path}{_EXPIRED_SUFFIX}"))
+    _finish_deletion(folder)
+
+
+def _finish_interrupted_deletions(own_folder: Folder) -> None:
+    for path in sorted(own_folder.path.parent.glob(f"*{_EXPIRED_SUFFIX}")):
+        if is_folder_name(path.stem) and Folder(path).node_name == own_folder.node_name:
+            with suppress(PermissionError):  # the folder belongs to another user
+                _finish_deletion(Folder(path))
+
+
+def _finish_deletion(folder: Folder) -> None:
+    sync_directory(folder.path.parent)  # the old name must not return after a power failure
+    delete_files(_list_archived_files(folder))
     with suppress(OSError):  # the operator has put other files there
         folder.path.rmdir()
-    return True

@@ -80,6 +80,8 @@ def _check_archive(path: Path, folders: Sequence[Folder], *, as_json: bool) -> i
     sources = [read_folder(folder, Cutoff()) for folder in folders]
     names = {copy: each.names[0] for each in group_into_histories(sources) for copy in each.copies}
     restorables = [_verify_folder(source, names[source]) for source in sources]
+    # A folder that has expired meanwhile would seem to have lost its files.
+    restorables = [each for each in restorables if Path(each.path).exists()]
     if as_json:
         print(json.dumps({"folders": list(map(_folder_to_json, restorables))}, indent=2))
     else:
