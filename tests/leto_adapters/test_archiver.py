@@ -367,3 +367,16 @@ async def test_a_node_starts_and_warns_while_its_archive_hangs(node, tmp_path, m
         await until(lambda: "archive_fails" in condition_names(status))
         is_back.set()
         await until(lambda: status.last_backup_at_ms)
+
+
+async def test_a_node_that_has_diverged_archives_no_backup_until_it_is_repaired(node, tmp_path):
+    (tmp_path / "archive").touch()  # this delays the first backup
+    async with node() as (_, status):
+        status.admission.set_diverged(has_diverged=True)
+        (tmp_path / "archive").unlink()
+        await asyncio.sleep(0.3)
+        indexes_while_diverged = backup_indexes(tmp_path)
+        status.admission.set_diverged(has_diverged=False)
+        await until(lambda: status.last_backup_at_ms)
+
+    assert [] == indexes_while_diverged

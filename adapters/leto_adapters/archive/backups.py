@@ -306,7 +306,7 @@ class BackupArchiver:
 
 def _can_freeze(status: ServerStatus) -> bool:
     """Return whether a copy of the state machine would be exactly that of the applied index."""
-    if status.member is None or status.is_loading or status.applier.is_mid_entry:
+    if status.member is None or not status.admission.is_state_usable or status.applier.is_mid_entry:
         return False
     files = as_machine_files(status.machine)  # it commits several entries together
     return files is None or files.applied.index >= status.member.raft_driver.applied_index
