@@ -34,6 +34,11 @@ _SEVERAL_CHUNKS: Final = 3  # the last chunk may be torn, and the first is alway
 _TOLERATED_DRIFT_PPM: Final = int(TRUE_RATE * DRIFT_TOLERANCE / 3)
 
 
+def corrupt_key_in(store: KeyValueMachine) -> None:
+    """Make the change of the `CorruptKey` fault."""
+    store.apply((b"HSET", CORRUPTED_KEY, b"field", b"wrong"), store.stamp_ms)
+
+
 class ServerNemesis(Nemesis[ServerMachine]):
     """The nemesis of server-level runs, which adds faults of disks, processes and connections."""
 
@@ -146,7 +151,7 @@ class ServerNemesis(Nemesis[ServerMachine]):
         store = incarnation and incarnation.server.status.machine
         if isinstance(store, KeyValueMachine) and store.type_of(0, CORRUPTED_KEY).text == "hash":
             self.cluster.checker_set.safety.may_differ = True
-            store.apply((b"HSET", CORRUPTED_KEY, b"field", b"wrong"), store.stamp_ms)
+            corrupt_key_in(store)
         else:  # the node does not have the key yet
             self.after(20 * MS, self._corrupt_key, name, reply)
 

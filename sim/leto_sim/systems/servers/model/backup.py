@@ -1,7 +1,8 @@
 """A client that takes a backup as `leto backup` does, while other clients write.
 
 Invariants:
-    1. A backup is the state after the log entry that it names.
+    1. A backup is the state after the log entry that it names, apart from the value that the
+       `CorruptKey` fault has changed in memory.
     2. That entry is no older than what was committed when the backup was requested.
 """
 
@@ -10,10 +11,15 @@ from typing import Final
 
 import attrs
 
+from leto.kv import KeyValueMachine
 from leto.raft.types import Index
 from leto.resp import Reply
+from leto_sim.systems.servers.checks.key_comparison import restore_machine
+from leto_sim.systems.servers.cluster import ServerCluster
 from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
 from leto_sim.systems.servers.model.logs import LogReplay
+from leto_sim.systems.servers.nemesis import CORRUPTED_KEY, corrupt_key_in
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.result import PropertyViolated
 
 BACKUP_IS_COMPLETE: Final = "a backup contains all that was committed before it began"
@@ -23,6 +29,7 @@ BACKUP_IS_COMPLETE: Final = "a backup contains all that was committed before it 
 class Backup:
     """One backup of the shard of a node. It is abandoned after any error."""
 
+    _cluster: ServerCluster
     _connection: Connection
     _log_of_node: Callable[[], LogReplay]
     _first_log: LogReplay = attrs.field(init=False)  # a split may move the node afterwards
@@ -56,9 +63,28 @@ class Backup:
             self._connection.queue(ClientCall([words("RAFT BACKUP NEXT")], self._on_chunk))
             self._connection.flush()
         elif chunk is None:
-            expected = LogReplay(self._log_of_node().entries[: self._index]).state_machine
-            if self._content != b"".join(expected.snapshot()):
-                raise self._violation(f"sends a backup that differs from entry {self._index}")
+            self._check_content()
+
+    def _check_content(self) -> None:
+        """Compare the backup with a replay of the log."""
+        expected = LogReplay(self._log_of_node().entries[: self._index]).state_machine
+        if self._content == b"".join(expected.snapshot()):
+            return
+        if not self._differs_only_by_corrupted_key(expected):
+            raise self._violation(f"sends a backup that differs from entry {self._index}")
+        self._cluster.journal.count_exemption(Exemption.BACKUP_OF_CORRUPTED_MEMORY)
+
+    def _differs_only_by_corrupted_key(self, expected: KeyValueMachine) -> bool:
+        """Return whether `CorruptKey` explains the difference. This changes `expected`."""
+        if not self._cluster.checker_set.safety.may_differ:  # snapshots can spread it to any node
+            return False
+        actual = restore_machine(self._content)
+        if actual.read((b"HGET", CORRUPTED_KEY, b"field"), actual.stamp_ms) != b"wrong":
+            return False
+        for store in (actual, expected):  # the fault has also changed the key's version
+            store.begin_entry(self._index + 1)
+            corrupt_key_in(store)
+        return b"".join(actual.snapshot()) == b"".join(expected.snapshot())
 
     def _violation(self, explanation: str) -> PropertyViolated:
         """Return the error for a wrong backup."""

@@ -347,7 +347,7 @@ class ModelClients(ClientGroup):
             node = self._cluster.incarnation_with(connection.peer_sockets)
             return self._logs.log_of(node or machine.incarnation)
 
-        Backup(connection, log_of_node).begin()
+        Backup(self._cluster, connection, log_of_node).begin()
 
     def push_job(self, machine: ServerMachine) -> None:
         """Push a job to the list, on a new connection to `machine`."""
