@@ -119,6 +119,7 @@ class BlockingCall(ShardCall):
             super()._check_in_flight(in_flight)
             return
         self._timer.set(check_at)
+        self._probe_after_lost_contact(in_flight)
         route = self._routes.find(in_flight.requests[0].slot)
         if self._has_waited and route is not None and route.node != in_flight.route.node:
             self._begin_unblocking(in_flight)

@@ -135,6 +135,7 @@ class ShardCall:
         self._is_wanted = is_wanted
         self._replies: list[bytes] = []  # the final replies to the first requests
         self._in_flight: InFlight | None = None
+        self._contact_token: int | None = None  # as of the last request or probe that was sent
         self._retry_us = _RETRY_MIN_US
         self._timer = Timer(routes.host.timers, self._on_timer)
 
@@ -169,6 +170,7 @@ class ShardCall:
             # Even a rejected EXEC ends the watches there, so a retry must not find them valid.
             self._pool.begin_watching_on(connection)
         self._in_flight = InFlight(route, connection, requests, len(commands), self._turn.now)
+        self._contact_token = self._routes.contact_token(route)
         for request in requests:
             commands += request.commands
         self._timer.set(self._next_check_at())
@@ -217,8 +219,20 @@ class ShardCall:
         """Fail the connection, whose node has not answered by the deadline, or wait longer."""
         if self._may_wait():
             self._timer.set_in(_WAIT_POLL_US)
+            self._probe_after_lost_contact(in_flight)
         else:
             in_flight.connection.fail("no answer in time")
+
+    def _probe_after_lost_contact(self, in_flight: InFlight) -> None:
+        """Probe the connection if its node may have restarted.
+
+        A host that loses power closes no connections, and may be back before any gossip request
+        fails. Requests without a deadline would then keep waiting on a half-open connection.
+        """
+        token = self._routes.contact_token(in_flight.route)
+        if token != self._contact_token:
+            self._contact_token = token
+            in_flight.connection.probe()
 
     def _may_wait(self) -> bool:
         """Return whether the unanswered requests may wait for their shard beyond the deadline."""

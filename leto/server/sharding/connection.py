@@ -112,6 +112,15 @@ class ShardConnection(Endpoint):
         if self.is_ready:
             self._transmit_unsent()
 
+    def probe(self) -> None:
+        """Send an empty line, which a node ignores, but a host that has restarted rejects.
+
+        That makes a half-open connection fail. The line stays in the other node's input buffer
+        while a command blocks, so it must not be sent periodically.
+        """
+        if self.is_ready and self._connection is not None:
+            self._host.connection_table.transmit(self._connection, b"\r\n")
+
     def retire(self) -> None:
         """Close the connection as soon as all its requests have their replies."""
         self._is_retired = True

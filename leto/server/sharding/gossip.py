@@ -95,6 +95,7 @@ class RemoteShard:
         self.last_error = ""  # why the last request failed; empty if it succeeded
         self.needs_login = False  # the shard's last answer was that this node may not log in
         self.last_seen_at = host.turn.now  # the last response, or the start of gossip
+        self.connected_at: Micros | None = None  # the first report on the current connection
         self.busy_at: Micros | None = None  # the last report of a backlog
         # The node that last failed, and when.
         self.last_failure: tuple[ShardNode, Micros] | None = None
@@ -184,7 +185,7 @@ class RemoteShard:
         if connection is None or connection.is_closed or connection.address != node.inner_address:
             self._disconnect("another node leads")
             connection = ShardConnection(self._host, node.inner_address, self.shard.shard_id)
-            self._connection = connection
+            self._connection, self.connected_at = connection, None
         self._is_request_pending = True
         self._timer.set_in(_RESPONSE_TIMEOUT_US)
         request = gossip_request(self.shard.shard_id, self._gossip.rows)
@@ -228,6 +229,8 @@ class RemoteShard:
         now = self._host.turn.now
         self.report, self.last_error, self.last_seen_at, self._failure_count = report, "", now, 0
         self.needs_login = False
+        if self.connected_at is None:
+            self.connected_at = now
         if report.leader_id:
             self._leader_seen_at = now
         if report.is_busy:

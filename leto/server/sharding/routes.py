@@ -107,6 +107,18 @@ class Routes:
             last_failure is not None and last_failure[0] == route.node and last_failure[1] > since
         )
 
+    def contact_token(self, route: Route) -> int | None:
+        """Return a value that changes whenever the leader of a shard may have restarted.
+
+        Gossip then needs a new connection. This node's own shard, with which it does not gossip,
+        gets a new term.
+        """
+        remote = self.gossip.remote_shards.get(route.shard.shard_id)
+        if remote is not None:
+            return remote.connected_at
+        view = self._admission.cluster_view
+        return None if view is None else view.raft.current_term
+
     def on_rejection(self, route: Route, slot: int, rejection: Reply) -> None:
         """Choose the node for the next try: the target of a MOVED, or else the shard's next node.
 

@@ -1,5 +1,7 @@
 """Clients that know only one address, at a node with `-writes forward`."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from leto.kv.sharding.shard_map import CROSS_SLOT
@@ -37,6 +39,16 @@ def lose_connections_silently(divided):
     for end in divided.new_leader.ends.values():
         if end.other is not None and end.other.machine in divided.old:
             end.other.other = end.other = None
+
+
+def leave_connections_half_open(divided):
+    """Make the new leader reset connections at their next byte, as it does after a power cut."""
+    for end in divided.new_leader.ends.values():
+        if (peer := end.other) is not None and peer.machine in divided.old:
+            end.other = None
+            peer.other = SimpleNamespace(
+                machine=None, receive=lambda _, peer=peer: peer.close("reset"), close=lambda _: None
+            )
 
 
 def test_a_pipeline_is_answered_in_order_by_both_groups(client, world):
@@ -302,6 +314,35 @@ def test_a_client_does_not_wait_for_ever_on_a_connection_that_is_lost_in_silence
     world.run(within_ms)
 
     assert [errors.UNKNOWN] == client.received()
+
+
+def test_a_blocked_client_learns_of_a_power_cut_that_no_gossip_request_has_met(divided, world):
+    client = world.client(divided.leader)
+    client.send("BLPOP d 0")
+    world.run(10)
+    leave_connections_half_open(divided)
+
+    divided.execute(divided.leader, "PUBLISH channel message")  # its relay gets the reset
+    world.run(4_000)
+
+    assert [errors.UNKNOWN] == client.received()
+
+
+def test_a_blocked_client_keeps_waiting_if_only_gossip_has_reconnected(client, divided, world):
+    node = divided.old[1]
+    (gossip_end,) = [
+        end for end in node.ends.values() if end.other and end.other.machine is divided.new_leader
+    ]
+    client.send("BLPOP d 0", "INCR {d}n")
+    world.run(10)
+
+    gossip_end.close("reset")
+    world.run(7_000)
+    assert 1 == divided.execute(divided.new_leader, "RPUSH d job")
+    world.run(100)
+
+    assert [(b"d", b"job"), 1] == client.received()
+    assert 1 == [getattr(order, "data", None) for order in node.orders].count(b"\r\n")
 
 
 @pytest.mark.parametrize("user", ["default", "restricted"])
