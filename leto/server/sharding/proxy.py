@@ -73,10 +73,10 @@ class PendingProxied(PendingBlocked):
     """The pending replies to requests that other nodes execute. The client waits for them.
 
     `start` is called when all earlier requests of the client have their replies. It must lead to a
-    call of `finish`.
+    call of `finish`. `are_reads` says for each request whether it only reads.
     """
 
-    __slots__ = ("_log", "_start", "client", "is_read")
+    __slots__ = ("_are_reads", "_log", "_start", "client")
 
     def __init__(
         self,
@@ -85,11 +85,11 @@ class PendingProxied(PendingBlocked):
         requests: list[Request],
         start: Callable[["PendingProxied"], None],
         *,
-        is_read: bool,
+        are_reads: Sequence[bool],
     ) -> None:
         super().__init__(client, requests, 0)
         self.client = client
-        self.is_read = is_read
+        self._are_reads = are_reads
         self._log = log
         self._start: Callable[[PendingProxied], None] = start
 
@@ -105,9 +105,9 @@ class PendingProxied(PendingBlocked):
 
     def reject(self, error: ErrorReply) -> None:
         """Reply with an error, normally at the deadline. Reads get a timeout, not UNKNOWN."""
-        is_timed_out_read = self.is_read and error is errors.UNKNOWN
-        reply = encode_reply(errors.READ_TIMED_OUT if is_timed_out_read else error, self.protocol)
-        self.finish([reply] * len(self.requests))
+        read_error = errors.READ_TIMED_OUT if error is errors.UNKNOWN else error
+        replies = [read_error if is_read else error for is_read in self._are_reads]
+        self.finish([encode_reply(reply, self.protocol) for reply in replies])
 
     def finish(self, replies: list[bytes]) -> None:
         """Store the encoded replies, unless there already are replies."""
@@ -130,12 +130,18 @@ class _PendingProxiedBlock(PendingProxied):
         self,
         log: ReplicatedLog,
         client: ClientConnection,
-        request: Request,
+        request: ProxyRequest,
         start: Callable[["_PendingProxiedBlock"], Callable[[Reply], None]],
     ) -> None:
         """Create the pending reply. `start` returns the function that interrupts the wait."""
         self._interrupt: Callable[[Reply], None] | None = None
-        super().__init__(log, client, [request], partial(_start_waiting, start), is_read=False)
+        super().__init__(
+            log,
+            client,
+            [request.commands[0]],
+            partial(_start_waiting, start),
+            are_reads=[request.is_read],
+        )
         self._is_unblocked = False
 
     def keep_interrupt(self, interrupt: Callable[[Reply], None]) -> None:
@@ -315,7 +321,7 @@ class ShardProxy:
             client,
             [batched.commands[-1] for batched in batch.requests],
             partial(self._send_batch, batch.requests, db_index),
-            is_read=all(batched.is_read for batched in batch.requests),
+            are_reads=[batched.is_read for batched in batch.requests],
         )
         return len(batch.requests) - 1
 
@@ -325,7 +331,7 @@ class ShardProxy:
         requests: list[Request],
         start: Callable[[PendingProxied], None],
         *,
-        is_read: bool,
+        are_reads: Sequence[bool],
     ) -> None:
         """Suspend a client until `requests` have their replies.
 
@@ -337,7 +343,7 @@ class ShardProxy:
             start(pending)
 
         self._enqueue(
-            PendingProxied(self._log, client, requests, start_with_deadline, is_read=is_read)
+            PendingProxied(self._log, client, requests, start_with_deadline, are_reads=are_reads)
         )
 
     def _enqueue(self, pending: PendingProxied) -> None:
@@ -475,7 +481,7 @@ class ShardProxy:
             client.reply(parsed)
             return
         start = partial(self._start_blocking, request, db_index, *parsed)
-        self._enqueue(_PendingProxiedBlock(self._log, client, request.commands[0], start))
+        self._enqueue(_PendingProxiedBlock(self._log, client, request, start))
 
     def _start_blocking(
         self,

@@ -46,12 +46,12 @@ class Scatter:
     def submit_to_all_shards(self, client: ClientConnection, command: Request) -> None:
         """Send a command to every shard, and reply with the merged replies."""
         start = partial(self._send_to_all_shards, client.db_index)
-        self._proxy.suspend_for(client, [command], start, is_read=_is_read(command))
+        self._proxy.suspend_for(client, [command], start, are_reads=[_is_read(command)])
 
     def submit_by_slot(self, client: ClientConnection, command: Request) -> None:
         """Send a command once for each slot of its keys, and reply with the merged replies."""
         start = partial(self._send_by_slot, client.db_index)
-        self._proxy.suspend_for(client, [command], start, is_read=_is_read(command))
+        self._proxy.suspend_for(client, [command], start, are_reads=[_is_read(command)])
 
     def submit_pipeline(self, client: ClientConnection, pipeline: list[Request]) -> int:
         """Send a client's next reads and writes to all their shards at once; return how many.
@@ -77,7 +77,7 @@ class Scatter:
                 client,
                 pipeline[: len(requests)],
                 partial(self._send_pipeline, client.db_index, requests),
-                is_read=all(request.is_read for request in requests),
+                are_reads=[request.is_read for request in requests],
             )
         return len(requests)
 
@@ -131,7 +131,7 @@ class Scatter:
                     pending, replies, partial(_merge_whole_replies, self._rng, command)
                 )
 
-        calls = [[ProxyRequest(slot, [command], pending.is_read)] for slot in first_slots]
+        calls = [[ProxyRequest(slot, [command], _is_read(command))] for slot in first_slots]
         self._call_shards(db_index, pending, calls, on_replies)
 
     def _send_by_slot(self, db_index: int, pending: PendingProxied) -> None:
@@ -143,6 +143,7 @@ class Scatter:
         if shard_map is None:
             pending.reject(SLOT_NOT_SERVED)
             return
+        is_read = _is_read(pending.requests[0])
         args_per_key = 2 if command_name.upper() == b"MSET" else 1
         args_by_slot: dict[int, list[bytes]] = {}
         for start in range(0, len(args), args_per_key):
@@ -150,7 +151,7 @@ class Scatter:
             slot_args += args[start : start + args_per_key]
         requests_by_shard: dict[int, list[ProxyRequest]] = {}
         for slot, slot_args in args_by_slot.items():
-            request = ProxyRequest(slot, [(command_name, *slot_args)], pending.is_read)
+            request = ProxyRequest(slot, [(command_name, *slot_args)], is_read)
             requests_by_shard.setdefault(shard_map.owner_of(slot).first_slot, []).append(request)
         sent_keys = [
             key

@@ -210,7 +210,7 @@ class SharedChanges:
             else:
                 self._submit_to_own_log(client, request, on_reply)
 
-        self._proxy.suspend_for(client, [request], start, is_read=False)
+        self._proxy.suspend_for(client, [request], start, are_reads=[False])
 
     def _proxy_if_tracked(
         self,
@@ -278,7 +278,7 @@ class SharedChanges:
             else:
                 self._run_plan(pending, reply_hook, plan)
 
-        self._proxy.suspend_for(client, [command], start, is_read=False)
+        self._proxy.suspend_for(client, [command], start, are_reads=[False])
 
     def _run_plan(self, pending: PendingProxied, reply_hook: ReplyHook, plan: Plan[Reply]) -> None:
         """Run a plan, and reply with its result once this node has the change."""

@@ -460,3 +460,28 @@ def test_a_transaction_whose_keys_move_before_it_is_applied_is_proxied(undivided
     world.run(2_000)
 
     assert [OK, QUEUED, (OK,)] == client.received()
+
+
+@pytest.mark.parametrize("independent", ["no", "yes"])
+def test_only_the_writes_of_a_pipeline_time_out_with_unknown(divided, client, world, independent):
+    assert OK == client.execute(f"CONFIG SET independent-shards {independent}")
+    assert OK == divided.execute(divided.new_leader, "CLIENT PAUSE 10000")
+    client.send("GET a", "SET a 1", "GET d")
+    world.run(10)
+
+    divided.old[1].ask_to_stop()  # so the replies are due before the proxy gives up
+    world.run(4_000)
+
+    assert [errors.READ_TIMED_OUT, errors.UNKNOWN, errors.READ_TIMED_OUT] == client.received()
+
+
+def test_a_blocking_read_does_not_time_out_with_unknown(divided, client, world):
+    client.send("XREAD BLOCK 0 STREAMS d $")
+    world.run(10)
+    assert OK == divided.execute(divided.new_leader, "CLIENT PAUSE 10000")
+    lose_connections_silently(divided)
+
+    divided.old[1].ask_to_stop()
+    world.run(4_000)
+
+    assert [errors.READ_TIMED_OUT] == client.received()
