@@ -3,6 +3,8 @@
 from typing import TYPE_CHECKING, Final
 
 from leto.levels import COMPARE_LEVEL, VOTING_LEVEL
+from leto.raft.actions import Outcome, Readable
+from leto.raft.events import ReadPolicy
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.admin.status import ServerStatus
 from leto.server.host.timers import Timer, Timers
@@ -14,7 +16,9 @@ if TYPE_CHECKING:
     from leto.server.log.pending import PendingWrite
 
 CHECK_INTERVAL_US: Final = 50_000
-_VOTE_TIMEOUT_US: Final = 1_000_000  # how long a node waits for other votes after its own
+VOTE_TIMEOUT_US: Final = 1_000_000  # how long a node waits for other votes after its own
+# How long it then waits for a read barrier. None passes if most nodes have stopped before it.
+_BARRIER_TIMEOUT_US: Final = 10_000_000
 
 
 def is_check_supported(cluster_view: ClusterView | None, checksum: ResultChecksum) -> bool:
@@ -39,6 +43,8 @@ class ChecksumExchange:
         self._last_check: PendingWrite | None = None  # the check that was proposed last
         self._check_count = 0
         self._vote_timer = Timer(timers, self._on_vote_timeout)
+        self._stop_timer = Timer(timers, checksum.raise_if_unresolved)
+        self._mismatch_count = 0
         self._timers = timers
         checksum.on_check_needed = self._schedule_check
         checksum.on_mismatch = self._schedule_vote
@@ -50,7 +56,7 @@ class ChecksumExchange:
         if self._checksum.needs_check:
             self._schedule_check()
         if self._checksum.has_unresolved_mismatch:
-            self._vote_timer.set_in(_VOTE_TIMEOUT_US)
+            self._vote_timer.set_in(VOTE_TIMEOUT_US)
 
     def _schedule_check(self) -> None:
         """Start the timer for the next check, unless it is already running."""
@@ -106,7 +112,10 @@ class ChecksumExchange:
         cluster_view = self._status.cluster_view
         assert cluster_view is not None, "a node applies nothing before it has booted"
         if not self._checksum.has_unresolved_mismatch:
-            self._vote_timer.set(None)  # the running timer belongs to an earlier mismatch
+            # Any running timer or read barrier belongs to an earlier mismatch.
+            self._vote_timer.set(None)
+            self._stop_timer.set(None)
+            self._mismatch_count += 1
         own_id = cluster_view.identity.node_id
         if (
             not cluster_view.has_replayed_log
@@ -114,7 +123,7 @@ class ChecksumExchange:
         ):
             # The votes on a replayed check are already in the log. A new vote would let a new
             # program version change a past decision.
-            self._vote_timer.set_in(_VOTE_TIMEOUT_US)
+            self._vote_timer.set_in(VOTE_TIMEOUT_US)
             return
         request = DIFFER, check_name, b"%d" % own_id, b"%d" % own_sum, quorum
         self._timers.call_in(0, lambda: self._submit_differ_vote(request))
@@ -126,17 +135,39 @@ class ChecksumExchange:
             if isinstance(reply, ErrorReply):
                 self._timers.call_in(CHECK_INTERVAL_US, lambda: self._submit_differ_vote(request))
             elif self._vote_timer.deadline is None:
-                self._vote_timer.set_in(_VOTE_TIMEOUT_US)
+                self._vote_timer.set_in(VOTE_TIMEOUT_US)
 
         self._batches.submit([request], on_reply, can_time_out=False)
 
     def _on_vote_timeout(self) -> None:
-        """Stop the node if its mismatch is still unresolved, but wait while it replays its log."""
+        """Stop the node if the votes that are committed by now do not resolve its mismatch.
+
+        This node may not have applied them all. In particular, an outvoted leader stops before it
+        announces that the deciding vote is committed. So a read barrier comes first.
+        """
         cluster_view = self._status.cluster_view
-        if cluster_view is not None and cluster_view.has_replayed_log:
-            self._checksum.raise_if_unresolved()
-        else:
-            self._vote_timer.set_in(_VOTE_TIMEOUT_US)
+        if cluster_view is None or not cluster_view.has_replayed_log:
+            self._vote_timer.set_in(VOTE_TIMEOUT_US)
+        elif self._checksum.has_unresolved_mismatch and self._stop_timer.deadline is None:
+            self._stop_timer.set_in(_BARRIER_TIMEOUT_US)
+            self._request_barrier(self._mismatch_count)
+
+    def _request_barrier(self, mismatch_count: int) -> None:
+        """Request read barriers until one passes, and then stop unless the mismatch is resolved."""
+
+        def on_outcome(outcome: Outcome) -> None:
+            if mismatch_count != self._mismatch_count or not self._checksum.has_unresolved_mismatch:
+                return
+            if isinstance(outcome, Readable):
+                self._stop_timer.set_in(0)
+            else:
+                self._timers.call_in(
+                    CHECK_INTERVAL_US, lambda: self._request_barrier(mismatch_count)
+                )
+
+        member = self._status.member
+        assert member is not None, "a node that has replayed its log has booted"
+        member.raft_driver.request_read(on_outcome, ReadPolicy.INDEX)
 
     def check_invariants(self) -> None:
         """Assert that no result stays uncompared."""

@@ -196,11 +196,12 @@ class ResultChecksum:
     def build_check_command(self, name: bytes, quorum: int = 0) -> Request:
         """Build the COMPARE command that publishes the checksum ended by the previous check.
 
-        A `quorum` of 0 disables voting, so that the leader's checksum is authoritative.
+        A `quorum` of 0 disables voting, so that the leader's checksum is authoritative. A node
+        that was elected during its own mismatch publishes no checksum, because it may be wrong.
         """
         last_sum = (
             b""
-            if self._previous_checksum is None or self.is_withheld
+            if self._previous_checksum is None or self.is_withheld or self.has_unresolved_mismatch
             else b"%d" % self._previous_checksum
         )
         request = COMPARE, name, self._last_check_name, last_sum

@@ -76,7 +76,7 @@ class Host:
         self.machine.start()
         return self
 
-    def add(self, number=1):
+    def add(self, number=1, wait_ms=1_000):
         node = self.machine.node
         if self.kind is Register:
             node.program.propose(b"%d" % number, self.told.append)
@@ -85,7 +85,7 @@ class Host:
             call = shared.commands.build_call("add", (number,), {})
             CallSubmitter(node.program, shared).call(call, self.told.append)
         self.machine.tell(ClockTicked())
-        self.world.run(1_000)
+        self.world.run(wait_ms)
 
 
 @pytest.fixture(params=[Register, Tally])
@@ -126,6 +126,43 @@ def test_a_leader_that_differs_from_both_others_ends_alone(hosts, world):
     assert [3, 3] == [host.program.total for host in healthy]
 
 
+def test_a_follower_that_learns_late_of_the_deciding_vote_stays(hosts, world):
+    leader, early, late = hosts
+    change(leader, 2)
+    late.machine.cut_off()
+    leader.add(wait_ms=500)
+    early.machine.cut_off()
+    late.machine.unreachable = False
+    world.run(3_000)
+
+    early.machine.unreachable = False
+    world.run(15_000)
+
+    assert "on a majority of the nodes" in str(leader.error)
+    assert [None, None] == [early.error, late.error]
+
+
+def test_a_follower_that_differs_ends_even_if_no_leader_remains(hosts, world):
+    *healthy, changed = hosts
+    change(changed, 2)
+    healthy[0].add(wait_ms=500)
+
+    changed.machine.cut_off()
+    world.run(12_000)
+
+    assert "than at the leader" in str(changed.error)
+
+
+def test_a_node_publishes_no_checksum_during_its_own_mismatch():
+    checksum = ResultChecksum()
+    checksum.on_mismatch = lambda *_: None
+    checksum.apply((b"COMPARE", b"a.1", b"", b"", b"2"))
+
+    checksum.apply((b"COMPARE", b"a.2", b"a.1", b"7", b"2"))
+
+    assert checksum.build_check_command(b"b.1", 2) == (b"COMPARE", b"b.1", b"a.2", b"", b"2")
+
+
 def test_what_a_wrong_leader_has_compared_harms_no_later_start(hosts, world):
     leader, *healthy = hosts
     change(leader, 2)
@@ -160,7 +197,7 @@ def test_a_new_program_cannot_rewrite_what_is_in_the_log(hosts, world):
     for host in hosts:
         host.open(2)
 
-    world.run(5_000)
+    world.run(15_000)  # the last host waits in vain for a leader
 
     assert ["OutcomesDiffer"] * 3 == [type(host.error).__name__ for host in hosts]
 
