@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from leto.raft import Config
 from leto.server.program import NotDone, Refused
-from leto_sim.adapter_walks.backup_walk import SAVED_IS_RESTORED, BackupWalk
+from leto_sim.adapter_walks.backup_walk import SAVED_IS_RESTORED, BackupWalk, Saved
 from leto_sim.adapter_walks.site import DATA, RECOVERY_TIMEOUT_S
 from leto_sim.adapter_walks.sql import (
     EDITS,
@@ -233,6 +233,14 @@ class SqliteWalk(BackupWalk):
             if type(error) not in transaction.possible_errors:
                 explanation = f"{transaction} has failed with {error!r}, but not in the model"
                 raise PropertyViolated(REPLY_MATCHES_REFERENCE, explanation)
+
+    def _replace_cluster(self, first: Host, saved: Saved) -> bool:
+        """Also forget the unchecked errors: no read can show the states in which they occurred."""
+        if is_replaced := super()._replace_cluster(first, saved):
+            for transaction, _ in self._failed:
+                self._undecided.remove(transaction)
+            self._failed.clear()
+        return is_replaced
 
     # --- Steps ---
 
