@@ -1,5 +1,6 @@
 """Clusters of servers that are embedded in programs, and replicate a state machine or an object."""
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -8,7 +9,9 @@ from leto.machine import StateMachine
 from leto.raft import Config
 from leto.raft.actions import Readable
 from leto.raft.events import ReadPolicy
+from leto.raft.types import Index, Micros
 from leto.server.program import NotDone, NotLeader, Unknown
+from leto.server.program.checksum_exchange import VOTE_TIMEOUT_US
 from leto.server.world import ClockTicked
 from leto_sim.faults import LEADER, CorruptResults
 from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
@@ -30,6 +33,7 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.scenario import evolve_nested
 
 _TRAILING_ENTRIES: Final = 10  # entries kept in the log after a snapshot
+_LAG_MAX_US: Final = VOTE_TIMEOUT_US // 2  # the other half is for committing the vote
 
 
 class _Programs(WorkloadClients):
@@ -61,6 +65,28 @@ class _Programs(WorkloadClients):
         return commands_in(data)
 
 
+class _LaggingNodes:
+    """The nodes that cannot vote on results in time: they apply entries late, or skip them."""
+
+    def __init__(self, system: ServerSystem) -> None:
+        self._system = system
+        self._first_event = system.journal.events
+        self._commits = deque[tuple[Micros, Index]]()  # the commit index at each recent poll
+        self._names: set[str] = set()
+
+    def poll(self) -> set[str]:
+        """Return the names of the nodes that have lagged since this object was created."""
+        system, now, due_index = self._system, self._system.scheduler.now, 0
+        self._commits.append((now, system.checkers.committed_log.last.index))
+        while self._commits[0][0] < now - _LAG_MAX_US:
+            _, due_index = self._commits.popleft()
+        for node in system.view.nodes:
+            was_restored = system.journal.restored_at_event.get(node.name, 0) > self._first_event
+            if was_restored or (node.is_running and node.last_applied < due_index):
+                self._names.add(node.name)
+        return self._names
+
+
 class MachineSystem(ServerSystem):
     """Servers that replicate a user's state machine."""
 
@@ -84,24 +110,45 @@ class MachineSystem(ServerSystem):
         self.client_pool = ProgramClientPool(self.cluster, self.under_test, profile)
         self.clients.append(_Programs(self, self.client_pool))
 
-    def check_divergence_stops_node(self) -> None:
+    def check_divergence_stops_node(self) -> bool:
         """Make the leader compute wrong results, and check that it stops.
 
-        Call this while the clients work in a healed cluster. Without a majority that has caught up,
-        a correct node could be the one to stop, so nothing is done then.
+        Call this while the clients work in a healed cluster. Only a majority that keeps up with the
+        log can outvote the leader. If there is none to begin with, nothing is done. If it falls
+        behind later, a follower may stop instead of the leader.
+
+        Returns:
+            Whether the run can continue. It cannot once the wrong results have prevailed.
         """
         cluster = self.cluster
         can_compare = (
             len(cluster.machines) >= NODES_TO_OUTVOTE_ONE and self.client_pool.has_proposed
         )
-        if can_compare and self._do_all_follow_log() and cluster.is_fully_formed and cluster.leader:
-            leader = cluster.leader
-            machine = cluster.machine_of(leader)
-            self.nemesis.log_and_inject(CorruptResults(LEADER))
-            self.run_until(
-                lambda: machine.incarnation is not leader,
-                f"{machine.name}, whose results differ, does not stop",
-            )
+        if not (
+            can_compare and self._do_all_follow_log() and cluster.is_fully_formed and cluster.leader
+        ):
+            return True
+        leader = cluster.machine_of(cluster.leader)
+        incarnations = [(machine, machine.incarnation) for machine in cluster.machines]
+        followers = [each for each in cluster.machines if each is not leader and not each.may_stop]
+        lagging = _LaggingNodes(self)
+        self.nemesis.log_and_inject(CorruptResults(LEADER))
+
+        def stopped_names() -> set[str]:
+            return {each.name for each, first in incarnations if each.incarnation is not first}
+
+        def is_decided() -> bool:
+            vote_count = len(cluster.machines) - len(lagging.poll() | {leader.name})
+            if vote_count > len(cluster.machines) // 2:
+                return leader.name in stopped_names()
+            for follower in followers:
+                follower.may_stop = True
+            return bool(stopped_names())
+
+        self.run_until(is_decided, f"{leader.name}, whose results differ, does not stop")
+        for follower in followers:
+            follower.may_stop = False
+        return leader.name in stopped_names()
 
     def _do_all_follow_log(self) -> bool:
         """Return whether the nodes keep up without snapshots, which have no results to compare."""

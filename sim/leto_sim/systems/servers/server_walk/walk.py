@@ -475,6 +475,7 @@ class ProgramWalk(ServerClusterWalk):
         duties.await_compaction(system, system.await_progress)
         if isinstance(system, MachineSystem) and self.scenario.option("diverges_in_the_end"):
             self._turn_recorder.expected_errors += ("",)
-            system.check_divergence_stops_node()
+            if not system.check_divergence_stops_node():
+                return
         system.quiesce()
         system.check()
