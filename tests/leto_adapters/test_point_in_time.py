@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 
 import pytest
 
@@ -216,6 +217,21 @@ def test_check_accepts_a_folder_without_a_backup_if_another_node_has_one(archive
     fill(archive, node_id=2)
 
     assert 0 == check.main([str(archive)])
+
+
+@pytest.mark.parametrize("vanishing, exit_code", [([0], 0), ([2], 1), ([0, 1, 2], 1)])
+def test_check_accepts_a_vanishing_folder_only_if_its_node_has_another(
+    archive, monkeypatch, vanishing, exit_code
+):
+    def verify_after_deletion(folder, verify=check.verify_folder):
+        for number in vanishing:
+            shutil.rmtree(folders[number].path, ignore_errors=True)
+        return verify(folder)
+
+    folders = [fill(archive, *ids)[0] for ids in [(1, 6), (1, 7), (2, 8)]]
+    monkeypatch.setattr(check, "verify_folder", verify_after_deletion)
+
+    assert exit_code == check.main([str(archive)])
 
 
 def test_entries_that_were_archived_again_replace_damaged_ones(archive, restored_counter, capsys):

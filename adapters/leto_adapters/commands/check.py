@@ -80,8 +80,7 @@ def _check_archive(path: Path, folders: Sequence[Folder], *, as_json: bool) -> i
     sources = [read_folder(folder, Cutoff()) for folder in folders]
     names = {copy: each.names[0] for each in group_into_histories(sources) for copy in each.copies}
     restorables = [_verify_folder(source, names[source]) for source in sources]
-    # A folder that has expired meanwhile would seem to have lost its files.
-    restorables = [each for each in restorables if Path(each.path).exists()]
+    restorables = [each for each in restorables if not _has_expired(Path(each.path), folders)]
     if as_json:
         print(json.dumps({"folders": list(map(_folder_to_json, restorables))}, indent=2))
     else:
@@ -97,15 +96,25 @@ def _check_archive(path: Path, folders: Sequence[Folder], *, as_json: bool) -> i
     return 0
 
 
+def _has_expired(path: Path, folders: Sequence[Folder]) -> bool:
+    """Return whether a folder is gone while its node has another, as after the retention period."""
+    name = Folder(path).node_name
+    return not path.exists() and any(
+        other.node_name == name and other.path.exists() for other in folders
+    )
+
+
 def _verify_folder(copy: LogCopy, history_name: str) -> Restorable:
-    report = verify_folder(Folder(Path(copy.location)))
+    path = Path(copy.location)
+    report = verify_folder(Folder(path))
+    damage = map(str, report.damage) if path.exists() else [f"{path} has vanished during the check"]
     return Restorable(
         path=copy.location,
         cluster_id=copy.cluster_id,
         history_name=history_name,
         slots=copy.slots or range(0),
         periods=report.periods,
-        damage=tuple(map(str, report.damage)),
+        damage=tuple(damage),
         has_lost_end=report.has_lost_end,
     )
 
