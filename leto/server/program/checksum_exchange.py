@@ -123,7 +123,7 @@ class ChecksumExchange:
         ):
             # The votes on a replayed check are already in the log. A new vote would let a new
             # program version change a past decision.
-            self._vote_timer.set_in(VOTE_TIMEOUT_US)
+            self._start_vote_timer()
             return
         request = DIFFER, check_name, b"%d" % own_id, b"%d" % own_sum, quorum
         self._timers.call_in(0, lambda: self._submit_differ_vote(request))
@@ -134,10 +134,15 @@ class ChecksumExchange:
         def on_reply(reply: Reply) -> None:
             if isinstance(reply, ErrorReply):
                 self._timers.call_in(CHECK_INTERVAL_US, lambda: self._submit_differ_vote(request))
-            elif self._vote_timer.deadline is None:
-                self._vote_timer.set_in(VOTE_TIMEOUT_US)
+            else:
+                self._start_vote_timer()
 
         self._batches.submit([request], on_reply, can_time_out=False)
+
+    def _start_vote_timer(self) -> None:
+        """Start the timeout, unless it runs already: further mismatches must not postpone it."""
+        if self._vote_timer.deadline is None:
+            self._vote_timer.set_in(VOTE_TIMEOUT_US)
 
     def _on_vote_timeout(self) -> None:
         """Stop the node if the votes that are committed by now do not resolve its mismatch.

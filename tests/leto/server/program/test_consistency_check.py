@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from leto.replicated import Machine, command
+from leto.resp import OK
 from leto.server.program import ObjectMachine
 from leto.server.program.calls import CallSubmitter
 from leto.server.program.checksum_exchange import is_check_supported
@@ -151,6 +152,20 @@ def test_a_follower_that_differs_ends_even_if_no_leader_remains(hosts, world):
     world.run(12_000)
 
     assert "than at the leader" in str(changed.error)
+
+
+@pytest.mark.parametrize("is_leader_wrong", [False, True])
+def test_under_steady_writes_a_learner_ends_only_if_it_is_wrong(hosts, world, is_leader_wrong):
+    learner = Host(world, 4, hosts[0].kind).open(1)
+    world.run(3_000)
+    assert OK == world.client(hosts[0].machine).execute("RAFT ROLE id4 LEARNER")
+    wrong = hosts[0] if is_leader_wrong else learner
+    change(wrong, 2)
+
+    for _ in range(20):
+        next(host for host in hosts if host.error is None).add(wait_ms=200)
+
+    assert [wrong] == [host for host in (*hosts, learner) if host.error]
 
 
 def test_a_node_publishes_no_checksum_during_its_own_mismatch():
