@@ -29,6 +29,7 @@ from leto_sim.systems.servers.system import NODES_TO_OUTVOTE_ONE, ServerSystem
 from leto_sim.systems.servers.user_machine import commands_in
 from leto_sim.workloads import Propose
 from leto_sim.workloads.profile import ClientProfile
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.randomness import stream
 from leto_sim.world.scenario import evolve_nested
 
@@ -148,6 +149,8 @@ class MachineSystem(ServerSystem):
         self.run_until(is_decided, f"{leader.name}, whose results differ, does not stop")
         for follower in followers:
             follower.may_stop = False
+        if stopped_names() != {leader.name}:
+            self.journal.count_exemption(Exemption.LEADER_NOT_OUTVOTED)
         return leader.name in stopped_names()
 
     def _do_all_follow_log(self) -> bool:
