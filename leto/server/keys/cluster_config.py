@@ -7,7 +7,7 @@ Invariant: an acknowledged change of `notify-keyspace-events`, `maxmemory` or a 
 eviction survives a restart. If the change cannot be written to the log, it is rejected.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import attrs
@@ -76,7 +76,23 @@ class ClusterConfig:
         settings = {name: startup[name] for name in self._stored_names if name in startup} | stored
         self._stored_names = list(stored)
         self._status.store_status.on_config_change()  # a removed parameter of eviction has no value to apply
-        for setting in settings.items():
+        self._apply_settings(settings.items())
+
+    def restore_stored_values(self, changes: ConfigChanges) -> None:
+        """Apply the stored values of the cluster-wide parameters that `changes` has just set.
+
+        A change to all shards completes long after its log entry, so a later entry may have
+        replaced its values.
+        """
+        stored = self._machine.settings
+        self._apply_settings(
+            (name, stored[name])
+            for name, value in changes.cluster_wide.items()
+            if stored.get(name, value) != value
+        )
+
+    def _apply_settings(self, settings: Iterable[tuple[bytes, bytes]]) -> None:
+        for setting in settings:
             changes = parse_config_changes(self._status, setting)
             if not isinstance(changes, ErrorReply):  # skip settings from a later release
                 changes.apply(self._status)
@@ -172,6 +188,8 @@ class ClusterConfig:
             if isinstance(reply, ErrorReply) and (changes.must_persist or passwords):
                 return reply
             changes.apply(self._status)
+            if not isinstance(reply, ErrorReply):
+                self.restore_stored_values(changes)
             return OK
 
         self._shared_changes.submit(connection, (b"CONFIG", b"SET", *settings), apply_on_success)

@@ -247,9 +247,8 @@ class Transactions:
             (b"CONFIG", b"SET", *chain.from_iterable(changes.cluster_wide.items()))
             for changes in self._cluster_config.cluster_wide_changes_in(plan.commands)
         ]
-        execute_locally = partial(self._router.execute_immediate, connection)
         self._shared_changes.submit_transaction(
-            connection, commands, lambda reply: plan.merge(reply, execute_locally)
+            connection, commands, partial(self._finish_shared_change, connection, plan)
         )
 
     def _submit_with_data(self, connection: ClientConnection, plan: ExecPlan) -> None:
@@ -265,7 +264,7 @@ class Transactions:
         def to_exec_reply(reply: Reply) -> Reply:
             if reply == NEEDS_UPGRADE:
                 return errors.exec_aborted(NEEDS_UPGRADE)
-            return self._merge_local_replies(connection, plan, reply)
+            return self._finish_shared_change(connection, plan, reply)
 
         self._shared_changes.submit_with_data(
             connection,
@@ -273,6 +272,16 @@ class Transactions:
             to_exec_reply,
             is_proxied=outcome is not None,
         )
+
+    def _finish_shared_change(
+        self, connection: ClientConnection, plan: ExecPlan, reply: Reply
+    ) -> Reply:
+        """Run the local commands of a change to all shards, without undoing a later CONFIG SET."""
+        merged = self._merge_local_replies(connection, plan, reply)
+        if isinstance(merged, tuple):
+            for changes in self._cluster_config.cluster_wide_changes_in(plan.commands):
+                self._cluster_config.restore_stored_values(changes)
+        return merged
 
     def _plan_exec(
         self,

@@ -845,3 +845,22 @@ def test_an_unrestricted_user_of_one_shard_is_proxied_but_gets_no_session(store,
 @pytest.mark.usefixtures("differing")
 def test_a_restricted_user_of_one_shard_never_runs_as_the_default_user(store, upper):
     assert "WRONGPASS" in store.send(upper, "AUTH eve pw", "GET b").message
+
+
+@pytest.mark.parametrize("template", ["{}", "MULTI\r\n{}\r\nEXEC"])
+def test_the_late_reply_to_a_config_set_does_not_undo_a_later_one(
+    store, lower, upper, world, template
+):
+    assert OK == store.send(lower, "CONFIG SET maxmemory 1000000")
+    client = world.client(lower)
+    upper.holds_disk = True
+    client.send_raw(template.format("CONFIG SET maxmemory 2000000").encode() + b"\r\n")
+    world.run(50)
+    world.client(lower).send("MULTI", "DEL b", "CONFIG SET maxmemory 3000000", "EXEC")
+    world.run(50)
+
+    upper.release_disk()
+    world.run(500)
+
+    for machine in (lower, upper):
+        assert (b"maxmemory", b"3000000") == store.send(machine, "CONFIG GET maxmemory")
