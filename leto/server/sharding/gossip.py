@@ -276,7 +276,7 @@ class RemoteShard:
         connection, now = self._connection, self._host.turn.now
         if self._retry_us > _FIRST_RETRY_US:
             return  # still searching for the leader
-        if connection is None or connection.is_closed or not connection.is_ready:
+        if connection is None or not self._can_relay_over(connection):
             if not self._is_request_pending:
                 self._timer.set_in(0)
             return
@@ -284,6 +284,15 @@ class RemoteShard:
             queued_at, request = self._relay_queue.popleft()
             if now - queued_at < _MESSAGE_TTL_US:
                 connection.send_requests([request], _ignore_response)
+
+    def _can_relay_over(self, connection: ShardConnection) -> bool:
+        """Return whether a connection is ready, and leads to a node that is still in the shard.
+
+        A node keeps its connections when a split moves it. It would publish this shard's messages
+        in its new shard, which gets its own copies.
+        """
+        is_member = any(node.inner_address == connection.address for node in self.shard.nodes)
+        return is_member and connection.is_ready and not connection.is_closed
 
     def _disconnect(self, reason: str) -> None:
         """Close the connection, if there is one, and fail its pending requests."""

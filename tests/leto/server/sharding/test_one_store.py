@@ -864,3 +864,24 @@ def test_the_late_reply_to_a_config_set_does_not_undo_a_later_one(
 
     for machine in (lower, upper):
         assert (b"maxmemory", b"3000000") == store.send(machine, "CONFIG GET maxmemory")
+
+
+def test_a_message_is_not_relayed_through_a_node_that_has_left_its_shard(
+    store, lower, upper, world
+):
+    staying = store.add_node(join=1)
+    assert OK == store.send(lower, f"RAFT ROLE {staying.name} VOTER")
+    world.run(2_000)
+    assert OK == store.send(lower, f"RAFT TRANSFER {staying.name}")
+    world.run(20)
+    assert OK == store.send(staying, f"RAFT ROLE {lower.name} LEARNER")
+    assert OK == store.send(staying, f"RAFT SPLIT 4096 {lower.name}")
+    world.run(100)
+    subscribers = [world.client(machine) for machine in (staying, lower)]
+    for subscriber in subscribers:
+        subscriber.execute("SUBSCRIBE news")
+
+    store.send(upper, "PUBLISH news text")
+    world.run(100)
+
+    assert [[(b"message", b"news", b"text")]] * 2 == [each.received() for each in subscribers]
