@@ -321,15 +321,24 @@ class ServerLoop(LogListener):
     # --- running timers and pending work -----------------------------------------------
 
     def _run_until_idle(self) -> None:
-        """Run the expired timers, then run the log and flush output until no work is left.
+        """Run the expired timers and all pending work, and advance a graceful stop."""
+        self._timers.run()
+        if self._member is not None and self._program.queued_work:
+            self._program.run_queued_work(self._member)
+        self._run_log_and_flush()
+        if self._shutdown is not None and not self._has_stopped:
+            self._shutdown.advance()
+            # It may have rejected requests, and their clients' other requests may need the log.
+            self._run_log_and_flush()
+        self._frontend.end_turn()
+
+    def _run_log_and_flush(self) -> None:
+        """Run the log and flush output until no work is left.
 
         Sending replies can let clients' next requests run, so the loop repeats until nothing was
         sent and no Raft event is queued.
         """
-        self._timers.run()
         member, links = self._member, self._links
-        if member is not None and self._program.queued_work:
-            self._program.run_queued_work(member)
         while not self._has_stopped:
             if member is not None:
                 member.run()
@@ -341,11 +350,6 @@ class ServerLoop(LogListener):
                 break
         if links.outgoing and not self._has_stopped:
             links.flush()
-        self._frontend.end_turn()
-        if self._shutdown is not None and not self._has_stopped:
-            self._shutdown.advance()
-            while self._frontend.clients.flush():  # it may have rejected requests
-                pass
 
     # --- shutdown ----------------------------------------------------------------------
 

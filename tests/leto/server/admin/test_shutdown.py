@@ -1,9 +1,11 @@
 """A stopping node finishes what has arrived, and closes connections without an error."""
 
+import inspect
+
 import pytest
 
 from leto.resp import OK, Simple
-from leto.server import WriteMode
+from leto.server import ReadMode, WriteMode
 from leto.server.log import errors
 from leto.server.world import InputEnded
 
@@ -109,3 +111,24 @@ def test_a_removed_node_answers_the_whole_pipeline_of_a_client_that_has_half_clo
     world.run_until(lambda: removed.has_ended)
 
     assert [errors.STOPPING] == client.received()[2:]
+
+
+def test_a_lease_read_that_the_stop_wakes_after_its_lease_gets_a_new_barrier(world, monkeypatch):
+    monkeypatch.setattr(inspect.getmodule(world), "INVARIANTS_INTERVAL_TURNS", 1)
+    leader, *followers = world.cluster(reads=ReadMode.LEASE)
+    client = world.client(leader)
+    assert OK == client.execute("RAFT LEASE 100")
+    assert OK == client.execute("SET a 1 PX 200")
+    world.run(150)
+    for machine in (leader, *followers):
+        machine.holds_disk = True
+    world.run(60)
+    client.send("GET a")  # waits for the entry that deletes the key
+
+    leader.ask_to_stop()
+    world.run(600)  # the end of the first stage wakes the read
+    for machine in (leader, *followers):
+        machine.release_disk()
+    world.run_until(lambda: leader.has_ended)
+
+    assert ([None], 0) == (client.received(), leader.exit_code)
