@@ -221,6 +221,7 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "HealthMonitor._next_log_at": 10 + member_count,  # one per health condition
         "ProgressHistory._samples": SAMPLES_MAX,
         "WriteWindow._slow_kinds": SLOW_KINDS_MAX,
+        "WriteWindow._slow_kinds[]": SLOW_KINDS_MAX,  # the kinds with the same first word
         "WriteAheadLog._segments": _segment_count(machine),
         "EntryPositions._segment_ends": _segment_count(machine)
         + DEFAULT_SIZE_MAX,  # deleted segments stay listed until a snapshot

@@ -5,6 +5,7 @@ import pytest
 from leto.kv import KeyValueMachine
 from leto.raft import Config
 from leto.server import Limits
+from leto.server.log.window import SLOW_KINDS_MAX
 from leto.wal import SyncFile, WriteAt, segment_name
 from leto_sim.systems.servers.checks.bounds import (
     check_busy_memory,
@@ -110,6 +111,18 @@ def test_an_idle_server_may_cache_scripts_and_libraries(alone):
     alone.execute(b"FCALL", b"f", b"0")
 
     check = make_idle_check(alone.cluster)
+    pass_time(alone.cluster, 5 * SECOND)
+    check.poll()
+
+    check.raise_violation()
+
+
+def test_an_idle_server_may_remember_a_bounded_number_of_slow_kinds_of_writes(alone):
+    window = alone.machine.incarnation.server._log.batches.window
+    check = make_idle_check(alone.cluster)
+    for number in range(3 * SLOW_KINDS_MAX):
+        window.on_partial_batch([(b"EVALSHA", b"%040x" % number, b"0")])
+
     pass_time(alone.cluster, 5 * SECOND)
     check.poll()
 
