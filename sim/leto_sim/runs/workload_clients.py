@@ -50,19 +50,23 @@ class WorkloadClients(ClientGroup):
         recoveries = self._system.checkers.forced_recoveries.recoveries
         check = find_method(self._workload, "check", "judge")
         for history, ending_recovery in zip(
-            split_at_recoveries(self.history, recoveries), [*recoveries, None], strict=True
+            split_at_recoveries(self._all_requests(), recoveries), [*recoveries, None], strict=True
         ):
             check(self._with_positions(history, ending_recovery))
 
     def history_lines(self) -> Iterator[str]:
         """Yield the history that remains valid after the last forced recovery."""
         recoveries = self._system.checkers.forced_recoveries.recoveries
-        *_, history = split_at_recoveries(self.history, recoveries)
+        *_, history = split_at_recoveries(self._all_requests(), recoveries)
         return self._workload.write(history)
 
     def operations(self) -> Iterator[ClientOperation]:
-        for entry in sent_requests([*self.history, *self._pending_requests()]):
+        for entry in sent_requests(self._all_requests()):
             yield to_client_operation(entry, self._workload)
+
+    def _all_requests(self) -> Sequence[HistoryEntry]:
+        """Return the history and the pending requests, whose effects others may have seen."""
+        return [*self.history, *self._pending_requests()]
 
     def _pending_requests(self) -> Sequence[HistoryEntry]:
         return [entry for client in self.paced_clients for entry in client.unsettled_requests()]

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsA
     [
         pytest.param("program-walk", 542994460, id="the deciding vote is applied late"),
         pytest.param("program-walk", 542994004, id="a voter gets snapshots instead of checks"),
+        pytest.param("program-walk", 668110810, id="a write that was read is pending at the end"),
         pytest.param("sqlite-walk", 272563677, id="a write fails just before a restore"),
     ],
 )
