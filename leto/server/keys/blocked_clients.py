@@ -56,7 +56,7 @@ from leto.server.log.errors import (
     is_retriable,
 )
 from leto.server.log.overload import OverloadControl
-from leto.server.log.pending import InternalRequester, PendingBlocked, PendingWrite
+from leto.server.log.pending import InternalRequester, LateReplyHook, PendingBlocked, PendingWrite
 from leto.server.log.preconditions import only_level
 from leto.server.sharding.manager import ShardManager
 from leto.steps import Incremental, Steps
@@ -195,6 +195,10 @@ class PopAttempt(PendingWrite):
     def is_abandoned(self, cutoff: Micros) -> bool:
         """Return whether to stop proposing, because the client has a reply or has disconnected."""
         return self._blocked.encoded_reply is not None or super().is_abandoned(cutoff)
+
+    def late_reply_hook(self) -> LateReplyHook:
+        """Return a function that undoes the pop. It does not keep the connection in memory."""
+        return partial(self._blocked.blocked_clients.undo_late_pop, self._blocked.as_pop(None))
 
 
 @attrs.define(eq=False)
@@ -557,6 +561,10 @@ class BlockedClients:
                 if self._count_available(data, blocked, key):
                     self._schedule_offer(blocked.db_index, key)
         return reply
+
+    def undo_late_pop(self, pop: Pop, reply: Reply) -> None:
+        """Undo an attempt that was applied with `reply` after it had ended with UNKNOWN."""
+        self._pops_to_undo.append(attrs.evolve(pop, reply=reply))
 
     def _deliver_result(self, blocked: BlockedClient, reply: Reply) -> None:
         """Send a blocked client the reply to its pop, and unblock it.

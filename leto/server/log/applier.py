@@ -12,7 +12,7 @@ Invariants:
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain, count, islice
 from typing import Final, Protocol, TypeAlias
 
 from leto.raft.entries import Command, Entry
@@ -35,7 +35,7 @@ from leto.server.log.compat.unticketed_batches import UnticketedBatches
 from leto.server.log.entries import PARSE_CHUNK_BYTES, batch_spans, decode_requests, decode_stamp
 from leto.server.log.machine import CannotApply, Execute, LoggedMachine
 from leto.server.log.overload import OverloadControl
-from leto.server.log.pending import PendingRead, PendingReply, Requester
+from leto.server.log.pending import LateReplyHook, PendingRead, PendingReply, Requester
 from leto.server.log.reads import with_acl_recheck
 from leto.server.log.slow_reads import SlowReadLimiter
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
@@ -200,12 +200,14 @@ class Applier:
         if self._dirty_keys:
             self._on_keys_changed(None)  # the changes are expired keys
         for incarnation, batch_id, start, end, partial_count in batch_spans(entry_data):
+            late_hooks = None
             if incarnation == self._batches.incarnation:
                 batch = self._batches.take_committed(batch_id, partial_count)
+                late_hooks = self._batches.take_late_reply_hooks(batch_id)
             else:
                 batch = None if incarnation else self.unticketed_batches.take_committed(term)
             if batch is None:
-                yield from self._apply_foreign_batch(entry_data, start, end, stamp_ms)
+                yield from self._apply_foreign_batch(entry_data, start, end, stamp_ms, late_hooks)
                 continue
             logged_requests = (
                 decode_requests(entry_data, start, end) if batch.needs_preparation else None
@@ -309,14 +311,22 @@ class Applier:
             yield from resolve
 
     def _apply_foreign_batch(
-        self, entry_data: bytes, start: int, end: int, stamp_ms: int
+        self,
+        entry_data: bytes,
+        start: int,
+        end: int,
+        stamp_ms: int,
+        late_hooks: dict[int, LateReplyHook] | None,
     ) -> Steps[None]:
         """Parse and execute the requests in `data[start:end]`, for which no local client waits.
 
         This generator yields between chunks of the data. The replies are discarded, but a null
         reply is reported to `_on_empty_pop`, since it may be a blocking pop that found nothing.
+        `late_hooks` get the replies at their positions in the batch.
         """
         execute = self._execute
+        if late_hooks is not None:
+            execute = _with_late_reply_hooks(execute, late_hooks)
         parser = RequestParser()
         for offset in range(start, end, PARSE_CHUNK_BYTES):
             if offset > start:
@@ -348,6 +358,17 @@ class Applier:
 
 def _fill_in_reply(steps: Steps[Reply], replies: list[Reply], position: int) -> Steps[None]:
     replies[position] = yield from steps
+
+
+def _with_late_reply_hooks(execute: Execute, hooks: dict[int, LateReplyHook]) -> Execute:
+    """Wrap `execute` so that each hook gets the reply to the request at its position."""
+    positions = count()
+
+    def call_hook(_request: Request, reply: Reply) -> None:
+        if (hook := hooks.get(next(positions))) is not None:
+            hook(reply)
+
+    return _with_reply_observer(execute, call_hook)
 
 
 def _with_reply_observer(execute: Execute, observer: ReplyObserver) -> Execute:

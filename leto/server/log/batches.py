@@ -25,7 +25,7 @@ Invariants:
     3. A batch exceeds `batch_bytes_max` by less than one run, and an entry exceeds it by less than
        one batch. Every node can therefore accept every entry.
     4. A snapshot does not show which batches it contains, so restoring one leaves the outcome of
-       the in-flight batches unknown.
+       the in-flight batches unknown. If one is applied later, only its late reply hooks are told.
     5. A write whose preconditions have a deadline enters the log by that time, or never.
 """
 
@@ -44,6 +44,7 @@ from leto.server.log.batch_linger import WRITES, BatchLinger
 from leto.server.log.entries import encode_ticket
 from leto.server.log.pending import (
     InternalRequester,
+    LateReplyHook,
     PendingRead,
     PendingReply,
     PendingWrite,
@@ -180,6 +181,14 @@ class Batch:
                 requests += pending.requests
         return requests
 
+    def late_reply_hooks(self) -> dict[int, LateReplyHook]:
+        """Return the writes' late reply hooks, by position in `write_requests`."""
+        hooks: list[LateReplyHook | None] = []
+        for pending in self.pending_replies:
+            if isinstance(pending, PendingWrite):
+                hooks += [pending.late_reply_hook()] * len(pending.requests)
+        return {position: hook for position, hook in enumerate(hooks) if hook is not None}
+
     def split_off(self, bytes_max: int, commands_max: int, on_split: SplitObserver) -> "Batch":
         """Shorten this batch to about these limits, and return the excess runs as a new batch.
 
@@ -263,6 +272,8 @@ class WriteBatcher:
         self._limits = limits
         self.open_batch = Batch()
         self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
+        # The hooks of the batches that a restore has failed, by batch id.
+        self._late_reply_hooks: dict[int, dict[int, LateReplyHook]] = {}
         self._last_batch_id = 0  # the id of the last sealed batch
         self._last_id_before_acl_change = 0  # batches up to this id predate the last ACL change
         self.applied_term: Term = 0  # the term of the last applied entry
@@ -500,6 +511,17 @@ class WriteBatcher:
         )
         return batch
 
+    def take_late_reply_hooks(self, batch_id: int) -> dict[int, LateReplyHook] | None:
+        """Remove and return the hooks of a batch that is being applied, if a restore has failed it.
+
+        The hooks of earlier batches are discarded, because batches enter the log in order.
+        """
+        all_hooks = self._late_reply_hooks
+        if not all_hooks:
+            return None
+        self._late_reply_hooks = {each: all_hooks[each] for each in all_hooks if each > batch_id}
+        return all_hooks.get(batch_id)
+
     def on_term_applied(self, term: Term) -> None:
         """Requeue the in-flight batches of terms before `term`, which can no longer commit.
 
@@ -629,6 +651,9 @@ class WriteBatcher:
     def on_snapshot_restored(self, term: Term) -> None:
         """Fail all in-flight batches with an unknown outcome: the snapshot may contain them."""
         self.applied_term = term
+        for batch_id, batch in self._in_flight.items():
+            if hooks := batch.late_reply_hooks():
+                self._late_reply_hooks[batch_id] = hooks
         in_flight, self._in_flight = self._in_flight, {}
         for batch in in_flight.values():
             for pending in batch.pending_replies:

@@ -41,6 +41,9 @@ if TYPE_CHECKING:
 REPLY_CHUNK_BYTES: Final = 512 * 1024
 """The number of bytes of a large reply that are sent in one turn."""
 
+LateReplyHook: TypeAlias = Callable[[Reply], None]
+"""A function that gets the reply to a write that is applied after a restore has failed it."""
+
 ReplyHook: TypeAlias = Callable[[Reply], Reply]
 """A function that sees the state machine's reply, and returns the reply for the client."""
 
@@ -380,6 +383,10 @@ class PendingWrite(PendingReply):
         self.may_grow = True
         self.has_scripts = self.needs_trial = False
         self.preconditions: Preconditions | None = None
+
+    def late_reply_hook(self) -> LateReplyHook | None:
+        """Return the function, if any, that needs the replies even after an unknown outcome."""
+        return None
 
     def take_first(self, count: int) -> PendingWrite:
         """Move the first `count` requests to a new pending reply, and return that.

@@ -622,6 +622,32 @@ def test_a_reader_waits_on_when_a_snapshot_hides_what_became_of_its_attempt(worl
     assert [((b"s", ((b"1-1", (b"b", b"c")),)),)] == reader.received()
 
 
+@pytest.mark.parametrize("hangs_up", [True, False])
+def test_a_pop_that_follows_a_restored_snapshot_in_the_log_is_put_back(world, hangs_up):
+    raft = attrs.evolve(world.quick, trailing_entries=0, trailing_bytes=0)
+    leader, follower, _ = world.cluster(raft=raft, writes=WriteMode.FORWARD)
+    worker, other = world.client(follower), world.client(leader)
+    other.execute("RPUSH jobs a b c")
+    world.run(100)
+    follower.loses_all = True
+    for command in ("SET a 1", "SNAPSHOT") * 3:
+        other.execute(command)
+    follower.loses_all, follower.holds_disk = False, True
+
+    follower.receive_together(
+        {world.client(follower): b"LMPOP 1 jobs RIGHT\r\n", worker: b"BLPOP jobs 0\r\n"}
+    )
+    world.run(10)
+    assert 1 == other.execute("LLEN jobs")
+    if hangs_up:
+        worker.disconnect()
+    follower.release_disk()
+    world.run(1_000)
+
+    assert hangs_up or errors.UNKNOWN == worker.received()[-1]
+    assert (b"a", b"b") == other.execute("LRANGE jobs 0 -1")
+
+
 def test_a_timeout_begins_when_all_that_came_before_is_answered(world):
     leader, follower, other = world.cluster(writes=WriteMode.FORWARD)
     client = world.client(follower)
