@@ -18,13 +18,16 @@ from collections.abc import Callable
 from functools import lru_cache
 from itertools import pairwise
 from types import CodeType, FrameType
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.frames import package_of
 from leto_sim.hosts.isolation.marshalling import is_user_module
 from leto_sim.hosts.points import is_called_by_c
 
+_Tracer: TypeAlias = Callable[[FrameType, str, Any], Any]
+
+_IS_PYTHON_3_12: Final = sys.version_info[:2] == (3, 12)
 _VISITS_MAX: Final = 3  # of one point from one caller, so that loops stay cheap
 _ROUNDS_PER_SLEEP: Final = 1_000
 _SLEEP_STEP_S: Final = 0.0001  # by which each sleep of a loop is longer than the previous one
@@ -53,8 +56,9 @@ class SwitchPoints:
     def trace(self, call: Callable[[], object]) -> object:
         """Make the call. Meanwhile, a coverage tool does not see this thread."""
         other = sys.gettrace()
-        sys._getframe().f_trace_opcodes = True  # noqa: SLF001 - or Python 3.12 reports none
-        sys.settrace(self._on_call)
+        if _IS_PYTHON_3_12:  # it reports opcodes only if some frame has asked before `settrace`
+            _finished_frame().f_trace_opcodes = True
+        sys.settrace(_guarded(self._on_call))
         try:
             return call()
         finally:
@@ -83,8 +87,36 @@ class SwitchPoints:
                     self._sleep_count += 1
                     time.sleep(self._sleep_count * _SLEEP_STEP_S)
 
-        frame.f_trace, frame.f_trace_opcodes = on_event, True
-        return on_event
+        frame.f_trace, frame.f_trace_opcodes = _guarded(on_event), True
+        return frame.f_trace
+
+
+def _guarded(tracer: _Tracer) -> _Tracer:
+    """Return a tracer whose frames stop asking for opcodes before they can run without it.
+
+    Python 3.12 crashes in such a frame if another thread is traced. A generator can move to
+    another thread, and Python removes a thread's tracer once it has raised.
+    """
+    if not _IS_PYTHON_3_12:
+        return tracer
+
+    def on_event(frame: FrameType, event: str, argument: object) -> object:
+        if event == "return":
+            frame.f_trace_opcodes = False
+        try:
+            return tracer(frame, event, argument)
+        except BaseException:
+            caller: FrameType | None = frame
+            while caller is not None:  # without calls, because the stack may be full
+                caller.f_trace_opcodes = False
+                caller = caller.f_back
+            raise
+
+    return on_event
+
+
+def _finished_frame() -> FrameType:
+    return sys._getframe()  # noqa: SLF001 - documented
 
 
 @lru_cache(maxsize=4_096)

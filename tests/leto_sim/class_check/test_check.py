@@ -136,6 +136,33 @@ def test_a_generator_can_be_the_object():
     assert "raises ValueError" in report_of(lambda: (abs(n) for n in (1, 2)), [next], bool)
 
 
+def test_a_call_that_exhausts_the_stack_is_checked_beside_a_blocked_call():
+    """Python removes a tracer that has raised, here while the other thread is still traced."""
+
+    def recurse(stock):
+        try:
+            recurse(stock)
+        finally:
+            stock.count = 0
+
+    calls = {"wait": lambda _: time.sleep(1), "recurse": recurse}
+
+    assert check_class(Stock, calls, count, accept=[("recurse", "recurse")])["threads"]
+
+
+def test_a_generator_of_a_call_can_be_resumed_beside_a_blocked_call():
+    def rounds():
+        yield
+        yield
+
+    def begin(stock):
+        stock.rounds = rounds()
+        for _ in stock.rounds:
+            threading.Event().wait()
+
+    assert "state → []\n" in report_of(Stock, [begin], lambda stock: list(stock.rounds))
+
+
 @settings(max_examples=1, deadline=None)
 @given(st.just(1))
 def test_cases_can_be_generated_within_a_test_of_hypothesis(amount):
