@@ -7,6 +7,7 @@ peer is dialled at its last known address, which can change while its certificat
 the CA must issue certificates only to this cluster's nodes and clients.
 """
 
+import re
 import ssl
 import time
 from collections.abc import Callable
@@ -269,6 +270,8 @@ _OPENSSL_REASON_TEXTS: Final = {  # clearer texts for OpenSSL's reasons
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "it says that this node's certificate has expired",
     "SSLV3_ALERT_BAD_CERTIFICATE": "it refuses this node's certificate",
 }
+# Python has no `reason` for the errors of a newer OpenSSL, but its message contains their text.
+_CODE_AND_LOCATION: Final = re.compile(r"^\[.*?\] | \(_ssl\.c:\d+\)$")
 
 
 def describe_ssl_error(error: ssl.SSLError) -> str:
@@ -276,5 +279,5 @@ def describe_ssl_error(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         reason = error.verify_message
     else:
-        reason = error.reason or "unknown error"
+        reason = error.reason or _CODE_AND_LOCATION.sub("", str(error))
     return _OPENSSL_REASON_TEXTS.get(reason, reason.replace("_", " ").lower())
