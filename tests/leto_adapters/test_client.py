@@ -1,6 +1,8 @@
 """A dict, a counter, locks and a queue on a cluster whose leaders die."""
 
 import asyncio
+import socket
+import struct
 
 import attrs
 import pytest
@@ -160,6 +162,32 @@ async def test_a_write_goes_on_to_the_next_node_when_one_sends_it_away(error):
     (follower, first), (leader, second) = await node(error), await node(None)
     async with follower, leader, connect([first, second], patience_s=5, protocol=2) as cluster:
         assert 1 == await cluster.counter("visits").add()
+
+
+async def test_a_connection_that_is_reset_while_idle_is_replaced():
+    writers = []
+
+    async def answer(reader, writer):
+        writers.append(writer)
+        while words := await reader.readline():
+            for _ in range(2 * int(words[1:])):
+                await reader.readline()
+            writer.write(b":1\r\n")
+        writer.close()
+
+    server = await asyncio.start_server(answer, "127.0.0.1")
+    async with (
+        server,
+        connect(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", protocol=2) as cluster,
+    ):
+        await cluster.counter("visits").add()
+        no_linger = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+        writers[0].get_extra_info("socket").setsockopt(*no_linger)
+        writers[0].transport.abort()
+        await asyncio.sleep(0.05)  # the client's event loop sees the reset
+
+        assert 1 == await cluster.counter("visits").add()
+        assert 2 == len(writers)
 
 
 async def test_what_is_no_address_is_refused():

@@ -11,6 +11,7 @@ from redis.backoff import NoBackoff
 
 from leto.server.addresses import parse_partial_address
 from leto.server.settings import CLIENT_PORT
+from leto_adapters.client.connection import detect_resets
 from leto_adapters.client.primitives import Counter, LockContext, Queue, ReplicatedDict
 from leto_adapters.client.session import Session
 from leto_adapters.threads import Asynchronous
@@ -126,9 +127,9 @@ async def connect(
             "socket_connect_timeout": 1,
             "retry": Retry(NoBackoff(), 0),
         }
-        nodes.append(
-            redis.asyncio.Redis(host=address.host, port=address.port, **defaults | options)
-        )
+        node = redis.asyncio.Redis(host=address.host, port=address.port, **defaults | options)
+        detect_resets(node)
+        nodes.append(node)
     session = Session(nodes, patience_s)
     try:
         yield Cluster(session, name or socket.gethostname())

@@ -243,6 +243,8 @@ class World(HostWorld):
         """
         client = self._clients.get(repr(options))
         if client is None:
+            from leto_adapters.client.connection import detect_resets  # noqa: PLC0415 - optional
+
             retry = import_module("redis.asyncio.retry").Retry
             backoff = import_module("redis.backoff").ExponentialBackoff(cap=1, base=0.01)
             errors = import_module("redis.exceptions")
@@ -251,6 +253,7 @@ class World(HostWorld):
                 "retry_on_error": [errors.ConnectionError, errors.TimeoutError],
             }
             client = import_module("redis.asyncio").Redis.from_url(self.url, **defaults | options)
+            detect_resets(client)
             self._clients[repr(options)] = client
         return client
 
