@@ -24,6 +24,21 @@ def addresses(nodes):
     return ",".join(f"127.0.0.1:{node.port}" for node in nodes)
 
 
+async def fake_node(error=None, on_connect=lambda _writer: None):
+    """Start a server that answers each command with `error`, or else 1; also return its address."""
+
+    async def answer(reader, writer):
+        on_connect(writer)
+        while words := await reader.readline():
+            lines = [await reader.readline() for _ in range(2 * int(words[1:]))]
+            is_accepted = error is None or lines[1] == b"CLIENT\r\n"  # redis-py's greeting
+            writer.write(b":1\r\n" if is_accepted else f"-{error}\r\n".encode())
+        writer.close()
+
+    server = await asyncio.start_server(answer, "127.0.0.1")
+    return server, f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
 async def replace_leaders(nodes, times=2):
     for _ in range(times):
         await asyncio.to_thread(replace_leader, nodes)
@@ -147,39 +162,15 @@ def test_threads_do_the_same_without_await(cluster_of_three):
 )
 async def test_a_write_goes_on_to_the_next_node_when_one_sends_it_away(error):
     """redis-py takes the first word of errors that it knows."""
-
-    async def node(reply):
-        async def answer(reader, writer):
-            while words := await reader.readline():
-                lines = [await reader.readline() for _ in range(2 * int(words[1:]))]
-                is_accepted = reply is None or lines[1] == b"CLIENT\r\n"  # redis-py's greeting
-                writer.write(b":1\r\n" if is_accepted else f"-{reply}\r\n".encode())
-            writer.close()
-
-        server = await asyncio.start_server(answer, "127.0.0.1")
-        return server, f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-
-    (follower, first), (leader, second) = await node(error), await node(None)
+    (follower, first), (leader, second) = await fake_node(error), await fake_node()
     async with follower, leader, connect([first, second], patience_s=5, protocol=2) as cluster:
         assert 1 == await cluster.counter("visits").add()
 
 
 async def test_a_connection_that_is_reset_while_idle_is_replaced():
     writers = []
-
-    async def answer(reader, writer):
-        writers.append(writer)
-        while words := await reader.readline():
-            for _ in range(2 * int(words[1:])):
-                await reader.readline()
-            writer.write(b":1\r\n")
-        writer.close()
-
-    server = await asyncio.start_server(answer, "127.0.0.1")
-    async with (
-        server,
-        connect(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", protocol=2) as cluster,
-    ):
+    server, address = await fake_node(on_connect=writers.append)
+    async with server, connect(address, protocol=2) as cluster:
         await cluster.counter("visits").add()
         no_linger = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
         writers[0].get_extra_info("socket").setsockopt(*no_linger)

@@ -19,7 +19,7 @@ from cryptography import x509
 from leto.server.world import Port
 from leto_adapters import command_line, logs
 from leto_adapters.commands import certs, recover, status
-from leto_adapters.network.certificates import Tls
+from leto_adapters.network.certificates import Tls, describe_ssl_error
 from leto_adapters.network.dialer import CannotConnect, connect
 from leto_adapters.network.tls import AcceptedStream, DialledStream, HandshakeQueue
 from leto_adapters.startup.option_values import read_cluster_secrets
@@ -233,6 +233,13 @@ async def test_a_client_that_takes_small_records_misses_nothing(certificates):
     await end.ended
 
     assert end.says.upper() == end.heard
+
+
+def test_an_error_without_a_reason_is_described_by_its_message():
+    error = ssl.SSLError(1, "[SSL] record layer failure (_ssl.c:2580)")
+    error.reason = None
+
+    assert "record layer failure" == describe_ssl_error(error)
 
 
 async def test_plain_bytes_within_a_connection_end_it(certificates):
