@@ -15,13 +15,18 @@ under that server each use of the database first checks whether the process is s
 import os
 import sys
 import threading
+import time
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any, Final
 
 from leto_adapters.database.node.hosting import Host, Hosts, current_hosts
 from leto_adapters.database.vfs import open_files
 
 MAY_FORK_UNNOTICED: Final = "uwsgi" in sys.modules
+
+_THREAD_EXIT_TIMEOUT_S: Final = 1.0
+_POLL_INTERVAL_S: Final = 0.0002
 
 
 class _Fork(threading.local):
@@ -50,11 +55,29 @@ def _prepare() -> None:
     _fork.hosts = current_hosts()
     _fork.locks.enter_context(_fork.hosts.lock)  # no connection can be opened either
     _fork.paused_hosts = _fork.hosts.started()
+    thread_ids = _running_thread_ids()
     for host in _fork.paused_hosts:
         host.node.before_fork()
+    _wait_for_exit(thread_ids - _running_thread_ids())
     for file in list(open_files.values()):
         _fork.locks.enter_context(file.snapshot.lock)
         file.snapshot.end_native_reads()  # they do not take that lock
+
+
+def _running_thread_ids() -> set[int | None]:
+    """Return the operating system's ids of Python's threads. Those of gevent share an id."""
+    return {threading.get_native_id(), *(thread.native_id for thread in threading.enumerate())}
+
+
+def _wait_for_exit(thread_ids: set[int | None]) -> None:
+    """Wait until Linux has removed these threads, which is a little after `Thread.join` returns.
+
+    Python 3.12 and later warn about a fork if the operating system still counts another thread.
+    """
+    deadline = time.monotonic() + _THREAD_EXIT_TIMEOUT_S
+    for thread_id in thread_ids:
+        while Path(f"/proc/self/task/{thread_id}").exists() and time.monotonic() < deadline:
+            time.sleep(_POLL_INTERVAL_S)
 
 
 def _resume_parent() -> None:

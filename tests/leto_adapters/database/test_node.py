@@ -2,6 +2,7 @@
 
 import shutil
 import sqlite3
+import sys
 import time
 from contextlib import closing
 
@@ -160,6 +161,35 @@ def test_a_connection_works_in_both_processes_after_a_fork(directory):
         "this transaction belongs to the parent process: roll it back after the fork",
         "21 21",
     ] == output.splitlines()
+
+
+FORKS_WHILE_A_THREAD_EXITS = """
+    import ctypes, threading
+
+    # The C library calls `usleep(200_000)` in an exiting thread, after Python has finished with it.
+    libc, key, run = ctypes.CDLL(None), ctypes.c_uint(), threading.Thread.run
+    libc.pthread_key_create(ctypes.byref(key), libc.usleep)
+    def run_and_exit_slowly(thread):
+        libc.pthread_setspecific(key, ctypes.c_void_p(200_000))
+        run(thread)
+    threading.Thread.run = run_and_exit_slowly
+
+    sys.frozen = sys.argv[2] == "thread"
+    connect(sys.argv[1], cluster_timeout=60).executescript("create table t (v)")
+    from leto_adapters.database import forks
+    forks._prepare()
+    print(len(os.listdir("/proc/self/task")))
+    forks._resume_parent()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists threads in /proc")
+@pytest.mark.parametrize("node_runs_in", ["process", "thread"])
+def test_a_fork_finds_no_thread_about_which_python_would_warn(directory, node_runs_in):
+    with start_program(FORKS_WHILE_A_THREAD_EXITS, directory, node_runs_in) as program:
+        output, errors = program.communicate()
+
+    assert "1\n" == output, errors
 
 
 def garble(directory):
