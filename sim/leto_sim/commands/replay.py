@@ -29,6 +29,7 @@ def run(arguments: Namespace) -> int:
     saved, level = shared.selected_scenario(arguments)
     simulation = level.create_run(saved.scenario, traced=True)
     simulation.journal.halt_at = last_event = arguments.until
+    simulation.journal.last_events_max = arguments.lines
     result = shared.run_with_progress(simulation, saved.scenario.events_max)
     node_lines = list(_describe_nodes(simulation, arguments.node))
     columns = shared.terminal_columns()

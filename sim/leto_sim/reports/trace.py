@@ -68,6 +68,7 @@ class Journal:
         self.operations: list[ClientOperation] = []  # see `begin_operation`
         self.is_traced = traced
         self.halt_at: int | None = None
+        self.last_events_max = TRACE_LINES
         # Returns what the digest includes of a Raft node's event or write.
         self.digest_form: Callable[[object], CanonicalValue] = canonical
         self.listener: Callable[[TraceLine], None] | None = None  # called for each trace line
@@ -88,7 +89,7 @@ class Journal:
 
     @property
     def last_events(self) -> tuple[TraceLine, ...]:
-        return tuple(self._lines[-TRACE_LINES:])
+        return tuple(self._lines[-self.last_events_max :])
 
     def on_restored(self, node: str) -> None:
         """Remember that the node restores a snapshot during the current event."""

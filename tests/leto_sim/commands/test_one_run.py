@@ -112,6 +112,12 @@ def test_a_seed_is_shown_up_to_an_event(level, capsys):
     assert "stopped after event 300; no violation so far" == lines[-1]
 
 
+def test_a_replay_prints_as_many_lines_as_requested(capsys):
+    main(["replay", "6", "--until", "300", "--lines", "200", *SHORT])
+
+    assert 201 == capsys.readouterr().out.splitlines().index("")
+
+
 def test_a_node_tells_all_about_itself(capsys):
     wanted = ["replay", "5", *SHORT, "--until", "300", "--node", "id2", "--node"]
 
