@@ -89,6 +89,14 @@ class DisasterWalk(Walk):
         self._datacenter.run_for(_SETTLE_US)
         self._production.update()
 
+    def _wait_until_cuts_end(self) -> None:
+        """Run until all planned cuts of links are over, so that gossip reaches every node.
+
+        The clients wait for this when a new cluster, empty or restored, serves at the address of a
+        lost node. As the manual says, the other shards send clients there until they reach it.
+        """
+        self._datacenter.run_for(max(0, self._cuts_end_at - self.scheduler.now))
+
     def _bootstrap(self) -> DatacenterMachine:
         """Start a new cluster of one node."""
         machine = self._datacenter.add_machine()
@@ -129,6 +137,15 @@ class DisasterWalk(Walk):
             machine.wipe()
         self._settle()
 
+    def _listed_addresses(self) -> Sequence[str]:
+        """Return the addresses in the shard maps of the running production nodes."""
+        return [
+            node.address
+            for machine in self._production.running
+            for shard in (machine.shard_map.shards if machine.shard_map else ())
+            for node in shard.nodes
+        ]
+
     def _choose_shard(self, rng: Random) -> Sequence[DatacenterMachine]:
         """Return the machines of a random production shard that still has some."""
         return self._datacenter.machines_of(rng.choice(self._production.machines).shard_id)
@@ -142,13 +159,7 @@ class DisasterWalk(Walk):
 
     def _use_keys(self, rng: Random) -> None:
         """Read and write each key, through any node that the production cluster lists."""
-        production = self._production
-        listed_addresses = [
-            node.address
-            for machine in production.running
-            for shard in (machine.shard_map.shards if machine.shard_map else ())
-            for node in shard.nodes
-        ]
+        production, listed_addresses = self._production, self._listed_addresses()
         entry_points = [
             machine
             for machine in self._datacenter.running
@@ -240,11 +251,7 @@ class DisasterWalk(Walk):
 
     @action(share=0.8)
     def lose_disks(self, rng: Random) -> None:
-        """Wipe some or all disks of a shard. The nodes may start again, with empty disks.
-
-        An empty cluster that they bootstrap serves until another shard has reached it, so the
-        clients wait until all planned cuts of links are over.
-        """
+        """Wipe some or all disks of a shard. The nodes may start again, with empty disks."""
         machines = self._choose_shard(rng)
         victims = rng.sample(machines, rng.choice((rng.randint(1, len(machines)), len(machines))))
         if len(victims) == len(self._production.machines):
@@ -256,7 +263,7 @@ class DisasterWalk(Walk):
         if rng.randrange(2):
             for machine in victims:
                 self._datacenter.start(machine)
-            self._datacenter.run_for(max(0, self._cuts_end_at - self.scheduler.now))
+            self._wait_until_cuts_end()
         self._settle()
 
     @action(share=0.5, weight=2)
@@ -309,6 +316,8 @@ class DisasterWalk(Walk):
     ) -> None:
         """Restore a backup on a machine, and record which values its new shard contains."""
         self._datacenter.restore(machine, backup.snapshot, held_slots)
+        if held_slots is None and machine.address in self._listed_addresses():
+            self._wait_until_cuts_end()
         self._settle()
         self._production.restored_values[machine.shard_id] = backup.values
 

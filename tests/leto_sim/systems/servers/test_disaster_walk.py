@@ -1,0 +1,9 @@
+"""Rare situations in the disaster walk."""
+
+from leto_sim.levels import level_named, run_seed
+
+
+def test_a_backup_is_restored_at_a_lost_nodes_address_while_its_links_are_cut():
+    result = run_seed(level_named("disaster-walk"), 678548764, nodes=None, events_max=10_000)
+
+    assert result.violation is None
