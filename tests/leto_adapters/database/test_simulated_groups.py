@@ -38,6 +38,7 @@ class History:
     rejected: set = attrs.Factory(set)
     final_rows: dict = attrs.Factory(dict)
     calm_commits: Counter = attrs.Factory(Counter)  # of each writer
+    contenders: set = attrs.Factory(set)  # the writers that have reached the phase of contention
     phase: str = "setup"
 
     def __reduce__(self):
@@ -86,6 +87,13 @@ def wait_for_burst():
     time.sleep(BURST_INTERVAL_S - time.monotonic() % BURST_INTERVAL_S + 0.001)
 
 
+def wait_for_all_contenders(history, number):
+    """Let no writer run while another sleeps: each host times its bursts by its own clock."""
+    history.contenders.add((socket.gethostname(), number))
+    while len(history.contenders) < 3 * WRITERS_PER_HOST:
+        time.sleep(0.01)
+
+
 def write(history, number):
     with open_database() as db:
         if number == 0:  # it commits alone, between the groups, as a worker of release 0.4 does
@@ -93,9 +101,10 @@ def write(history, number):
             db._leto_file._take_write_lock = lambda _mode: take_lock(LockMode.ALONE)
         is_contending = False
         while history.phase != "over":
-            if not is_contending:  # all begin at one burst, so that none runs while others sleep
+            if not is_contending:
                 wait_for_burst()
-                is_contending = history.phase == "contention"
+                if is_contending := history.phase == "contention":
+                    wait_for_all_contenders(history, number)
             if history.phase != "setup":
                 kind = random.choice(["statement"] * 3 + ["no change", "commit", "rollback"])
                 if run_transaction(db, history, kind):
