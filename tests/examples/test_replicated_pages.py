@@ -154,7 +154,7 @@ def test_a_cluster_has_the_same_things(cluster_of_three, tmp_path):
 
 
 def test_two_versions_are_tried_as_the_page_says():
-    ((_, code),) = blocks(HOW_TO / "upgrade.md")
+    ((_, code),) = blocks(HOW_TO / "deploy-a-changed-class.md")
     page = {"__name__": "shop"}
     exec(code, page)
 

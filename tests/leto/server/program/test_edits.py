@@ -12,7 +12,7 @@ from tests.support.program_edits import EDITS, ROWS
 
 from .hosts import cluster
 
-MANUAL = Path(__file__).parents[4] / "docs/how-to/upgrade.md"
+MANUAL = Path(__file__).parents[4] / "docs/how-to/deploy-a-changed-class.md"
 TABLE = {
     row[0]: list(row[1:])
     for row in re.findall(
