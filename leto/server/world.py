@@ -49,7 +49,12 @@ class Port(Enum):
 
 @attrs.frozen
 class FileFound:
-    """A file that was in the node's data directory at startup."""
+    """A file that was in the node's data directory at startup.
+
+    Attributes:
+        name: Its name, without a directory.
+        size_bytes: Its size.
+    """
 
     name: str
     size_bytes: int
@@ -57,7 +62,11 @@ class FileFound:
 
 @attrs.frozen
 class Started:
-    """A report that the world is ready. `files` lists the data directory, sorted by name."""
+    """A report that the world is ready.
+
+    Attributes:
+        files: The files in the data directory, sorted by name.
+    """
 
     files: tuple[FileFound, ...]
 
@@ -72,19 +81,34 @@ class ConnectionAccepted:
     """An incoming connection on `port`. `local` and `remote` have the format `host:port`.
 
     On a Unix socket, both are `path:0`, as in Redis.
+
+    Attributes:
+        connection: The connection's id.
+        port: The port that has accepted it.
+        local: The address of this end.
+        remote: The address of the other end.
+        is_encrypted: Whether the port accepts TLS, which needs more memory.
+        is_unix_socket: Whether it came through a Unix socket.
     """
 
     connection: ConnectionId
     port: Port
     local: str
     remote: str
-    is_encrypted: bool = False  # the port accepts TLS, which needs more memory
+    is_encrypted: bool = False
     is_unix_socket: bool = False
 
 
 @attrs.frozen
 class ConnectionDialled:
-    """The successful result of a `Dial` order."""
+    """The successful result of a `Dial` order.
+
+    Attributes:
+        dial: The id from that order.
+        connection: The connection's id.
+        local: The address of this end.
+        remote: The address of the other end.
+    """
 
     dial: DialId
     connection: ConnectionId
@@ -94,7 +118,13 @@ class ConnectionDialled:
 
 @attrs.frozen
 class DialFailed:
-    """The failure of a `Dial` order. `refused` is true if no process listens at the address."""
+    """The failure of a `Dial` order.
+
+    Attributes:
+        dial: The id from that order.
+        reason: A text for log messages.
+        refused: Whether no process listens at the address.
+    """
 
     dial: DialId
     reason: str
@@ -103,7 +133,12 @@ class DialFailed:
 
 @attrs.define
 class BytesReceived:
-    """The next bytes received on a connection. `data` is never empty."""
+    """The next bytes received on a connection.
+
+    Attributes:
+        connection: The connection's id.
+        data: At least one byte.
+    """
 
     connection: ConnectionId
     data: bytes
@@ -116,6 +151,10 @@ class OutputBacklog:
     The world reports this after a `Transmit` that could not be sent immediately, and again, with 0,
     when the buffer has drained. In between, it may repeat the report whenever the other end has
     read some output, which tells a slow client from one that does not read.
+
+    Attributes:
+        connection: The connection's id.
+        unsent_bytes: The number of bytes in the buffer.
     """
 
     connection: ConnectionId
@@ -127,6 +166,9 @@ class InputEnded:
     """A half-close: the client will send nothing more, but is still reading.
 
     The world reports this only for clients. It closes other connections when their input ends.
+
+    Attributes:
+        connection: The connection's id.
     """
 
     connection: ConnectionId
@@ -134,7 +176,12 @@ class InputEnded:
 
 @attrs.frozen
 class ConnectionClosed:
-    """The end of a connection, by either side. `reason` is a text for log messages."""
+    """The end of a connection, by either side.
+
+    Attributes:
+        connection: The connection's id.
+        reason: A text for log messages.
+    """
 
     connection: ConnectionId
     reason: str
@@ -142,7 +189,12 @@ class ConnectionClosed:
 
 @attrs.define
 class DiskJobDone:
-    """The completion of a disk job. `data` holds the results of its read steps, in order."""
+    """The completion of a disk job.
+
+    Attributes:
+        job: The id of the `DiskJob`.
+        data: The results of its read steps, in order.
+    """
 
     job: int
     data: tuple[bytes, ...] = ()
@@ -150,7 +202,12 @@ class DiskJobDone:
 
 @attrs.frozen
 class DiskJobFailed:
-    """The failure of a disk job. The effect of its steps is unknown, and no further step runs."""
+    """The failure of a disk job. The effect of its steps is unknown, and no further step runs.
+
+    Attributes:
+        job: The id of the `DiskJob`.
+        reason: A text for log messages.
+    """
 
     job: int
     reason: str
@@ -158,7 +215,11 @@ class DiskJobFailed:
 
 @attrs.frozen
 class StopRequested:
-    """A request for a graceful shutdown: the node syncs, notifies its peers, and emits `Stop`."""
+    """A request for a graceful shutdown: the node syncs, notifies its peers, and emits `Stop`.
+
+    Attributes:
+        reason: A text for log messages, such as the name of a signal.
+    """
 
     reason: str
 
@@ -184,6 +245,9 @@ class DiskSpaceMeasured:
 
     The world reports this at startup, about four times a second and after every few MiB while the
     node is writing, and once a second otherwise. A world that cannot measure never reports it.
+
+    Attributes:
+        free_bytes: How many more bytes the node can write.
     """
 
     free_bytes: int
@@ -195,6 +259,10 @@ class FilesDeleted:
 
     A world that reports this must keep these files usable until the node deletes them too, as a
     POSIX system does with open files. After the directory's deletion, it reports no free space.
+
+    Attributes:
+        names: The deleted files.
+        is_directory_deleted: Whether the data directory itself is gone.
     """
 
     names: tuple[str, ...]
@@ -203,17 +271,29 @@ class FilesDeleted:
 
 @attrs.frozen(kw_only=True)
 class ProcessUsage:
-    """The memory and CPU usage of the process. This is not an event: INFO fetches it on demand."""
+    """The memory and CPU usage of the process. This is not an event: INFO fetches it on demand.
+
+    Attributes:
+        process_id: The operating system's id of the process.
+        resident_bytes: Its resident size.
+        user_us: Its CPU time in user mode.
+        system_us: Its CPU time in the kernel.
+        memory_max_bytes: Its memory limit, or 0 if that is unknown.
+        peak_bytes: Its peak resident size.
+        own_user_us: The part of `user_us` that the node's thread has used.
+        own_system_us: The part of `system_us` that the node's thread has used.
+        is_compiled: Whether it runs the compiled build of Leto.
+    """
 
     process_id: int
     resident_bytes: int
-    user_us: Micros  # CPU time of the whole process
+    user_us: Micros
     system_us: Micros
-    memory_max_bytes: int = 0  # the memory limit of the process; 0 if unknown
-    peak_bytes: int = 0  # the peak resident size
-    own_user_us: Micros = 0  # CPU time of the node's thread
+    memory_max_bytes: int = 0
+    peak_bytes: int = 0
+    own_user_us: Micros = 0
     own_system_us: Micros = 0
-    is_compiled: bool = False  # the process runs the compiled build of Leto
+    is_compiled: bool = False
 
 
 ServerEvent: TypeAlias = (
@@ -233,6 +313,7 @@ ServerEvent: TypeAlias = (
     | FilesRead
     | StopRequested
 )
+"""Any event that `Server.handle` takes."""
 
 
 # --- actions --------------------------------------------------------------------------
@@ -240,7 +321,12 @@ ServerEvent: TypeAlias = (
 
 @attrs.frozen
 class Dial:
-    """An order to open a connection to `address`, which has the format `host:port`."""
+    """An order to open a connection.
+
+    Attributes:
+        dial: The id that `ConnectionDialled` or `DialFailed` must repeat.
+        address: The other end, as `host:port`.
+    """
 
     dial: DialId
     address: str
@@ -248,34 +334,52 @@ class Dial:
 
 @attrs.define
 class Transmit:
-    """An order to send bytes on a connection."""
+    """An order to send bytes on a connection.
+
+    Attributes:
+        connection: The connection's id.
+        data: The bytes to send.
+        is_last: Whether `Close` follows. A client that has read these bytes must then find the
+            connection closed.
+    """
 
     connection: ConnectionId
     data: bytes
-    # True if `Close` follows: a client that has read these bytes must find the connection closed.
     is_last: bool = False
 
 
 @attrs.frozen
 class PauseReading:
-    """An order to stop reading from a connection until `ResumeReading` (backpressure)."""
+    """An order to stop reading from a connection until `ResumeReading` (backpressure).
+
+    Attributes:
+        connection: The connection's id.
+    """
 
     connection: ConnectionId
 
 
 @attrs.frozen
 class ResumeReading:
-    """An order to resume reading from a connection after `PauseReading`."""
+    """An order to resume reading from a connection after `PauseReading`.
+
+    Attributes:
+        connection: The connection's id.
+    """
 
     connection: ConnectionId
 
 
 @attrs.frozen
 class Close:
-    """An order to close a connection after its output has been sent, or immediately if `abort`.
+    """An order to close a connection after its output has been sent.
 
     The world discards further input for a while (lingering close), so that a client that is still
     sending can read the last reply.
+
+    Attributes:
+        connection: The connection's id.
+        abort: Whether to close it immediately, and discard unsent output.
     """
 
     connection: ConnectionId
@@ -284,9 +388,12 @@ class Close:
 
 @attrs.frozen
 class KeepAlive:
-    """An order to start TCP keepalive probes after `after_s` seconds of silence; 0 disables them.
+    """An order to configure TCP keepalive probes.
 
     The setting applies to connections that are accepted later. The default is `KEEPALIVE_S`.
+
+    Attributes:
+        after_s: The seconds of silence before the first probe. 0 disables the probes.
     """
 
     after_s: int
@@ -294,7 +401,12 @@ class KeepAlive:
 
 @attrs.define
 class DiskJob:
-    """An order to perform disk operations in sequence, after all earlier jobs."""
+    """An order to perform disk operations in sequence, after all earlier jobs.
+
+    Attributes:
+        job: The id that `DiskJobDone` or `DiskJobFailed` must repeat.
+        steps: The operations.
+    """
 
     job: int
     steps: tuple[DiskOperation, ...]
@@ -311,7 +423,13 @@ class LogLevel(Enum):
 
 @attrs.frozen
 class LogLine:
-    """An order to write a structured log message. It never contains the value of a key."""
+    """An order to write a structured log message. It never contains the value of a key.
+
+    Attributes:
+        level: Its severity.
+        event: A sentence that says what has happened.
+        fields: Further details, as pairs of a name and a value.
+    """
 
     level: LogLevel
     event: str
@@ -320,7 +438,12 @@ class LogLine:
 
 @attrs.frozen
 class Stop:
-    """An order to exit the process with `exit_code`, and to print `message` if it is not empty."""
+    """An order to exit the process.
+
+    Attributes:
+        exit_code: The exit status.
+        message: A text to print first, unless it is empty.
+    """
 
     exit_code: int
     message: str
@@ -329,13 +452,12 @@ class Stop:
 ServerAction: TypeAlias = (
     Dial | Transmit | PauseReading | ResumeReading | Close | KeepAlive | DiskJob | LogLine | Stop
 )
+"""Any action that `Server.handle` returns."""
 
 
 # Names from earlier releases.
 DiskRoomMeasured = DiskSpaceMeasured
 Log = LogLine
 ProcessUse = ProcessUsage
-
-# Names from earlier releases.
 Fact: TypeAlias = ServerEvent
 Order: TypeAlias = ServerAction

@@ -1,18 +1,32 @@
-"""What Leto offers to programs, a line each: names, their parameters, the members of classes.
+"""Leto's public names, one line each, and which of them are stable.
 
-`programs.txt` has the lines of every release so far. `python -m tests.released.programs` adds those
-of this Leto, and is run for each release; no line is ever taken away.
+Each public name of the modules in `OFFERED` must be in one of two files:
+
+- `programs.txt` has the names that must keep working, with their parameters. A line that a release
+  has had is never removed.
+- `internal.txt` has the names that only Leto should use. The API reference omits them. A name that
+  is in both files is internal, but keeps working because a release has listed it.
+
+`python -m tests.released.programs {stable,internal} NAME...` adds names to these files.
 """
 
+import argparse
+import ast
 import enum
 import inspect
+import pkgutil
+import re
 import sqlite3
-from collections.abc import Iterator, Mapping
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
 from importlib import import_module
 from inspect import Parameter, Signature
 from pathlib import Path
+from typing import Unpack, get_args, get_origin
 
 LISTING = Path(__file__).with_name("programs.txt")
+INTERNAL = Path(__file__).with_name("internal.txt")
 
 # Without names, all of `__all__` counts. `*` stands for the module's own classes and functions.
 OFFERED = {
@@ -27,6 +41,7 @@ OFFERED = {
     "leto.raft.status": "",
     "leto.raft.types": "* Index Micros RequestId Seq Term",
     "leto.server": "",
+    "leto.server.world": "* ServerAction ServerEvent",
     "leto.sessions": "",
     "leto.wal": "Corrupt Identity Owner Recovered Recovery SnapshotReader Step create_log open_log read_chunk",
     "leto.wire": "ClusterId FrameReader Goodbye Hello Ping Unreadable decode decode_stored encode encode_stored judge_hello",
@@ -69,6 +84,8 @@ HANDED_OUT = {
 }
 OPAQUE = {"Recovered", "Step", "Tls"}
 
+# Functions that pass their `**arguments` on, and the function that declares those keywords.
+_FORWARDS = {"leto_adapters.database:connect": "leto_adapters.database:start_node"}
 _NEED_EXTENSIONS = {
     "leto_adapters.database:Connection.enable_load_extension",
     "leto_adapters.database:Connection.load_extension",
@@ -79,7 +96,7 @@ _PLACED = {Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD}
 
 
 def offered() -> Iterator[str]:
-    """The lines of this Leto."""
+    """Yield a line for each public name in the code, whether it is stable or internal."""
     for module_name, names in OFFERED.items():
         module = import_module(module_name)
         chosen = names.split() or module.__all__
@@ -91,6 +108,28 @@ def offered() -> Iterator[str]:
             yield from _lines_of(f"{module_name}:{name}", getattr(module, name))
 
 
+def path_of(line: str) -> str:
+    """Return the `module:Name.member` at the start of a line."""
+    return re.split(r"[( ]", line)[0]
+
+
+def stable() -> list[str]:
+    """Return the lines of the public names that are not listed as internal."""
+    internal = set(INTERNAL.read_text().splitlines())
+    return [line for line in offered() if path_of(line) not in internal]
+
+
+def unclassified() -> list[str]:
+    """Return the lines with a name or parameter that neither file lists."""
+    listed = {name for line in LISTING.read_text().splitlines() for name in _names_in(line)}
+    return sorted(line for line in stable() if not _names_in(line) <= listed)
+
+
+def _names_in(line: str) -> set[str]:
+    path = path_of(line)
+    return {path} | {f"{path}({name})" for name in re.findall(r"(?:\(|, )(\w+)", line)}
+
+
 def _home_of(value: object) -> object:
     return getattr(value, "__module__", None)
 
@@ -98,13 +137,14 @@ def _home_of(value: object) -> object:
 def _lines_of(path: str, value: object) -> Iterator[str]:
     name = path.partition(":")[2]
     if name in OPAQUE or not isinstance(value, type):
-        yield path + ("" if name in OPAQUE else _parameters_of(value))
+        yield path + ("" if name in OPAQUE else _parameters_of(path, value))
         return
     errors = [kind.__name__ for kind in value.__mro__[1:] if issubclass(kind, Exception)]
-    parameters = "" if name in HANDED_OUT else _parameters_of(value)
+    parameters = "" if name in HANDED_OUT else _parameters_of(path, value)
     yield path + parameters + "".join(f" is {error}" for error in errors)
     for member in _members_of(value):
-        yield f"{path}.{member}{_parameters_of(getattr(value, member, None))}"
+        member_path = f"{path}.{member}"
+        yield member_path + _parameters_of(member_path, getattr(value, member, None))
 
 
 def _members_of(kind: type) -> set[str]:
@@ -113,10 +153,56 @@ def _members_of(kind: type) -> set[str]:
     for one in kind.__mro__:
         if one.__module__.partition(".")[0] in _OURS:
             names |= vars(one).keys() | inspect.get_annotations(one).keys()
+            names |= _instance_attributes(one.__module__).get(one.__name__, set())
     return {name for name in names if not name.startswith("_")}
 
 
-def _parameters_of(value: object) -> str:
+@cache
+def _instance_attributes(module: str) -> dict[str, set[str]]:
+    """Return, for each class of a module, the attributes that its methods assign to `self`."""
+    loaded = Path(sys.modules[module].__file__)  # a compiled module lies beside its source
+    source = loaded.with_name(loaded.name.partition(".")[0] + ".py").read_text()
+    return {
+        definition.name: {
+            node.attr
+            for node in ast.walk(definition)
+            if isinstance(node, ast.Attribute)
+            and isinstance(node.ctx, ast.Store)
+            and ast.unparse(node.value) == "self"
+        }
+        for definition in ast.parse(source).body
+        if isinstance(definition, ast.ClassDef)
+    }
+
+
+def _parameters(path: str, value: object) -> dict[str, Parameter]:
+    """Return the parameters of a callable, including the keywords behind its `**arguments`."""
+    parameters = dict(inspect.signature(value).parameters)
+    parameters.pop("self", None)
+    declaring = pkgutil.resolve_name(_FORWARDS[path]) if path in _FORWARDS else value
+    for name, is_required in _declared_keywords(declaring).items():
+        default = Parameter.empty if is_required else ...
+        parameters.setdefault(name, Parameter(name, Parameter.KEYWORD_ONLY, default=default))
+    return dict(sorted(parameters.items(), key=lambda item: item[1].kind))
+
+
+def _declared_keywords(function: object) -> dict[str, bool]:
+    """Return whether each keyword is required, including those of an `Unpack[TypedDict]`."""
+    keywords = {}
+    for one in inspect.signature(function).parameters.values():
+        if one.kind is Parameter.KEYWORD_ONLY:
+            keywords[one.name] = one.default is Parameter.empty
+        elif one.kind is Parameter.VAR_KEYWORD:
+            unpacked = one.annotation
+            if isinstance(unpacked, str) and unpacked.startswith("Unpack["):
+                unpacked = eval(unpacked, vars(sys.modules[function.__module__]))
+            if get_origin(unpacked) is Unpack:
+                (typed,) = get_args(unpacked)
+                keywords |= {key: key in typed.__required_keys__ for key in typed.__annotations__}
+    return keywords
+
+
+def _parameters_of(path: str, value: object) -> str:
     """As `(a, b=..., *, c)`; nothing for what is not called, or only by Leto."""
     value = getattr(value, "function", value)  # of a `@command`
     if isinstance(value, enum.EnumMeta) or getattr(value, "_is_protocol", False):
@@ -124,7 +210,7 @@ def _parameters_of(value: object) -> str:
     if not (inspect.isroutine(value) or inspect.isclass(value)):
         return ""
     try:
-        signature = inspect.signature(value)
+        declared = _parameters(path, value)
     except ValueError:  # an exception without a constructor of its own takes anything
         return ""
     parameters = [
@@ -132,8 +218,7 @@ def _parameters_of(value: object) -> str:
             annotation=Parameter.empty,
             default=one.default if one.default is Parameter.empty else ...,
         )
-        for one in signature.parameters.values()
-        if one.name != "self"
+        for one in declared.values()
     ]
     return str(Signature(parameters)).replace("Ellipsis", "...")
 
@@ -165,10 +250,9 @@ def loss(line: str) -> str | None:
     exec(f"def released({parameters}: ...", known)
     released = inspect.signature(known["released"]).parameters
     try:
-        signature = inspect.signature(value)
+        now = _parameters(path, value)
     except ValueError:  # compiled, and a default is not a literal
         return None
-    now = {name: one for name, one in signature.parameters.items() if name != "self"}
     lost = _lost_parameter(released, now, getattr(value, "also_named", {}))
     return lost and f"{path}: {lost}"
 
@@ -184,7 +268,7 @@ def _lost_parameter(
         return f"the order was {', '.join(places)}, and is {', '.join(places_now)}"
     for name, one in released.items():
         if name not in now:
-            if one.kind in _NAMED and Parameter.VAR_KEYWORD not in kinds:
+            if one.kind in _NAMED:
                 return f"{name}= is gone"
         elif one.kind in _NAMED and now[name].kind not in _NAMED:
             return f"{name}= cannot be given by its name any more"
@@ -197,6 +281,24 @@ def _lost_parameter(
     return None
 
 
+def _add_lines(file: Path, lines: Iterable[str]) -> None:
+    file.write_text("\n".join(sorted({*file.read_text().splitlines(), *lines})) + "\n")
+
+
+def main() -> None:
+    """List the names on the command line as stable or as internal."""
+    parser = argparse.ArgumentParser(description=main.__doc__)
+    parser.add_argument("kind", choices=["stable", "internal"])
+    parser.add_argument("names", nargs="+", metavar="module:Name.member")
+    arguments = parser.parse_args()
+    lines = {path_of(line): line for line in offered()}
+    if unknown := [name for name in arguments.names if name not in lines]:
+        parser.error(f"not a public name: {', '.join(unknown)}")
+    if arguments.kind == "stable":
+        _add_lines(LISTING, (lines[name] for name in arguments.names))
+    else:
+        _add_lines(INTERNAL, arguments.names)
+
+
 if __name__ == "__main__":
-    lines = set(LISTING.read_text().splitlines()) if LISTING.exists() else set()
-    LISTING.write_text("\n".join(sorted(lines.union(offered()))) + "\n")
+    main()

@@ -1,8 +1,23 @@
 """What any release has offered to programs is still there, and is called as it was."""
 
+import re
+from pathlib import Path
+
 import pytest
 
-from tests.released.programs import LISTING, loss
+from leto_adapters.replicated import ReplicatedNode
+from tests.released.programs import (
+    INTERNAL,
+    LISTING,
+    OFFERED,
+    loss,
+    offered,
+    path_of,
+    stable,
+    unclassified,
+)
+
+ROOT = Path(__file__).parents[2]
 
 
 def test_nothing_is_gone_that_a_release_has_offered():
@@ -14,6 +29,46 @@ def test_nothing_is_gone_that_a_release_has_offered():
     assert [] == losses, "keep it, under its old name too if it has a better one: CHANGELOG.md"
 
 
+@pytest.mark.plain
+def test_each_public_name_is_listed_as_stable_or_as_internal():
+    assert [] == unclassified(), (
+        "make it private, or run `python -m tests.released.programs {stable,internal} NAME...`"
+    )
+
+
+@pytest.mark.plain
+def test_a_new_method_and_a_new_parameter_need_a_decision(monkeypatch):
+    monkeypatch.setattr(ReplicatedNode, "drain", lambda self: None, raising=False)
+    monkeypatch.setattr(ReplicatedNode, "snapshot", lambda self, *, force=False: None)
+
+    found = unclassified()
+
+    assert "leto_adapters.replicated:ReplicatedNode.drain()" in found
+    assert "leto_adapters.replicated:ReplicatedNode.snapshot(*, force=...)" in found
+
+
+@pytest.mark.plain
+def test_each_internal_name_exists():
+    assert set() == set(INTERNAL.read_text().splitlines()) - set(map(path_of, offered()))
+
+
+@pytest.mark.plain
+def test_the_manual_and_the_examples_import_only_stable_names():
+    files = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.py")]
+    statement = re.compile(r"^ *from (leto\S*) import (\([^)]*\)|[\w, ]+)", re.MULTILINE)
+
+    imported = {
+        f"{module}:{name}"
+        for file in files
+        for module, names in statement.findall(file.read_text())
+        for name in re.findall(r"(\w+)(?: as \w+)?", names)
+        if f"{module}.{name}" not in OFFERED
+    }
+
+    assert "leto_sim:check_class" in imported
+    assert set() == imported - set(map(path_of, stable()))
+
+
 @pytest.mark.parametrize(
     "line,expected",
     [
@@ -23,6 +78,7 @@ def test_nothing_is_gone_that_a_release_has_offered():
         ("leto_sim:simulate(machine=..., *, dice=...)", "leto_sim:simulate: dice= is gone"),
         ("leto_sim:simulate(machine=..., seed=...)", "the order was machine, seed, and is machine"),
         ("leto_sim:Strike(*, fault=...)", "leto_sim:Strike: fault= has to be given now"),
+        ("leto_adapters.database:connect(directory, *, seeds=...)", "connect: seeds= is gone"),
         ("leto_sim:Strike()", "leto_sim:Strike: fault= is new, and has to be given"),
         ("leto_sim:NodeDown is KeyError", "leto_sim:NodeDown is not a KeyError any more"),
     ],

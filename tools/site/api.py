@@ -1,9 +1,9 @@
 """The API reference: one page for each module whose names Leto promises to keep.
 
-The names are those that `tests.released.programs` checks for compatibility, so the reference cannot
-miss a promised name. An alias from an earlier release is listed with its replacement. Every other
-name needs a docstring, or an entry under `Attributes:` in the docstring of its class, unless it
-overrides a member of another library's class.
+The names are those that `tests.released.programs` lists as stable, so the reference cannot miss a
+promised name, and shows no internal one. An alias from an earlier release is listed with its
+replacement. Every other name needs a docstring, or an entry under `Attributes:` in the docstring of
+its class, unless it overrides a member of another library's class.
 
 The other definitions that these names' signatures and docstrings mention are listed as related
 names, and a private name in any entry fails the build.
@@ -19,7 +19,7 @@ from typing import Final
 
 import griffe
 
-from tests.released.programs import offered
+from tests.released.programs import path_of, stable
 from tools.site.docstrings import ShowComputedNames
 from tools.site.pages import ROOT, Navigation
 from tools.site.references import Definition, mentioned_definitions, private_names, resolve
@@ -61,8 +61,8 @@ def _load_modules() -> griffe.ModulesCollection:
 def _promised_members() -> dict[str, dict[str, list[str]]]:
     """Return the promised names of each module, each with the names of its promised members."""
     promised: dict[str, dict[str, list[str]]] = {}
-    for line in offered():
-        module, _, path = re.split(r"[( ]", line)[0].partition(":")
+    for line in stable():
+        module, _, path = path_of(line).partition(":")
         name, _, member = path.partition(".")
         members = promised.setdefault(module, {}).setdefault(name, [])
         if member:

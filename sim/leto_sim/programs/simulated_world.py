@@ -210,6 +210,7 @@ class World(HostWorld):
         **options: Any,  # noqa: ANN401
     ) -> None:
         self.servers = Servers(nodes, seed, keeps, recorded=recorded)
+        """The Leto servers, with methods that inject faults, such as `kill("id1")`."""
         super().__init__(hosts, seed=seed, **options)
         self.calls = CallTracker(lambda: self.now_us, self.servers.log_program_event, [*faults])
         self.programs: list[Program] = []
