@@ -77,6 +77,12 @@ def parse_partial_address(text: str, default_port: int) -> Address | None:
     return parse_address(f"[{host}]:{port}" if _is_ipv6(host) else text)
 
 
+def is_loopback_address(text: str) -> bool:
+    """Return whether `text` is a `host:port` that leads each machine to itself."""
+    address = parse_address(text)
+    return address is not None and address.is_loopback
+
+
 def _is_ipv6(text: str) -> bool:
     """Return whether `text` is an IPv6 address without brackets or a port."""
     try:

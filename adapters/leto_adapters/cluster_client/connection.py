@@ -20,6 +20,7 @@ REPLY_TIMEOUT_S: Final = 10.0  # a node replies within 4 s, if only with an erro
 _TRANSIENT_CODES: Final = ("BUSY", "CLUSTERDOWN", "LOADING", "UNKNOWN", "not", "MOVED", "READONLY")
 _RECV_BYTES: Final = 1 << 20
 _CERT_EXPIRED_CODE: Final = 10  # OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED
+_WRONG_HOST_CODES: Final = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH and IP_ADDRESS_MISMATCH
 
 
 class Unreachable(Failed):
@@ -278,8 +279,13 @@ def _connection_error(address: Address, error: OSError) -> Unreachable:
                 f"{address} has an expired certificate: create a new one with leto certs; the node"
                 " will use it automatically"
             )
+        remedy = (
+            " Pass a host that the certificate names to --address, or add this one to it"
+            if error.verify_code in _WRONG_HOST_CODES
+            else ""
+        )
         return TlsFailed(
-            f"{address} has a certificate that is not accepted: {error.verify_message}"
+            f"{address} has a certificate that is not accepted: {error.verify_message}{remedy}"
         )
     is_closed = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
     if isinstance(error, ssl.SSLError) and not is_closed:

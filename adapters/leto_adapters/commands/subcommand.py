@@ -3,12 +3,13 @@
 import os
 import sys
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
 from leto.resp.quoting import escape_unprintable
 from leto.server.addresses import Address, parse_partial_address
+from leto_adapters.cluster_client.addresses import addresses_from_settings
 from leto_adapters.cluster_client.connection import Credentials, describe_os_error, tls_context
 from leto_adapters.commands import COMMANDS
 from leto_adapters.errors import EXIT_FAILURE, Failed
@@ -116,7 +117,7 @@ def load_credentials(options: Namespace) -> Credentials:
     except WrongOption as error:
         raise Failed(str(error)) from error
     if options.address is None:
-        options.address = _addresses_from_settings(settings)
+        options.address = addresses_from_settings(settings)
     ca_path, certificate, key = options.cacert, options.cert, options.key
     if ca_path is None and not options.tls and settings["tls-ca"]:
         ca_path = Path(settings["tls-ca"])
@@ -133,24 +134,3 @@ def load_credentials(options: Namespace) -> Credentials:
         raise Failed(f"cannot use {password_path}: {reason}") from error
     tls = tls_context(ca_path, certificate, key) if options.tls or ca_path else None
     return Credentials(user=user, password=password, tls=tls)
-
-
-def _addresses_from_settings(settings: Mapping[str, str]) -> Sequence[Address]:
-    """Return the local node's client address, followed by the addresses in its `join` setting."""
-    listen_address = parse_partial_address(settings["listen"], PORT) or Address("", PORT)
-    local_address = (
-        listen_address
-        if listen_address.has_specific_host
-        else Address("127.0.0.1", listen_address.port)
-    )
-    join_addresses = [
-        parse_partial_address(text.strip(), PORT) for text in settings["join"].split(",")
-    ]
-    return [
-        local_address,
-        *[
-            address
-            for address in join_addresses
-            if address is not None and address.has_specific_host
-        ],
-    ]

@@ -2,7 +2,7 @@
 
 import random
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
@@ -11,7 +11,7 @@ import attrs
 from leto.levels import EPOCHS_LEVEL
 from leto.raft.types import EntryId
 from leto.resp import ErrorReply, Reply
-from leto.server.addresses import parse_address
+from leto.server.addresses import is_loopback_address, parse_address
 from leto.server.host.randomness import SecureRandom
 from leto.server.host.secret import ClusterSecret
 from leto.server.log.errors import LOADING_AWAITS_REPAIR
@@ -122,12 +122,21 @@ def find_running_nodes(
                 if other_address not in visited:
                     visited.add(other_address)
                     pending.append(other_address)
-    # A node may have answered at several addresses.
+    return _merge_answers(nodes, name_by_address), silent
+
+
+def _merge_answers(
+    answers: Sequence[RunningNode], name_by_address: Mapping[str, str]
+) -> tuple[RunningNode, ...]:
+    """Return one answer of each node, from the address that is most useful on other machines."""
+    examined_addresses = {node.advertised_address for node in answers}
     unique: dict[tuple[str, int], RunningNode] = {}
-    for node in nodes:
+    for node in sorted(answers, key=lambda node: is_loopback_address(node.address)):
+        if node.state is NodeState.DENIED and node.address in examined_addresses:
+            continue  # its certificate has only the host name at which it has answered
         name = node.name or name_by_address.get(node.address, "")
         unique.setdefault((name or node.address, node.node_id), attrs.evolve(node, name=name))
-    return tuple(unique.values()), silent
+    return tuple(unique.values())
 
 
 def _named_addresses(info: NodeInfo) -> Iterator[tuple[str, str]]:
@@ -163,6 +172,7 @@ def _parse_node(address: str, info: NodeInfo) -> RunningNode:
     slots_text = info.fields.get("held_slots", own_slots(info))
     node = RunningNode(
         address=address,
+        advertised_address=_parse_advertised_address(info),
         name=info.name,
         state=state,
         node_id=int(info.fields.get(f"{id_prefix}node_id", "0"), 16),
@@ -203,6 +213,14 @@ def _parse_node(address: str, info: NodeInfo) -> RunningNode:
         is_excluded=info.fields.get("is_excluded") == "1",
     )
     return attrs.evolve(node, report=report, log=log)
+
+
+def _parse_advertised_address(info: NodeInfo) -> str:
+    """Return a node's address for other nodes. An older release shows only that for clients."""
+    listed = info.member_named(info.name)
+    text = info.fields.get("client_address", listed.client_address if listed else "")
+    address = parse_address(text)
+    return text if address is not None and address.has_specific_host else ""
 
 
 def _parse_report(info: NodeInfo, last_id: EntryId) -> LogReport:

@@ -63,6 +63,7 @@ class Node:
         node_id: Its id in the shard's configuration, or 0 if that is unknown.
         role: Its role in that configuration, or empty if it is not in it and has to join again.
         address: Its client address, or empty if that is unknown.
+        advertised_address: The client address that it gives to other nodes, if that is known.
         directory: Its `-raftdir` on its own host, or empty if that is unknown.
         has_log: Whether it had a log of this shard when it last answered.
         last_id: The last intact entry of that log, or None if that is unknown.
@@ -74,11 +75,17 @@ class Node:
     node_id: int = 0
     role: str = VOTER
     address: str = ""
+    advertised_address: str = ""
     directory: str = ""
     has_log: bool = False
     last_id: EntryId | None = None
     report: LogReport | None = None
     is_embedded: bool = False
+
+    @property
+    def address_for_peers(self) -> str:
+        """The address to pass to other nodes, for which `address` may lead somewhere else."""
+        return self.advertised_address or self.address
 
 
 @attrs.frozen(kw_only=True)
@@ -134,6 +141,11 @@ class Shard:
         """The nodes that have a vote."""
         return [node for node in self.nodes if node.role == VOTER]
 
+    def address_for_peers(self, running: "RunningNode") -> str:
+        """Return the address at which other nodes reach one of its nodes."""
+        addresses = [node.address_for_peers for node in self.nodes if node.name == running.name]
+        return addresses[0] if addresses else running.advertised_address or running.address
+
     @property
     def label(self) -> str:
         """A phrase that names the shard in a message."""
@@ -160,6 +172,7 @@ class RunningNode:
 
     Attributes:
         address: The client address at which it has answered.
+        advertised_address: The one that it gives to other nodes; empty until it knows its host.
         name: Its `-id`, or empty if it would not say.
         state: What it can do.
         node_id: Its id; that of a damaged node is the one in its log.
@@ -182,6 +195,7 @@ class RunningNode:
     """
 
     address: str
+    advertised_address: str = ""
     name: str
     state: NodeState
     node_id: int = 0

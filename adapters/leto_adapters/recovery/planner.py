@@ -219,7 +219,7 @@ def _plan_members(shard: Shard, leader: RunningNode, observations: Observations)
 def _plan_member(node: Node, shard: Shard, leader: RunningNode, observations: Observations) -> Plan:
     """Return the plan for one node of a shard that has a leader."""
     running, place = observations.running_named(node.name), place_of(node, observations)
-    rejoin = Start(place, Phase.REJOIN, leader.address)
+    rejoin = Start(place, Phase.REJOIN, shard.address_for_peers(leader))
     if running is None and node.role:
         return Plan(
             problems=(describe_silence(node, observations),),
@@ -274,7 +274,9 @@ def _plan_connections(
         return {row.shard_id for row in leader.other_shards if row.nodes}
 
     # The others meet the shard that knows most shards. That one has the current users, too.
-    _, anchor = min(serving, key=lambda item: (item[1].is_held, -len(known_ids(item[1]))))
+    anchor_shard, anchor = min(
+        serving, key=lambda item: (item[1].is_held, -len(known_ids(item[1])))
+    )
     plan = Plan()
     for shard, leader in serving:
         if leader.slots is None or anchor.slots is None:
@@ -294,7 +296,9 @@ def _plan_connections(
         ]
         plan += Plan(
             problems=(f"{shard.label} is not connected to the other shards",),
-            steps=(Connect(place, "" if leader == anchor else anchor.address),),
+            steps=(
+                Connect(place, "" if leader == anchor else anchor_shard.address_for_peers(anchor)),
+            ),
             excluded_names=tuple(replaced_names),
         )
     # RAFT SERVE must come first, because a shard that is held cannot be met.

@@ -12,6 +12,7 @@ import attrs
 
 from leto.archive.histories import overlap
 from leto.raft.types import EntryId
+from leto.server.addresses import is_loopback_address
 from leto_adapters.recovery.observations import (
     EVERY_SLOT,
     Node,
@@ -143,7 +144,13 @@ def _with_new_id(shard: Shard, first_node: RunningNode) -> Shard:
         slots=shard.slots,
         nodes=tuple(
             [
-                Node(name=node.name, role="", address=node.address, directory=node.directory)
+                Node(
+                    name=node.name,
+                    role="",
+                    address=node.address,
+                    advertised_address=node.advertised_address,
+                    directory=node.directory,
+                )
                 for node in shard.nodes
             ]
         ),
@@ -218,9 +225,12 @@ def _with_report(node: Node, shard: Shard, observations: Observations) -> Node:
     if running is None or running.state in {NodeState.STARTING, NodeState.DENIED}:
         return node
     has_log = running.state is not NodeState.EMPTY and running.cluster_id in {0, shard.shard_id}
+    # A rebuilt node has forgotten its host, and a loopback address does not show it either.
+    former_address = node.advertised_address if is_loopback_address(running.address) else ""
     return attrs.evolve(
         node,
         address=running.address,
+        advertised_address=running.advertised_address or former_address,
         directory=running.directory or node.directory,
         is_embedded=running.is_embedded,
         has_log=has_log,

@@ -421,6 +421,13 @@ def _replication_fields(server: ServerStatus) -> InfoFields:
     yield "repl_backlog_histlen", status.log_bytes
 
 
+def _installation_fields(server: ServerStatus) -> InfoFields:
+    """Yield the settings and paths from which `leto recover` builds its instructions."""
+    line_breaks = {ord("\r"): "_", ord("\n"): "_"}
+    yield "join", ",".join(server.settings.join_addresses)
+    yield "data_directory", server.data_directory.translate(line_breaks)
+
+
 def _raft_fields(server: ServerStatus) -> InfoFields:
     """Yield the fields of INFO's Raft section: identity, Raft state, and one line per member.
 
@@ -433,8 +440,7 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     - `stamp_ms`: the replicated clock's time at the last applied entry.
     """
     cluster_view = server.cluster_view
-    yield "join", ",".join(server.settings.join_addresses)
-    yield "data_directory", server.data_directory.translate({ord("\r"): "_", ord("\n"): "_"})
+    yield from _installation_fields(server)
     if cluster_view is None:
         yield "cluster_id", f"{0:016x}"
         yield "name", server.settings.name
@@ -455,6 +461,7 @@ def _raft_fields(server: ServerStatus) -> InfoFields:
     yield "node_id", f"{identity.node_id:016x}"
     yield "name", server.settings.name
     yield "peer_address", str(identity.peer_address)
+    yield "client_address", str(identity.client_address)
     yield "incarnation", identity.incarnation
     yield "raft_role", status.role.value  # Redis already has a field named `role`
     yield "term", status.current_term

@@ -27,6 +27,7 @@ class NodeIdentity:
     incarnation: int
     cluster_id: ClusterId = NO_CLUSTER
     observed_host: str = ""
+    _is_host_certain: bool = attrs.field(default=False, init=False)
     process_id: int = 0  # random, unlike the incarnation, which a copy of the directory repeats
     excluded_by: str = ""  # see `leto.server.log.members.exclusion`
     other_cluster_id: ClusterId = NO_CLUSTER  # another cluster that regards this node as its member
@@ -38,16 +39,16 @@ class NodeIdentity:
     def learn_host(self, text: str, *, is_certain: bool = False) -> None:
         """Remember the host of the address `text` as this machine's host.
 
-        A host that is already known is replaced only if `is_certain`, which means that a peer has
-        reached this node at the new address.
+        A host that is already known is replaced if `is_certain`, which means that a peer has
+        reached this node at the new address. Until then, any other host replaces a loopback host,
+        which shows only that some connection has come from this machine.
         """
         address = parse_address(text)
-        if (
-            address is not None
-            and address.has_specific_host
-            and (is_certain or not self.observed_host)
-        ):
-            self.observed_host = address.host
+        if address is None or not address.has_specific_host:
+            return
+        is_provisional = not self._is_host_certain and Address(self.observed_host, 0).is_loopback
+        if is_certain or not self.observed_host or (is_provisional and not address.is_loopback):
+            self.observed_host, self._is_host_certain = address.host, is_certain
 
     @property
     def peer_address(self) -> Address:

@@ -116,7 +116,8 @@ class MeetCommands:
 
     def _meet(self, request: _MeetRequest) -> Task[Reply]:
         """Fetch the other node's shard map, and join it with ours. May raise `MeetRejected`."""
-        if not self._identity.client_address.has_specific_host:
+        own_address = self._identity.client_address
+        if not own_address.has_specific_host or own_address.is_loopback:
             start_task(self._learn_own_host(request.address))
         report = yield from wait_for(self._fetching_report(request.address, ANY_SHARD))
         if isinstance(report, str):

@@ -27,7 +27,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from leto.resp import OK, ErrorReply, Reply
-from leto.server.addresses import parse_address, parse_partial_address
+from leto.server.addresses import is_loopback_address, parse_address, parse_partial_address
 from leto.server.host.host import EXIT_FAILED
 from leto.server.host.randomness import Backoff
 from leto.server.host.secret import SECRET_REMEDY
@@ -322,7 +322,9 @@ class Joiner:
         info = parse_probe_result(reply)
         if info is None:
             return reply
-        self._identity.learn_host(probe.local_address)
+        needs_loopback_host = not info.is_blank and is_loopback_address(info.peer_address)
+        if not (needs_loopback_host and self._identity.observed_host):
+            self._identity.learn_host(probe.local_address)
         if (obstacle := self._check_target(probe.address, info)) is not None:
             return obstacle
         if not self._is_replacement and info.cluster_id != self._identity.cluster_id:

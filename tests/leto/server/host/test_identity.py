@@ -48,3 +48,14 @@ def test_where_others_find_us_counts_more_than_what_was_seen_first():
     node.learn_host("10.0.0.2:15379", is_certain=True)
 
     assert ["10.0.0.1:15379", "10.0.0.2:15379"] == [before, str(node.peer_address)]
+
+
+@pytest.mark.parametrize("is_certain, host", [(False, "10.0.0.1"), (True, "127.0.0.1")])
+def test_a_loopback_host_is_kept_only_if_the_cluster_uses_it(is_certain, host):
+    node = identity(Settings(name="a"))
+    node.learn_host("127.0.0.1:1", is_certain=is_certain)
+
+    for seen in ("10.0.0.1:1", "127.0.0.1:1", "10.0.0.2:1"):
+        node.learn_host(seen)
+
+    assert host == node.peer_address.host
