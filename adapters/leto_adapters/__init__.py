@@ -25,6 +25,7 @@ Tools for operators:
 
 Libraries for programs:
 
+- `node_options`: the options of the nodes that these libraries run
 - `replicated`: a Python object that is replicated on every host
 - `database`: a replicated SQLite database for `sqlite3`, Django and SQLAlchemy, which finds
   SQLite's C functions with `sqlite_api`

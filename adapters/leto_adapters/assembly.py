@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from leto.raft.types import Micros
+from leto.server.admin.embedder import Embedder
 from leto.server.log.machine import LoggedMachine
 from leto.server.server import Server
 from leto.server.settings import Settings
@@ -59,6 +60,8 @@ class AssembledNode:
         listeners: The listening sockets for clients and peers. The node closes them.
         services: The settings of the services. The node closes their sockets.
         machine: The state machine of an embedding program, or None for the key-value store.
+        embedder: The description of the library that embeds the node.
+        last_secrets: The secrets of the server that this one replaces, which may have been rotated.
         process_use: Measures the process, if the node has it to itself.
         clock: Measures the time that commands take.
     """
@@ -71,6 +74,8 @@ class AssembledNode:
         services: Services,
         *,
         machine: LoggedMachine | None = None,
+        embedder: Embedder | None = None,
+        last_secrets: tuple[str, ...] = (),
         process_use: Callable[[], ProcessUsage] | None = None,
         clock: Callable[[], Micros] | None = None,
     ) -> None:
@@ -79,7 +84,13 @@ class AssembledNode:
         observer = None if self._archiver is None else self._archiver.on_applied
         rng = random.Random(os.urandom(32))  # for ids and jitter, not for cryptographic keys
         self.server: Server = Server(
-            settings, rng, observer, machine=machine, process_use=process_use, clock=clock
+            settings,
+            rng,
+            observer,
+            machine=machine,
+            process_use=process_use,
+            clock=clock,
+            embedder=embedder,
         )
         self.server.status.data_directory = str(directory.path.resolve())
         self.runtime = Runtime(
@@ -89,6 +100,7 @@ class AssembledNode:
             services.tls,
             services.read_secrets or (lambda: settings.secrets),
             self.runtime.post_event,
+            last_secrets,
         )
 
     async def run(self) -> Stop:

@@ -33,6 +33,7 @@ import attrs
 from leto.server import Settings
 from leto.server.addresses import Address
 from leto.server.host.host import EXIT_RESTART
+from leto.server.wording import SERVER_WORDING
 from leto.server.world import LogLevel, LogLine, Port, Stop
 from leto_adapters.archive.settings import ArchiveSettings, archive_settings_from
 from leto_adapters.assembly import AssembledNode, Services
@@ -358,7 +359,7 @@ def main() -> int:
         _prepare_process()
         settings = _limit_clients_to_descriptors(settings)
         http = http_address(options.values)
-        tls = Tls(tls_files) if tls_files is not None else None
+        tls = Tls(tls_files, SERVER_WORDING) if tls_files is not None else None
         stop = _run_node_with_restarts(
             lambda: run_node(
                 *(settings, Path(options.values["raftdir"]), http, tls, log_format_and_level),

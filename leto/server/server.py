@@ -8,8 +8,11 @@ event processing.
 
 from collections.abc import Callable
 
+import attrs
+
 from leto.raft.entries import Entry
 from leto.raft.types import Micros, Rng
+from leto.server.admin.embedder import Embedder
 from leto.server.admin.frontend import AdminFrontend
 from leto.server.host.host import Host
 from leto.server.keys import declarations  # noqa: F401 - importing it registers the commands
@@ -41,6 +44,7 @@ class Server(ServerLoop):
         clock: Returns the current monotonic time. It is used to measure work within a turn for
             INFO, and to stop slow scripts.
         show_answer: Called with each applied request and the state machine's reply to it.
+        embedder: The description of the library of Leto that embeds the node, if any.
     """
 
     def __init__(
@@ -52,6 +56,7 @@ class Server(ServerLoop):
         process_use: Callable[[], ProcessUsage] | None = None,
         clock: Callable[[], Micros] | None = None,
         show_answer: ReplyObserver | None = None,
+        embedder: Embedder | None = None,
     ) -> None:
         """Create the node's services, its replicated log, and the frontend that suits `machine`.
 
@@ -59,6 +64,8 @@ class Server(ServerLoop):
         `result_checksum` lets the nodes of an embedding program compare the results of its
         commands.
         """
+        if embedder is not None:
+            settings = attrs.evolve(settings, wording=embedder.wording)
         host = Host.create(settings, rng, self.terminate)
         frontend: AdminFrontend
         if machine is not None and isinstance(machine, ProgramMachine):
@@ -91,6 +98,8 @@ class Server(ServerLoop):
                 KeyValueFrontend(host, log, machine, process_use, clock),
                 None,
             )
+        if embedder is not None:
+            frontend.status.embedder = embedder
         super().__init__(
             host, log, frontend, Program(host, log, frontend, result_checksum), observer
         )

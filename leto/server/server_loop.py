@@ -209,6 +209,7 @@ class ServerLoop(LogListener):
                 self._on_files_deleted(event)
             case FilesRead():
                 self._host.cluster_secret.set_secrets(event.secrets)
+                self._frontend.access_control.on_secrets_read(event.secrets)
                 self._frontend.status.certificate_expires_at_ms = event.certificate_ends_ms
                 self._frontend.status.reload_error = event.error
             case Started(files=files):

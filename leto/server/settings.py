@@ -12,6 +12,7 @@ from leto.raft.config import KIB, MIB, Config
 from leto.raft.configuration import MemberRole
 from leto.raft.errors import LetoError
 from leto.server.addresses import Address, parse_partial_address
+from leto.server.wording import SERVER_WORDING, Wording
 from leto.version import NUMBER
 from leto.wal import LOG_READ_BYTES, PREALLOCATE_BYTES, SEGMENT_BYTES, SNAPSHOT_READ_BYTES
 
@@ -264,6 +265,7 @@ class Settings:
         bootstrap_priority: From 1 to 4, or 0 for none. If all new nodes that list each other in
             `join` have one, a node with the highest bootstraps the cluster, with its state.
         initial_data: What a new node has imported, which it compares with the other new nodes.
+        wording: How messages spell the node's options.
 
     Raises:
         InvalidSettings: A setting is invalid.
@@ -297,6 +299,7 @@ class Settings:
     bootstrap_priority: int = 0
     initial_data: InitialData | None = None
     repairs: bool = False
+    wording: Wording = attrs.field(default=SERVER_WORDING, repr=False)
 
     def __attrs_post_init__(self) -> None:
         """Raise `InvalidSettings` if a name or an address is invalid, or settings conflict."""

@@ -7,11 +7,17 @@ from typing import Final
 
 import attrs
 
-REJOIN_REMEDY: Final = (
-    "Check the disk. Then remove this node by sending LEAVE to a running member, move its data"
-    " directory away, and restart it with -join: it copies all data from the other nodes. If all"
-    " nodes are damaged, change nothing, and use `leto repair`."
-)
+
+def rejoin_remedy(join_option: str) -> str:
+    """Return the remedy for damage, for a node whose option for joining has this spelling."""
+    return (
+        "Check the disk. Then remove this node by sending LEAVE to a running member, move its data"
+        f" directory away, and restart it with {join_option}: it copies all data from the other"
+        " nodes. If all nodes are damaged, change nothing, and use `leto repair`."
+    )
+
+
+REJOIN_REMEDY: Final = rejoin_remedy("-join")
 UPGRADE_REMEDY: Final = "Use the version of Leto that wrote this directory, or a newer one."
 
 

@@ -5,7 +5,8 @@ Each public name of the modules in `OFFERED` must be in one of two files:
 - `programs.txt` has the names that must keep working, with their parameters. A line that a release
   has had is never removed.
 - `internal.txt` has the names that only Leto should use. The API reference omits them. A name that
-  is in both files is internal, but keeps working because a release has listed it.
+  is in both files is internal, but keeps working because a release has listed it. A line such as
+  `module:Name(parameter)` is an internal parameter of a stable name.
 
 `python -m tests.released.programs {stable,internal} NAME...` adds names to these files.
 """
@@ -121,11 +122,12 @@ def stable() -> list[str]:
 
 def unclassified() -> list[str]:
     """Return the lines with a name or parameter that neither file lists."""
-    listed = {name for line in LISTING.read_text().splitlines() for name in _names_in(line)}
-    return sorted(line for line in stable() if not _names_in(line) <= listed)
+    listed = {name for line in LISTING.read_text().splitlines() for name in names_in(line)}
+    listed |= set(INTERNAL.read_text().splitlines())
+    return sorted(line for line in stable() if not names_in(line) <= listed)
 
 
-def _names_in(line: str) -> set[str]:
+def names_in(line: str) -> set[str]:
     path = path_of(line)
     return {path} | {f"{path}({name})" for name in re.findall(r"(?:\(|, )(\w+)", line)}
 
@@ -292,7 +294,7 @@ def main() -> None:
     parser.add_argument("names", nargs="+", metavar="module:Name.member")
     arguments = parser.parse_args()
     lines = {path_of(line): line for line in offered()}
-    if unknown := [name for name in arguments.names if name not in lines]:
+    if unknown := [name for name in arguments.names if path_of(name) not in lines]:
         parser.error(f"not a public name: {', '.join(unknown)}")
     if arguments.kind == "stable":
         _add_lines(LISTING, (lines[name] for name in arguments.names))

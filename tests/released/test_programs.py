@@ -11,6 +11,7 @@ from tests.released.programs import (
     LISTING,
     OFFERED,
     loss,
+    names_in,
     offered,
     path_of,
     stable,
@@ -49,7 +50,7 @@ def test_a_new_method_and_a_new_parameter_need_a_decision(monkeypatch):
 
 @pytest.mark.plain
 def test_each_internal_name_exists():
-    assert set() == set(INTERNAL.read_text().splitlines()) - set(map(path_of, offered()))
+    assert set() == set(INTERNAL.read_text().splitlines()).difference(*map(names_in, offered()))
 
 
 @pytest.mark.plain

@@ -120,6 +120,7 @@ _INTERPRETED: Final = (
     "wire/handshake.py",
     "wire/auth.py",
     "server/node_info.py",
+    "server/wording.py",
     # Interpreted code inherits from these classes.
     "raft/errors.py",
     "log/machine.py",

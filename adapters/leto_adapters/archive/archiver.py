@@ -74,4 +74,6 @@ class Archiver:
         )
         if settings.has_ambiguous_unit:
             fields = (retention, ("remedy", "write mo for months, or min for minutes"))
-            logs.write(LogLine(LogLevel.WARNING, "M in -archive-keep is read as months", fields))
+            logs.write(
+                LogLine(LogLevel.WARNING, "M in the archive's retention is read as months", fields)
+            )

@@ -8,6 +8,7 @@ from typing import Final
 
 import attrs
 
+from leto.server.wording import SERVER_WORDING, Wording
 from leto_adapters.startup.option_values import WrongOption, parse_duration_us
 
 _RETENTION_MIN_US: Final = 60_000_000
@@ -41,31 +42,43 @@ class ArchiveSettings:
 
 
 def archive_settings_from(flags: Mapping[str, str]) -> ArchiveSettings | None:
+    """Call `parse_archive` with the values of the server's flags."""
+    return parse_archive(
+        flags["archive"], flags["archive-keep"], Path(flags["raftdir"]), SERVER_WORDING
+    )
+
+
+def parse_archive(
+    path_text: str, keep: str, data_directory: Path, wording: Wording
+) -> ArchiveSettings | None:
     """Return the archive's settings, or None if the node has no archive.
 
     Raises:
         WrongOption: A value is invalid.
     """
     # Of the two meanings of M, take the one that deletes nothing by mistake.
-    retention_text, capital_m_count = _CAPITAL_M.subn("mo", flags["archive-keep"])
+    retention_text, capital_m_count = _CAPITAL_M.subn("mo", keep)
     retention_us = parse_duration_us(retention_text)
     if retention_us is None or retention_us < _RETENTION_MIN_US:
         raise WrongOption(
-            f"-archive-keep {flags['archive-keep']!r} is not a duration of at least 1min: use a"
-            " value such as 12h, 7d, 2w or 6mo"
+            f"{wording.setting('archive_keep', repr(keep))} is not a duration of at least 1min:"
+            " use a value such as 12h, 7d, 2w or 6mo"
         )
-    path_text = flags["archive"]
     if path_text.lower() in _OFF_WORDS:
         return None
     # Earlier releases took such a word for the name of a directory. Keep using one that exists.
     if path_text.lower() in _ON_WORDS and not Path(path_text).is_dir():
         raise WrongOption(
-            f"-archive {path_text!r} is not a directory: give its path, such as /backups/archive"
+            f"{wording.setting('archive', repr(path_text))} is not a directory: give its path,"
+            " such as /backups/archive"
         )
     # Resolving symbolic links would wait for the archive's file system, which may hang.
-    directory, data_directory = Path(path_text).absolute(), Path(flags["raftdir"])
+    directory = Path(path_text).absolute()
     if Path(normpath(directory)) in (data_directory.absolute(), data_directory.resolve()):
-        raise WrongOption(f"-archive and -raftdir are both {directory}: choose two directories")
+        raise WrongOption(
+            f"{wording.option('archive')} and {wording.option('directory')} are both {directory}:"
+            " choose two directories"
+        )
     return ArchiveSettings(
         directory=directory,
         retention_ms=min(retention_us // 1000, _RETENTION_MAX_MS),

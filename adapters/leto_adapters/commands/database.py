@@ -4,27 +4,32 @@ import os
 from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import closing
+from pathlib import Path
 from typing import Any, Final
+
+import attrs
 
 from leto.server.settings import InvalidSettings
 from leto_adapters import logs
 from leto_adapters.commands import subcommand
 from leto_adapters.database.node.foreground import run_in_foreground
+from leto_adapters.database.node.messages import COMMAND_WORDING
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.errors import Failed
 from leto_adapters.network.certificates import Tls, TlsFiles, TlsUnusable
-from leto_adapters.startup.option_values import read_secret_file
+from leto_adapters.node_options import NodeOptions
+from leto_adapters.startup.option_values import FileMissing, load_secrets
 
 # The flags that have the name of an argument of `start_node`.
 _ARGUMENTS: Final = {
     "address": ("HOST:PORT", "where the node listens for its peers"),
-    "advertise": ("HOST:PORT", "where its peers find it, if that differs"),
     "peers": ("HOST:PORT,...", "the addresses of the other nodes, or of all"),
     "name": ("NAME", "the node's name (default: made from its first address)"),
-    "initial": ("FILE", "an ordinary database with which a new cluster starts"),
-    "http": ("HOST:PORT", "where to serve /metrics and /readyz"),
-    "archive": ("DIRECTORY", "where to keep backups and the log"),
-    "archive_keep": ("DURATION", "how far back the archive reaches, such as 7d"),
+    **{
+        field.name: (field.metadata["type"].placeholder, field.metadata["summary"])
+        for field in attrs.fields(NodeOptions)
+        if field.metadata
+    },
 }
 
 
@@ -33,11 +38,11 @@ def main(arguments: Sequence[str]) -> int:
     parser = subcommand.Parser("database")
     parser.add_path("directory", "the node's data directory", "DIRECTORY")
     for name, (metavar, help_text) in _ARGUMENTS.items():
-        parser.add_argument(f"--{name.replace('_', '-')}", metavar=metavar, help=help_text)
-    parser.add_path("--secret-file", "file that holds the nodes' secret (default: $LETO_SECRET)")
+        parser.add_argument(COMMAND_WORDING.option(name), metavar=metavar, help=help_text)
     parser.add_path("--tls-cert", "the node's certificate")
     parser.add_path("--tls-key", "its private key")
     parser.add_path("--tls-ca", "the CA's certificate")
+    parser.add_argument("--tls-optional", choices=("yes", "no"), help="also connect without TLS")
     parser.add_argument("--log-format", choices=logs.FORMATS, default="text", help="default: text")
     parser.add_argument("--log-level", choices=logs.LEVELS, default="info", help="default: info")
     options = parser.parse_args(arguments)
@@ -45,11 +50,12 @@ def main(arguments: Sequence[str]) -> int:
     def serve() -> int:
         values: Any = {name: getattr(options, name) for name in _ARGUMENTS}
         try:
-            values |= {"secret": _read_secret(options), "tls": _load_tls(options)}
+            values |= {**_secret_arguments(options.secret_file), "tls": _load_tls(options)}
             settings = NodeSettings.of(options.directory, **values)
+            settings = attrs.evolve(settings, wording=COMMAND_WORDING)
             settings.validate()
         except (InvalidSettings, TlsUnusable) as error:
-            parser.error(_with_flags(str(error)))
+            parser.error(str(error))
         with closing(logs.LogThread(options.log_format, options.log_level)):
             run_in_foreground(settings)
         return 0
@@ -57,20 +63,17 @@ def main(arguments: Sequence[str]) -> int:
     return subcommand.run("database", serve)
 
 
-def _with_flags(message: str) -> str:
-    for name in _ARGUMENTS:
-        flag = f"--{name.replace('_', '-')}"
-        message = message.replace(f"{name}='", f"{flag} '").replace(f"{name}=", flag)
-    return message
-
-
-def _read_secret(options: Namespace) -> str | None:
-    if options.secret_file is None:
-        return os.environ.get("LETO_SECRET")
+def _secret_arguments(file: str | None) -> dict[str, str | None]:
+    """Return `secret` or `secret_file`. An unusable file is no usage error: it may appear later."""
+    if file is None:
+        return {"secret": os.environ.get("LETO_SECRET")}
     try:
-        return next(filter(None, read_secret_file(options.secret_file)))
-    except (StopIteration, UnicodeError):
-        raise Failed(f"{options.secret_file} must have the secret as a line of text") from None
+        secrets = load_secrets(Path(file), COMMAND_WORDING)
+    except FileMissing as error:
+        raise Failed(str(error)) from None
+    if Path(file).is_file():
+        return {"secret_file": file}
+    return {"secret": secrets[0], "secret_file": None}  # a pipe can be read only once
 
 
 def _load_tls(options: Namespace) -> Tls | None:
@@ -79,4 +82,4 @@ def _load_tls(options: Namespace) -> Tls | None:
         return None
     if not all(files.values()):
         raise InvalidSettings("--tls-cert, --tls-key and --tls-ca are needed together")
-    return Tls(TlsFiles(**files))
+    return Tls(TlsFiles(**files, is_optional=options.tls_optional == "yes"), COMMAND_WORDING)

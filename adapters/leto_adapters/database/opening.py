@@ -12,10 +12,9 @@ from leto_adapters.database.file import DatabaseFile
 from leto_adapters.database.forks import notice_fork, register_fork_handlers
 from leto_adapters.database.node.hosting import current_hosts, stop_hosts
 from leto_adapters.database.node.link import Link
-from leto_adapters.database.node.settings import NodeArguments, NodeSettings
+from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.database.vfs import calls, uri_for
-
-NODE_ARGUMENTS: Final = frozenset(NodeArguments.__annotations__)
+from leto_adapters.node_options import NODE_ARGUMENTS, NodeArguments
 
 # The file itself waits for the write lock, but SQLite must repeat a write with an old snapshot.
 _BUSY_TIMEOUT_MIN_S: Final = 0.01
@@ -90,17 +89,8 @@ def start_node(directory: str | os.PathLike[str], **arguments: Unpack[NodeArgume
 
     Args:
         directory: The node's data directory, which is created if necessary.
-        **arguments: Any of the following.
-
-            - `address`: the `host:port` on which the node listens for its peers.
-            - `peers`: the addresses of the other nodes, or of all, as a list or separated by
-              commas. A new cluster starts once all of them run. Without peers, the node is a
-              cluster of one.
-            - `secret`: a text that all nodes share, with which they authenticate each other.
-            - `initial`: an ordinary database file, with which this node starts a new cluster.
-            - `name`: the node's name. By default, it is derived from its first address.
-            - `advertise`, `tls`, `config`, `http`, `archive` and `archive_keep`: as for
-              `replicate`.
+        **arguments: The node's `address`, `peers` and `name`, and the options of every node, such
+            as `secret`; see `NodeArguments`.
 
     Raises:
         InvalidSettings: An argument is invalid.

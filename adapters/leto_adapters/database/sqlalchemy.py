@@ -3,7 +3,7 @@
     create_engine("sqlite+leto:///data?address=10.0.0.1:7001&peers=10.0.0.2:7001,10.0.0.3:7001")
 
 The path is the node's directory. The query, and `connect_args`, have the other arguments of
-`connect`. An engine that has `secret` or `tls` starts the node at once. Any other may still get its
+`connect`. An engine that has a secret or `tls` starts the node at once. Any other may still get its
 secret from a listener for `do_connect`, so it leaves the start to its first connection.
 """
 
@@ -19,11 +19,11 @@ from sqlalchemy.exc import ArgumentError
 
 from leto.server.settings import InvalidSettings
 from leto_adapters.database.errors import DatabaseReplaced
-from leto_adapters.database.opening import NODE_ARGUMENTS, connect, start_node
+from leto_adapters.database.opening import connect, start_node
+from leto_adapters.node_options import NODE_ARGUMENTS
 
 _OPTION_TYPES: Final[dict[str, Any]] = {
-    **dict.fromkeys(("address", "peers", "advertise", "name", "secret", "initial"), str),
-    **dict.fromkeys(("http", "archive", "archive_keep"), str),
+    **dict.fromkeys(sorted(NODE_ARGUMENTS - {"config", "tls"}), str),  # `connect` parses these
     **dict.fromkeys(("timeout", "cluster_timeout", "idle_timeout"), float),
     **dict.fromkeys(("detect_types", "cached_statements"), int),
     **dict.fromkeys(("stale", "check_same_thread"), util.asbool),
@@ -65,7 +65,7 @@ class _Replicated(SQLiteDialect_pysqlite):
     def engine_created(cls, engine: Engine) -> None:
         """Start the node if its port will be protected, so that a host without requests votes."""
         arguments = _connect_arguments(engine)
-        if arguments.get("address") and (arguments.get("secret") or arguments.get("tls")):
+        if arguments.get("address") and any(map(arguments.get, ("secret", "secret_file", "tls"))):
             node_arguments = {name: arguments[name] for name in NODE_ARGUMENTS & arguments.keys()}
             with suppress(InvalidSettings):  # the first connection raises it
                 start_node(str(engine.url.database), **node_arguments)

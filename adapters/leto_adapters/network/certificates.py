@@ -12,11 +12,13 @@ import ssl
 import time
 from collections.abc import Callable
 from enum import Enum
+from os import PathLike
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 import attrs
 
+from leto.server.wording import KEYWORD_WORDING, Wording
 from leto.server.world import LogLevel, Port
 from leto_adapters import logs
 
@@ -38,9 +40,13 @@ class AuthClients(Enum):
     YES = "yes"
 
 
+def _to_path(path: str | PathLike[str]) -> Path:
+    return Path(path)
+
+
 @attrs.frozen(kw_only=True)
 class TlsFiles:
-    """The TLS settings of a node.
+    """The TLS settings of a node. A path may be given as a text.
 
     Attributes:
         certificate: The node's certificate in PEM, followed by any intermediate certificates.
@@ -50,9 +56,9 @@ class TlsFiles:
         is_optional: Whether unencrypted connections are also accepted and made.
     """
 
-    certificate: Path
-    key: Path
-    authority: Path
+    certificate: Path = attrs.field(converter=_to_path)
+    key: Path = attrs.field(converter=_to_path)
+    authority: Path = attrs.field(converter=_to_path)
     auth_clients: AuthClients = AuthClients.NO
     is_optional: bool = False
 
@@ -65,17 +71,26 @@ class TlsFiles:
             return []
 
 
+class _Names(NamedTuple):
+    """The three files as errors name them: each path after its option."""
+
+    certificate: str
+    key: str
+    authority: str
+
+
 class Tls:
     """The SSL contexts for a node's new connections, which can be reloaded while it runs.
 
     Args:
         files: The certificate, key and CA to load.
+        wording: How errors spell the options that name these files.
 
     Raises:
         TlsUnusable: The files cannot be used.
     """
 
-    def __init__(self, files: TlsFiles) -> None:
+    def __init__(self, files: TlsFiles, wording: Wording = KEYWORD_WORDING) -> None:
         """Load and validate the certificate, key and CA, or raise `TlsUnusable`.
 
         The files' modification times are remembered, so that `has_changed` can detect a renewal.
@@ -83,6 +98,7 @@ class Tls:
         self.authority = files.authority  # the CA's certificate, which clients need
         self.is_optional = files.is_optional  # whether unencrypted connections are allowed too
         self.files = files
+        self._wording = wording
         self.on_reload = list[Callable[[], None]]()  # they tell nodes in other processes
         self._changed_at = files.changed_at()
         self.reload()
@@ -96,17 +112,22 @@ class Tls:
         Raises:
             TlsUnusable: The files cannot be used. The previous certificates stay in use.
         """
-        files = self.files
-        _check_pem_file("-tls-cert", files.certificate, b"CERTIFICATE-----", "certificate")
-        _check_pem_file("-tls-key", files.key, b"PRIVATE KEY-----", "private key")
-        _check_pem_file("-tls-ca", files.authority, b"CERTIFICATE-----", "certificate")
-        dial_context = _create_context(files, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
-        peer_context = _create_context(files, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED)
+        files, setting = self.files, self._wording.setting
+        names = _Names(
+            setting("certificate", files.certificate),
+            setting("key", files.key),
+            setting("authority", files.authority),
+        )
+        _check_pem_file(names.certificate, files.certificate, b"CERTIFICATE-----", "certificate")
+        _check_pem_file(names.key, files.key, b"PRIVATE KEY-----", "private key")
+        _check_pem_file(names.authority, files.authority, b"CERTIFICATE-----", "certificate")
+        dial_context = _create_context(files, names, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
+        peer_context = _create_context(files, names, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_REQUIRED)
         client_context = _create_context(
-            files, ssl.PROTOCOL_TLS_SERVER, _CERT_MODES[files.auth_clients]
+            files, names, ssl.PROTOCOL_TLS_SERVER, _CERT_MODES[files.auth_clients]
         )
         # This is the last step that can fail, so the old contexts are replaced only after it.
-        self._expires_at = _verify_by_self_handshake(files, dial_context, peer_context)  # Unix time
+        self._expires_at = _verify_by_self_handshake(names, dial_context, peer_context)  # Unix time
         self.dial_context = dial_context  # for outgoing connections to peers
         self._accept_contexts = {Port.PEER: peer_context, Port.CLIENT: client_context}
         self.reload_error: str | None = None  # why the last `try_reload` has failed
@@ -158,28 +179,28 @@ _CERT_MODES: Final = {
 }
 
 
-def _check_pem_file(flag: str, path: Path, pem_marker: bytes, description: str) -> None:
+def _check_pem_file(name: str, path: Path, pem_marker: bytes, description: str) -> None:
     """Raise `TlsUnusable` unless the file is readable and contains `pem_marker`.
 
-    OpenSSL reports these common mistakes only with obscure error codes. The error message names the
-    command-line `flag` that gave the path, and the expected content (`description`).
+    OpenSSL reports these common mistakes only with obscure error codes. The error message has the
+    file's `name`, and the expected content (`description`).
     """
     try:
         is_pem = pem_marker in path.read_bytes()
     except OSError as error:
-        raise TlsUnusable(f"{flag} {path}: {error.strerror}") from error
+        raise TlsUnusable(f"{name}: {error.strerror}") from error
     if not is_pem:
-        raise TlsUnusable(f"{flag} {path} contains no {description} in PEM format (-----BEGIN ...)")
+        raise TlsUnusable(f"{name} contains no {description} in PEM format (-----BEGIN ...)")
 
 
 def _create_context(
-    tls_files: TlsFiles, protocol: int, verify_mode: ssl.VerifyMode
+    tls_files: TlsFiles, names: _Names, protocol: int, verify_mode: ssl.VerifyMode
 ) -> ssl.SSLContext:
     """Build an SSL context from the files, or raise `TlsUnusable` with the file that is wrong."""
 
     def reject_encrypted_key() -> NoReturn:  # otherwise OpenSSL prompts at the terminal
         raise TlsUnusable(
-            f"-tls-key {tls_files.key} is encrypted, but a node cannot prompt for a passphrase: decrypt it"
+            f"{names.key} is encrypted, but a node cannot prompt for a passphrase: decrypt it"
             " with openssl pkey -in OLD -out NEW"
         )
 
@@ -191,14 +212,14 @@ def _create_context(
         context.load_cert_chain(tls_files.certificate, tls_files.key, reject_encrypted_key)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            reason = f"-tls-key {tls_files.key} is not the key of -tls-cert {tls_files.certificate}"
+            reason = f"{names.key} is not the key of {names.certificate}"
         else:
-            reason = f"-tls-cert {tls_files.certificate}, -tls-key {tls_files.key}: {describe_ssl_error(error)}"
+            reason = f"{names.certificate}, {names.key}: {describe_ssl_error(error)}"
         raise TlsUnusable(reason) from error
     try:
         context.load_verify_locations(tls_files.authority)
     except ssl.SSLError as error:
-        raise TlsUnusable(f"-tls-ca {tls_files.authority}: {describe_ssl_error(error)}") from error
+        raise TlsUnusable(f"{names.authority}: {describe_ssl_error(error)}") from error
     return context
 
 
@@ -210,7 +231,7 @@ _REMEDIES: Final = {
 
 
 def _verify_by_self_handshake(
-    files: TlsFiles, dial_context: ssl.SSLContext, accept_context: ssl.SSLContext
+    names: _Names, dial_context: ssl.SSLContext, accept_context: ssl.SSLContext
 ) -> float:
     """Verify the certificate with an in-memory handshake, and return its expiry as Unix time.
 
@@ -225,10 +246,9 @@ def _verify_by_self_handshake(
             pass
     except ssl.SSLError as error:
         reason = describe_ssl_error(error)
-        remedy = _REMEDIES.get(reason, f"it must be signed by -tls-ca {files.authority}")
+        remedy = _REMEDIES.get(reason, f"it must be signed by {names.authority}")
         raise TlsUnusable(
-            f"-tls-cert {files.certificate}: other nodes would refuse this certificate ({reason}):"
-            f" {remedy}"
+            f"{names.certificate}: other nodes would refuse this certificate ({reason}): {remedy}"
         ) from error
     # The public `get_verified_chain` needs Python 3.13, and does not decode the certificates.
     chain = client._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # noqa: SLF001

@@ -1,10 +1,11 @@
-"""Validation of the arguments of `replicate`.
+"""Validation of an embedded node's arguments, and their conversion to the server's settings.
 
-Errors are raised at the call, before the node starts, and name the Python argument rather than a
-server flag. Problems with the data directory or the cluster are found later.
+Errors are raised at the call, before the node starts, and spell an option as the embedder does.
+Problems with the data directory or the cluster are found later.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from os import PathLike, fspath
 from pathlib import Path
 from typing import Final
@@ -16,19 +17,27 @@ from leto.raft.config import MIB, with_defaults
 from leto.raft.configuration import MemberRole
 from leto.replicated import Machine
 from leto.server.addresses import Address, parse_address
+from leto.server.admin.condition import Condition, Severity
+from leto.server.admin.embedder import Embedder
 from leto.server.settings import (
     DEFAULT_RAFT_CONFIG,
-    PRIORITY_MAX,
     InvalidSettings,
     Settings,
     is_valid_name,
 )
-from leto_adapters.archive.settings import ArchiveSettings, archive_settings_from
+from leto.server.wording import KEYWORD_WORDING, Wording
+from leto_adapters.archive.settings import parse_archive
+from leto_adapters.assembly import Services
 from leto_adapters.network.certificates import Tls
+from leto_adapters.node_options import (
+    ADDRESS,
+    FILE,
+    VALUE_TYPES,
+    NodeOptions,
+)
 from leto_adapters.replicated.disk_machine import DiskMachine
-from leto_adapters.replicated.node import replace_flags_with_arguments
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject, is_replicated
-from leto_adapters.startup.option_values import WrongOption
+from leto_adapters.startup.option_values import FILE_PREFIX, WrongOption, load_secrets
 from leto_adapters.version import running_version
 
 _STATE_MACHINE_METHODS: Final = ("apply", "snapshot", "restore")
@@ -40,117 +49,152 @@ DISK_RAFT_CONFIG: Final = attrs.evolve(
 """The default for state machines on disk, whose checkpoints are cheap enough to be frequent."""
 
 
-def build_settings(
+@attrs.frozen(kw_only=True)
+class NodePlan:
+    """All that an embedded node needs in order to start, except for its state machine."""
+
+    settings: Settings
+    embedder: Embedder
+    services: Services
+    directory: Path
+    initial: Path | None
+    http_address: Address | None
+    join_timeout_s: float | None  # limits the wait for admission
+    timeout_s: float | None  # limits each later call
+
+
+def plan_node(
     machine: object,
+    options: NodeOptions,
+    embedder: Embedder,
     *,
     name: object,
     directory: object,
     address: object,
-    advertise: object,
     join: object,
-    config: object,
-    patience_s: object,
-    timeout_s: object,
-    tls: object,
-    pass_over: object,
-    initial: object,
-    secret: object,
-    repair: object,
-    program_version: int,
-) -> Settings:
-    """Validate the arguments of `replicate` and convert them to server settings.
-
-    `machine` is the state machine to replicate, and `program_version` the version of its commands.
-    `patience_s` limits the wait to join the cluster, and `timeout_s` the wait for each later call.
-    `pass_over` lists the indexes of log entries to skip because no node can apply them.
+    patience_s: float | None = None,
+    timeout_s: float | None = None,
+    program_version: int = 0,
+) -> NodePlan:
+    """Validate arguments that have the meanings of those of `replicate`, and return the plan.
 
     Raises:
         InvalidSettings: An argument is invalid. The message names it and says what is expected.
     """
+    wording = embedder.wording
     _check_machine(machine)
+    _check_options(options, wording)
+    _check_timeouts(patience_s, timeout_s)
     is_on_disk = isinstance(machine, DiskObject | DiskMachine)
     if not isinstance(name, str) or not is_valid_name(name):
-        raise _invalid_argument("name", name, "a short name that no other node has, such as 'a'")
+        expected = "a short name that no other node has, such as 'a'"
+        raise _invalid_argument("name", name, expected, wording)
     if not isinstance(directory, str | PathLike) or not str(directory):
-        raise _invalid_argument("directory", directory, "the path of the node's data")
-    listen_address, advertised_address = _parse_own_addresses(address, advertise)
-    raft_config = _build_raft_config(machine, config, is_on_disk=is_on_disk)
-    if tls is not None and not isinstance(tls, Tls):
-        raise _invalid_argument("tls", tls, "a leto_adapters.certificates.Tls")
-    _check_timeouts(patience_s, timeout_s)
-    if not isinstance(pass_over, Sequence) or not all(type(index) is int for index in pass_over):
-        raise _invalid_argument("pass_over", pass_over, "a list of indexes")
-    join_addresses = _parse_join(join)
-    if initial is not None:
-        _check_initial(initial, join_addresses, is_on_disk=is_on_disk)
-    if not isinstance(repair, bool):
-        raise _invalid_argument("repair", repair, "True or False")
-    if secret is not None and not (isinstance(secret, str) and secret):
+        raise _invalid_argument("directory", directory, "the path of the node's data", wording)
+    listen_address, advertised_address = _parse_own_addresses(address, options.advertise, wording)
+    join_addresses = _parse_join(join, wording)
+    if options.initial is not None:
+        _check_initial(join_addresses, is_on_disk=is_on_disk)
+    try:
+        services = _build_services(options, Path(directory), wording)
+        secrets = services.read_secrets() if services.read_secrets else (options.secret or "",)
+    except WrongOption as error:
+        raise InvalidSettings(str(error)) from None
+    warnings = (*embedder.warnings, *_warn_of_secret(name, options, wording))
+    return NodePlan(
+        settings=Settings(
+            name=name,
+            listen=str(listen_address),
+            peer_bind=str(listen_address),
+            advertise=None if options.advertise is None else str(advertised_address),
+            join=join_addresses,
+            secret=secrets[0],
+            also_secrets=secrets[1:],
+            secret_optional=options.secret_optional,
+            # A node without the secret could not log in to join, or to be repaired.
+            requirepass="" if options.secret_optional else secrets[0],
+            raft=_build_raft_config(machine, options.config, is_on_disk=is_on_disk),
+            priority=options.priority,
+            role=None if options.role is None else MemberRole(options.role),
+            repairs=options.repair,
+            pass_over=tuple(options.pass_over),
+            version=running_version(),
+            program_version=program_version,
+        ),
+        embedder=attrs.evolve(embedder, warnings=warnings),
+        services=services,
+        directory=Path(directory),
+        initial=None if options.initial is None else Path(options.initial),
+        http_address=_parse_http(options.http, listen_address, wording),
+        join_timeout_s=patience_s,
+        timeout_s=timeout_s,
+    )
+
+
+def _check_options(options: NodeOptions, wording: Wording) -> None:
+    """Raise `InvalidSettings` if the value of an option has the wrong type."""
+    values = attrs.asdict(options, recurse=False)
+    for name, value_type in VALUE_TYPES.items():
+        if values[name] is not None and not value_type.accepts(values[name]):
+            raise _invalid_argument(name, values[name], value_type.expected, wording)
+    if not isinstance(values["tls"], Tls | None):
+        raise _invalid_argument("tls", options.tls, "a leto_adapters.certificates.Tls")
+    if not isinstance(values["secret"], str | None) or options.secret == "":
         raise InvalidSettings("secret=: it must be a text that is not empty")
-    return Settings(
-        secret=secret or "",
-        requirepass=secret or "",
-        name=name,
-        listen=str(listen_address),
-        peer_bind=str(listen_address),
-        advertise=None if advertise is None else str(advertised_address),
-        join=join_addresses,
-        raft=raft_config,
-        version=running_version(),
-        pass_over=tuple(pass_over),
-        program_version=program_version,
-        repairs=repair,
-    )
+    if options.secret_file == "":
+        raise _invalid_argument("secret_file", "", FILE.expected, wording)
+    if options.secret is not None and options.secret_file is not None:
+        raise InvalidSettings("pass either secret= or secret_file=, but not both")
 
 
-def with_priority_and_role(settings: Settings, priority: object, role: object) -> Settings:
-    """Validate these two arguments of `replicate`, and return the settings with them.
+def _build_services(options: NodeOptions, directory: Path, wording: Wording) -> Services:
+    """Return the settings of the node's services, or raise `WrongOption`."""
+    read_secrets = None
+    if options.secret_file is not None:
+        read_secrets = partial(load_secrets, Path(options.secret_file).absolute(), wording)
+    archive = parse_archive(fspath(options.archive or ""), options.archive_keep, directory, wording)
+    return Services(tls=options.tls, read_secrets=read_secrets, archive=archive)
 
-    Raises:
-        InvalidSettings: An argument is invalid.
-    """
-    if priority is not None and (type(priority) is not int or not 0 <= priority <= PRIORITY_MAX):
-        raise InvalidSettings(
-            f"priority={priority!r:.200}: it must be a whole number from 0 to {PRIORITY_MAX}"
+
+def _warn_of_secret(name: str, options: NodeOptions, wording: Wording) -> Iterator[Condition]:
+    """Yield a warning if the secret protects less than it seems to. None of them shows it."""
+    if options.secret is not None and options.secret.startswith(FILE_PREFIX):
+        yield Condition(
+            "secret_is_path",
+            Severity.WARNING,
+            f"the secret of {name} looks like a path, but no file is read: that text itself is the"
+            f" secret. Write the text into a file, pass that as {wording.option('secret_file')},"
+            " and then rotate the secret",
         )
-    if role not in (None, "voter", "learner"):
-        raise InvalidSettings(f"role={role!r:.200}: it must be 'voter' or 'learner'")
-    return attrs.evolve(
-        settings, priority=priority, role=None if role is None else MemberRole(role)
-    )
+    if options.secret_optional:
+        yield Condition(
+            "secret_optional",
+            Severity.WARNING,
+            f"{name} accepts nodes and commands without the secret: once all nodes have it, remove"
+            f" {wording.option('secret_optional')}",
+        )
 
 
-def parse_http(http: object, settings: Settings) -> Address | None:
-    """Return the address in the argument `http`, or raise `InvalidSettings`."""
-    address = None if http is None else _parse_address_argument("http", http)
-    if address == settings.peer_bind_address:
-        raise _invalid_argument("http", http, "another port than that of address=")
+def _parse_http(http: str | None, listen_address: Address, wording: Wording) -> Address | None:
+    address = None if http is None else _parse_address_argument("http", http, wording)
+    if address == listen_address:
+        expected = f"another port than that of {wording.option('address')}"
+        raise _invalid_argument("http", http, expected, wording)
     return address
 
 
-def parse_archive(archive: object, keep: object, directory: Path) -> ArchiveSettings | None:
-    """Return the settings for `archive` and `archive_keep`, or raise `InvalidSettings`."""
-    if archive is not None and not isinstance(archive, str | PathLike):
-        raise _invalid_argument("archive", archive, "the path of a directory")
-    if not isinstance(keep, str):
-        raise _invalid_argument("archive_keep", keep, "a duration with a unit, such as '7d'")
-    flags = {"archive": fspath(archive or ""), "archive-keep": keep, "raftdir": str(directory)}
-    try:
-        return archive_settings_from(flags)
-    except WrongOption as error:
-        raise InvalidSettings(replace_flags_with_arguments(str(error))) from None
-
-
-def _parse_own_addresses(address: object, advertise: object) -> tuple[Address, Address]:
+def _parse_own_addresses(
+    address: object, advertise: str | None, wording: Wording
+) -> tuple[Address, Address]:
     """Return the address at which the node listens, and the one at which its peers find it."""
-    listen_address = _parse_address_argument("address", address)
-    advertised_address = (
-        listen_address if advertise is None else _parse_address_argument("advertise", advertise)
-    )
+    listen_address = advertised_address = _parse_address_argument("address", address, wording)
+    if advertise is not None:
+        advertised_address = _parse_address_argument("advertise", advertise, wording)
     if not advertised_address.has_specific_host:
         raise InvalidSettings(
-            f"address={address!r} names no specific host, so other nodes cannot connect to it:"
-            " also pass advertise='host:port' with the address that they should use"
+            f"{wording.setting('address', repr(address))} names no specific host, so other nodes"
+            f" cannot connect to it: also pass {wording.setting('advertise', repr('host:port'))}"
+            " with the address that they should use"
         )
     return listen_address, advertised_address
 
@@ -202,10 +246,8 @@ def _check_timeouts(join_timeout_s: object, call_timeout_s: object) -> None:
         raise _invalid_argument("timeout_s", call_timeout_s, "a number of seconds, or None")
 
 
-def _check_initial(initial: object, join_addresses: str | None, *, is_on_disk: bool) -> None:
+def _check_initial(join_addresses: str | None, *, is_on_disk: bool) -> None:
     """Raise `InvalidSettings` unless this node can bootstrap a cluster from the file `initial`."""
-    if not isinstance(initial, str | PathLike):
-        raise _invalid_argument("initial", initial, "the path of a file with existing data")
     if not is_on_disk:
         raise InvalidSettings(
             "initial= is only for a state machine on disk: for any other state machine, pass the"
@@ -219,31 +261,38 @@ def _check_initial(initial: object, join_addresses: str | None, *, is_on_disk: b
         )
 
 
-def _parse_join(join: object) -> str | None:
+def _parse_join(join: object, wording: Wording) -> str | None:
     """Validate the `join` argument and return its addresses as one comma-separated string."""
     if join is None:
         return None
     addresses = join.split(",") if isinstance(join, str) else join
     if not isinstance(addresses, Sequence) or not addresses:
         raise _invalid_argument(
-            "join", join, "the address of one member, or the addresses of all nodes"
+            "join", join, "the address of one member, or the addresses of all nodes", wording
         )
     parsed = [
-        _parse_address_argument("join", address.strip() if isinstance(address, str) else address)
+        _parse_address_argument(
+            "join", address.strip() if isinstance(address, str) else address, wording
+        )
         for address in addresses
     ]
     if not all(address.has_specific_host for address in parsed):
-        raise _invalid_argument("join", join, "addresses at which other nodes can be reached")
+        raise _invalid_argument(
+            "join", join, "addresses at which other nodes can be reached", wording
+        )
     return ",".join(map(str, parsed))
 
 
-def _parse_address_argument(argument: str, value: object) -> Address:
+def _parse_address_argument(argument: str, value: object, wording: Wording) -> Address:
     """Parse `value` as `host:port`, or raise `InvalidSettings` for the named `argument`."""
     address = parse_address(value) if isinstance(value, str) else None
     if address is None:
-        raise _invalid_argument(argument, value, "a 'host:port' string, such as '10.0.0.1:7001'")
+        raise _invalid_argument(argument, value, ADDRESS.expected, wording)
     return address
 
 
-def _invalid_argument(argument: str, value: object, expected: str) -> InvalidSettings:
-    return InvalidSettings(f"{argument}={value!r:.200}: it must be {expected}")
+def _invalid_argument(
+    argument: str, value: object, expected: str, wording: Wording = KEYWORD_WORDING
+) -> InvalidSettings:
+    """Return the error for a value. An argument that only Python can pass needs no `wording`."""
+    return InvalidSettings(f"{wording.setting(argument, repr(value)[:200])}: it must be {expected}")

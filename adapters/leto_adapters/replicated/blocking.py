@@ -9,22 +9,20 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import Self, TypeVar, Unpack
 
-from leto.raft import Config
 from leto.raft.events import ReadPolicy
 from leto.server.program import NodeStopped
+from leto_adapters.node_options import NodeKeywords, spell_out_options
 from leto_adapters.replicated.objects import ReplicatedObject
-from leto_adapters.replicated.startup import ARCHIVE_KEEP, JOIN_TIMEOUT_S, replicate
+from leto_adapters.replicated.startup import JOIN_TIMEOUT_S, replicate
 from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
-
-if TYPE_CHECKING:
-    from leto_adapters.network.certificates import Tls
 
 ResultT = TypeVar("ResultT")
 SharedT = TypeVar("SharedT", bound=ReplicatedObject)
 
 
+@spell_out_options
 def replicate_blocking(
     machine: SharedT,
     *,
@@ -32,21 +30,10 @@ def replicate_blocking(
     directory: str | Path,
     address: str,
     join: str | Sequence[str] | None = None,
-    config: Config | None = None,
     patience_s: float | None = JOIN_TIMEOUT_S,
-    tls: "Tls | None" = None,
-    advertise: str | None = None,
-    pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
-    priority: int | None = None,
-    role: str | None = None,
-    repair: bool = True,
-    initial: str | Path | None = None,
-    secret: str | None = None,
-    http: str | None = None,
-    archive: str | Path | None = None,
-    archive_keep: str = ARCHIVE_KEEP,
+    **options: Unpack[NodeKeywords],
 ) -> "Blocking[SharedT]":
     """Start a node that replicates `machine`, and block until it has joined its cluster.
 
@@ -67,21 +54,10 @@ def replicate_blocking(
             directory=directory,
             address=address,
             join=join,
-            config=config,
             patience_s=patience_s,
-            tls=tls,
-            advertise=advertise,
-            pass_over=pass_over,
             shared_by_workers=shared_by_workers,
             timeout_s=timeout_s,
-            priority=priority,
-            role=role,
-            repair=repair,
-            initial=initial,
-            secret=secret,
-            http=http,
-            archive=archive,
-            archive_keep=archive_keep,
+            **options,
         ),
     )
 

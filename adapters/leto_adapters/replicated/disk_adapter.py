@@ -37,6 +37,7 @@ from leto.server.program.consistency_check import ResultChecksum
 from leto.server.program.notes import FIRST_LEVEL, Notes, NotesHeader, checksum_row, stored_checksum
 from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
 from leto.server.settings import DataOrigin, InitialData
+from leto.server.wording import KEYWORD_WORDING, Wording
 from leto.sessions import registered, reply_of
 from leto.wire import ClusterId
 from leto_adapters.replicated.background_thread import BackgroundThread
@@ -63,6 +64,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         commands: The encoding of its calls.
         data_path: The node's data directory.
         comparable_part: Returns the part of a result that must be equal on all nodes.
+        wording: How errors spell the node's options.
 
     Attributes:
         run_in_next_turn: Runs a function in the next turn. Set it before the node starts.
@@ -80,9 +82,11 @@ class DiskAdapter(SessionMachine, MachineFiles):
         commands: CallCodec,
         data_path: Path,
         comparable_part: Callable[[bytes], bytes] = bytes,
+        wording: Wording = KEYWORD_WORDING,
     ) -> None:
         super().__init__(command_level=FIRST_LEVEL)
         self.commands = commands
+        self._wording = wording
         self._machine = machine
         self.hooks = machine if isinstance(machine, MachineHooks) else MachineHooks()
         self._data_path = data_path.absolute()
@@ -161,7 +165,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
             except SnapshotUnreadable as error:
                 raise DirectoryUnusable(
                     f"cannot use the state machine in {directory.path}: {error}. To start a cluster"
-                    " with existing data, pass its file as initial=",
+                    f" with existing data, pass its file as {self._wording.option('initial')}",
                     may_pass=False,
                 ) from error
             if (data := self.initial_data) is not None and data.origin is DataOrigin.MISSING:
@@ -195,7 +199,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """
         is_missing = source is not None and not source.is_file()  # noqa: ASYNC240 - only once
         if is_missing and not self.hooks.joins_without_initial:
-            raise FileNotFoundError(f"initial={str(source)!r}: there is no such file")
+            raise FileNotFoundError(
+                f"{self._wording.setting('initial', repr(str(source)))}: there is no such file"
+            )
         self._open_empty()
         if is_missing:
             self._directory.record_initial_data(InitialData(DataOrigin.MISSING, "", str(source)))

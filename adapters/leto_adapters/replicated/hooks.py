@@ -13,10 +13,12 @@ class MachineHooks:
     Attributes:
         joins_without_initial: Whether a node whose `initial` file is missing may join a cluster.
         server_status: Returns the status of the node's current server. It is set at the start.
+        reload_files: Makes that server read its certificates and secrets again. It is set then too.
     """
 
     joins_without_initial = False
     server_status: Callable[[], ServerStatus] | None = None
+    reload_files: Callable[[], None] | None = None
 
     def digest_import(self, source: Path) -> str:
         """Return a digest of the data that has just been installed from `source`."""

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import attrs
 
-from leto.server.addresses import Address
 from leto.server.log.repair.state import REPLACING_FILE
 from leto.server.program import NodeStopped, NotDone, ObjectMachine
 from leto.server.program.base_machine import ProgramMachine
@@ -25,7 +24,7 @@ from leto.server.settings import DataOrigin, Settings
 from leto.server.world import ClockTicked, LogLevel, Stop
 from leto.wal.frames import segment_number
 from leto_adapters import logs
-from leto_adapters.assembly import Services
+from leto_adapters.replicated.arguments import NodePlan
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.disk_adapter import DiskAdapter
 from leto_adapters.replicated.disk_machine import DiskMachine
@@ -34,35 +33,21 @@ from leto_adapters.replicated.machine import Machine, attach_caller
 from leto_adapters.replicated.node import (
     ReplicatedNode,
     cancel_when_stopped,
-    replace_flags_with_arguments,
     stopped_error,
 )
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject
 from leto_adapters.replicated.runner import ServerRunner
-from leto_adapters.runtime.directory import DataDirectory, DirectoryInUse, DirectoryUnusable
+from leto_adapters.runtime.directory import DataDirectory, DirectoryInUse
 
 _CATCH_UP_TIMEOUT_S: Final = 5.0  # after this, the block starts with possibly stale data
 _POLL_INTERVAL_S: Final = 0.02  # how often to check whether a starting node has joined
-
-
-@attrs.frozen(kw_only=True)
-class NodeOptions:
-    """The validated arguments of `replicate`."""
-
-    settings: Settings
-    directory: Path
-    initial: Path | None
-    join_timeout_s: float | None  # limits the wait for admission
-    timeout_s: float | None  # limits each later call
-    services: Services
-    http_address: Address | None
 
 
 @asynccontextmanager
 async def run_node(
     machine: Any,  # noqa: ANN401 - any kind of machine that `replicate` accepts
     machine_wrapper: ReplicatedMachine | None,
-    options: NodeOptions,
+    plan: NodePlan,
 ) -> AsyncGenerator[Any, None]:
     """Start a node, wait until it has joined, run the block, and then stop the node.
 
@@ -71,37 +56,38 @@ async def run_node(
     """
     async with AsyncExitStack() as resources:
         directory = resources.enter_context(
-            closing(_lock_directory(options.directory, is_shareable=machine_wrapper is not None))
+            closing(_lock_directory(plan, is_shareable=machine_wrapper is not None))
         )
+        for warning in plan.embedder.warnings:
+            logs.log(LogLevel.WARNING, warning.text)
         server_machine: ReplicatedMachine | DiskAdapter | ObjectMachine
         if isinstance(machine, DiskObject | DiskMachine):
             server_machine = await resources.enter_async_context(
-                _open_disk_machine(machine, directory, options.initial)
+                _open_disk_machine(machine, directory, plan)
             )
         else:
             server_machine = machine_wrapper or ObjectMachine(machine)
-        settings = _with_bootstrap_priority(options.settings, server_machine)
-        runner = ServerRunner(
-            settings, server_machine, directory, options.services, options.http_address
-        )
+        settings = _with_bootstrap_priority(plan.settings, server_machine)
+        runner = ServerRunner(attrs.evolve(plan, settings=settings), server_machine, directory)
         if isinstance(server_machine, DiskAdapter):
             server_machine.run_in_next_turn = partial(_run_in_turn, runner)
         run_task = runner.start()  # no `await` may come between this and the `try`
         resources.callback(runner.close)
         if isinstance(server_machine, DiskAdapter):
             server_machine.hooks.server_status = lambda: runner.server.status
+            server_machine.hooks.reload_files = runner.reload_files
         try:
             node_class = DiskNode if isinstance(machine, DiskMachine) else ReplicatedNode
-            node = node_class(machine, runner.server, runner.runtime, run_task, options.timeout_s)
+            node = node_class(machine, runner.server, runner.runtime, run_task, plan.timeout_s)
             caller = _attach_caller(machine, server_machine, node)
             runner.on_restart = partial(_adopt_new_server, runner, node, caller)
-            await _wait_until_joined(runner, run_task, options.join_timeout_s)
+            await _wait_until_joined(runner, run_task, plan.join_timeout_s)
             catching_up = node.start_catching_up()
             if caller is not None:
                 await _catch_up(node, caller, catching_up)
             if run_task.done():  # the replay has failed, so the program must not see its data
                 raise stopped_error(run_task)
-            _warn_if_not_imported(server_machine, options.initial)
+            _warn_if_not_imported(server_machine, plan.initial)
             async with _run_background_work(machine, server_machine), cancel_when_stopped(run_task):
                 yield machine if isinstance(machine, ReplicatedObject) else node
         finally:
@@ -134,21 +120,20 @@ async def _run_background_work(
             task.cancel()
 
 
-def _lock_directory(path: Path, *, is_shareable: bool) -> DataDirectory:
-    """Open and lock the data directory; an error names the arguments of `replicate`."""
+def _lock_directory(plan: NodePlan, *, is_shareable: bool) -> DataDirectory:
+    """Open and lock the data directory."""
     try:
-        return DataDirectory(path)
-    except DirectoryUnusable as error:
-        message = replace_flags_with_arguments(str(error))
-        if isinstance(error, DirectoryInUse) and is_shareable:
-            message += "; to let a web server's workers share one node, pass shared_by_workers=True"
-        error.args = (message,)
+        return DataDirectory(plan.directory, plan.embedder.wording)
+    except DirectoryInUse as error:
+        if is_shareable:
+            hint = "to let a web server's workers share one node, pass shared_by_workers=True"
+            error.args = (f"{error}; {hint}",)
         raise
 
 
 @asynccontextmanager
 async def _open_disk_machine(
-    machine: DiskObject | DiskMachine, directory: DataDirectory, initial: Path | None
+    machine: DiskObject | DiskMachine, directory: DataDirectory, plan: NodePlan
 ) -> AsyncGenerator[DiskAdapter, None]:
     """Open a state machine on disk for the duration of a block, and yield the server's adapter."""
     if isinstance(machine, DiskObject):
@@ -156,13 +141,13 @@ async def _open_disk_machine(
             machine.disk_machine, machine.call_codec, directory.path, machine.comparable_part
         )
     else:
-        adapter = DiskAdapter(machine, BytesCodec(), directory.path)
+        adapter = DiskAdapter(machine, BytesCodec(), directory.path, wording=plan.embedder.wording)
     has_log = any(
         segment_number(file.name) is not None or file.name == REPLACING_FILE
         for file in directory.files()
     )
     try:
-        await adapter.open(initial, has_log=has_log)
+        await adapter.open(plan.initial, has_log=has_log)
         yield adapter
     finally:
         with closing(adapter):

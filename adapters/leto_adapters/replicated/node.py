@@ -5,12 +5,11 @@ They turn the server's callbacks into awaitable results and exceptions. `startup
 
 import asyncio
 import os
-import re
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from leto.raft.actions import Readable, RoleName
 from leto.raft.events import ReadPolicy
@@ -28,18 +27,6 @@ from leto.server.world import ClockTicked, LogLevel, Stop
 from leto_adapters import logs
 from leto_adapters.runtime.clock import monotonic_us
 from leto_adapters.runtime.driver import Runtime
-
-_ARGUMENT_BY_FLAG: Final = {
-    "-raftdir": "directory=",
-    "-join": "join=",
-    "-id ": "name=",
-    "-raftbind": "address=",
-    "-listen": "address=",
-    "-advertise": "advertise=",
-    "-archive-keep ": "archive_keep=",
-    "-archive": "archive=",
-}
-_FLAG_PATTERN: Final = re.compile(rf"(?<!\w)(?:{'|'.join(_ARGUMENT_BY_FLAG)})")
 
 MachineT = TypeVar("MachineT")
 ResultT = TypeVar("ResultT")
@@ -449,11 +436,7 @@ def stopped_error(run_task: asyncio.Task[Stop]) -> NodeStopped:
     if run_task.cancelled():
         return NodeStopped("it was cancelled")
     error = run_task.exception()
-    return NodeStopped(
-        str(error)
-        if error
-        else replace_flags_with_arguments(run_task.result().message) or "it has stopped"
-    )
+    return NodeStopped(str(error) if error else run_task.result().message or "it has stopped")
 
 
 @asynccontextmanager
@@ -482,8 +465,3 @@ async def cancel_when_stopped(run_task: asyncio.Task[Stop]) -> AsyncGenerator[No
         if run_task.done() and timeout.expired():
             raise stopped_error(run_task) from None
         raise  # raised by the block itself
-
-
-def replace_flags_with_arguments(text: str) -> str:
-    """Replace server flags in a message (`-join`) with the arguments of `replicate` (`join=`)."""
-    return _FLAG_PATTERN.sub(lambda flag: _ARGUMENT_BY_FLAG[flag[0]], text)

@@ -11,17 +11,16 @@ from contextlib import ExitStack
 
 import attrs
 
-from leto.server.addresses import Address
 from leto.server.host.host import EXIT_RESTART
 from leto.server.program import ObjectMachine
 from leto.server.program.consistency_check import OutcomesDiffer
 from leto.server.program.replicated_machine import ReplayNeeded, ReplicatedMachine
 from leto.server.server import Server
-from leto.server.settings import Settings
 from leto.server.world import LogLevel, Port, Stop
 from leto_adapters import logs
-from leto_adapters.assembly import AssembledNode, Services
+from leto_adapters.assembly import AssembledNode
 from leto_adapters.network.listening import listen
+from leto_adapters.replicated.arguments import NodePlan
 from leto_adapters.replicated.disk_adapter import DataDamaged, DiskAdapter
 from leto_adapters.runtime.directory import DataDirectory
 from leto_adapters.runtime.driver import Runtime
@@ -39,17 +38,14 @@ class ServerRunner:
 
     def __init__(
         self,
-        settings: Settings,
+        plan: NodePlan,
         machine: ReplicatedMachine | DiskAdapter | ObjectMachine,
         directory: DataDirectory,
-        services: Services,
-        http_address: Address | None,
     ) -> None:
-        self._settings = settings
+        self._plan = plan
+        self._settings = plan.settings
         self._machine = machine
         self._directory = directory
-        self._services = services
-        self._http_address = http_address
         self._is_stopping = False
         self.on_restart = lambda: None
 
@@ -75,7 +71,7 @@ class ServerRunner:
         can_repair = self._settings.repairs and self._settings.join is not None
         if can_repair or isinstance(self._machine, ReplicatedMachine):
             self._machine.save_initial_state()
-        self._assemble()
+        self._assemble(self._settings.secrets)
         return asyncio.create_task(self._supervise())
 
     def request_stop(self, reason: str) -> None:
@@ -83,23 +79,29 @@ class ServerRunner:
         self._is_stopping = True
         self.runtime.request_stop(reason)
 
+    def reload_files(self) -> None:
+        """Read the certificates and the secrets again."""
+        self._node.reloader.reload_all()
+
     def close(self) -> None:
         """Release the node's resources, in case its task was cancelled before its first step."""
         self._node.close()
 
-    def _assemble(self) -> None:
-        """Bind the ports, and create a new server."""
+    def _assemble(self, secrets: tuple[str, ...]) -> None:
+        """Bind the ports, and create a new server with the secrets that were read last."""
         with ExitStack() as on_failure:
             peer_sockets, http_sockets = (
                 [on_failure.enter_context(sock) for sock in listen(address)] if address else []
-                for address in (self._settings.peer_bind_address, self._http_address)
+                for address in (self._settings.peer_bind_address, self._plan.http_address)
             )
             self._node = AssembledNode(
                 self._settings,
                 self._directory,
                 {Port.PEER: peer_sockets},
-                attrs.evolve(self._services, http_sockets=http_sockets),
+                attrs.evolve(self._plan.services, http_sockets=http_sockets),
                 machine=self._machine,
+                embedder=self._plan.embedder,
+                last_secrets=secrets,
             )
             on_failure.pop_all()
 
@@ -110,7 +112,7 @@ class ServerRunner:
                 return Stop(0, "")  # the next start continues the repair
             self._machine.restore_initial_state()
             self._settings = attrs.evolve(self._settings, initial_data=None)  # it is gone
-            self._assemble()
+            self._assemble(self._node.reloader.secrets)
             self.on_restart()
         return stop
 

@@ -21,12 +21,17 @@ with an `initial` file, or else the one whose address comes first in `join`.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack, overload
 
 import attrs
 
 from leto.machine import StateMachine
 from leto.server.program.replicated_machine import ReplicatedMachine
+from leto_adapters.node_options import (
+    NodeKeywords,
+    options_from,
+    spell_out_options,
+)
 from leto_adapters.replicated.disk_machine import DiskMachine
 from leto_adapters.replicated.machine import Machine
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject
@@ -35,13 +40,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from contextlib import AbstractAsyncContextManager
 
-    from leto.raft import Config
-    from leto_adapters.network.certificates import Tls
     from leto_adapters.replicated.disk_node import DiskNode
     from leto_adapters.replicated.node import ReplicatedNode
 
 JOIN_TIMEOUT_S: Final = 60.0
-ARCHIVE_KEEP: Final = "7d"
 
 SharedT = TypeVar("SharedT", bound=ReplicatedObject)
 DiskT = TypeVar("DiskT", bound=DiskMachine)
@@ -56,21 +58,10 @@ def replicate(
     directory: str | Path,
     address: str,
     join: str | Sequence[str] | None = None,
-    config: Config | None = None,
     patience_s: float | None = JOIN_TIMEOUT_S,
-    tls: Tls | None = None,
-    advertise: str | None = None,
-    pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
-    priority: int | None = None,
-    role: str | None = None,
-    repair: bool = True,
-    initial: str | Path | None = None,
-    secret: str | None = None,
-    http: str | None = None,
-    archive: str | Path | None = None,
-    archive_keep: str = ARCHIVE_KEEP,
+    **options: Unpack[NodeKeywords],
 ) -> AbstractAsyncContextManager[SharedT]: ...
 @overload
 def replicate(
@@ -80,21 +71,10 @@ def replicate(
     directory: str | Path,
     address: str,
     join: str | Sequence[str] | None = None,
-    config: Config | None = None,
     patience_s: float | None = JOIN_TIMEOUT_S,
-    tls: Tls | None = None,
-    advertise: str | None = None,
-    pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
-    priority: int | None = None,
-    role: str | None = None,
-    repair: bool = True,
-    initial: str | Path | None = None,
-    secret: str | None = None,
-    http: str | None = None,
-    archive: str | Path | None = None,
-    archive_keep: str = ARCHIVE_KEEP,
+    **options: Unpack[NodeKeywords],
 ) -> AbstractAsyncContextManager[DiskNode[DiskT]]: ...
 @overload
 def replicate(
@@ -104,22 +84,12 @@ def replicate(
     directory: str | Path,
     address: str,
     join: str | Sequence[str] | None = None,
-    config: Config | None = None,
     patience_s: float | None = JOIN_TIMEOUT_S,
-    tls: Tls | None = None,
-    advertise: str | None = None,
-    pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
-    priority: int | None = None,
-    role: str | None = None,
-    repair: bool = True,
-    initial: str | Path | None = None,
-    secret: str | None = None,
-    http: str | None = None,
-    archive: str | Path | None = None,
-    archive_keep: str = ARCHIVE_KEEP,
+    **options: Unpack[NodeKeywords],
 ) -> AbstractAsyncContextManager[ReplicatedNode[MachineT]]: ...
+@spell_out_options
 def replicate(
     machine: Any,
     *,
@@ -127,21 +97,10 @@ def replicate(
     directory: str | Path,
     address: str,
     join: str | Sequence[str] | None = None,
-    config: Config | None = None,
     patience_s: float | None = JOIN_TIMEOUT_S,
-    tls: Tls | None = None,
-    advertise: str | None = None,
-    pass_over: Sequence[int] = (),
     shared_by_workers: bool = False,
     timeout_s: float | None = None,
-    priority: int | None = None,
-    role: str | None = None,
-    repair: bool = True,
-    initial: str | Path | None = None,
-    secret: str | None = None,
-    http: str | None = None,
-    archive: str | Path | None = None,
-    archive_keep: str = ARCHIVE_KEEP,
+    **options: Unpack[NodeKeywords],
 ) -> AbstractAsyncContextManager[Any]:
     """Run a node that replicates `machine` for the duration of an `async with` block.
 
@@ -157,36 +116,15 @@ def replicate(
         address: The `host:port` on which the node listens, and to which its peers connect.
         join: The address of any member of an existing cluster. Alternatively, the addresses of all
             nodes, identical on each, as a list or separated by commas.
-        config: Raft settings, such as timeouts and the snapshot threshold. Those that you do not
-            set keep their usual values. The node handles no messages while it applies a command, so
-            a command that takes longer than the election timeout costs it the leadership.
         patience_s: How long to wait for admission to the cluster, or None for no limit.
-        tls: The certificates for connections between nodes. The node loads changed files within a
-            minute, and `Tls.reload` loads them at once.
-        advertise: The address to which peers connect, if it differs from `address`, as it does
-            behind a port mapping.
-        pass_over: Indexes of log entries to skip because no node can apply them. All nodes must get
-            the same list. A node that cannot apply an entry stops and reports its index.
         shared_by_workers: Whether processes on this host that pass the same arguments share one
             node. One process hosts it, and another takes over when that one exits. This requires a
             `Machine`.
         timeout_s: How long each call waits for its result, for example while there is no majority,
             or None for no limit. After that, a command raises `Unknown`, because it may still be
             applied, and a read raises `Refused`.
-        priority: The node's election priority, from 0 (never leads) to 100. New nodes have 1. With
-            `Config.hand_back_after_us`, the leadership returns to the highest priority.
-        role: `"voter"`, or `"learner"` for a node that receives all data but has no vote. The node
-            requests its role and priority at each start; with None, it keeps those that it has.
-        initial: For a state machine on disk, a file with existing data, from which this node starts
-            a new cluster. The file is copied. It is ignored once `directory` has data.
-        secret: A text that all nodes share, with which they authenticate each other. It is also the
-            password that commands such as `leto status` need.
-        repair: Whether a node with damaged data fetches a new copy from the nodes in `join`.
-            Otherwise it stops with `NodeStopped`.
-        http: The `host:port` of the node's status page, `/metrics`, `/healthz` and `/readyz`.
-        archive: A directory in which the node keeps backups and its log, so that `leto restore`
-            can return to any moment. Nodes can share one.
-        archive_keep: How far back the archive reaches, such as `"12h"` or `"30d"`.
+        **options: The options of every node, such as `secret`, `tls` and `archive`; see
+            `NodeKeywords`.
 
     Returns:
         An async context manager. For a `Machine` or `Sqlite`, it yields the object itself, whose
@@ -203,42 +141,26 @@ def replicate(
         TimeoutError: No node at `join` admitted this one within `patience_s`.
     """
     # Imported here, so that code that only defines or tests a `Machine` does not load the server.
+    from leto.server.admin.embedder import Embedder  # noqa: PLC0415
     from leto.server.settings import InvalidSettings  # noqa: PLC0415
-    from leto_adapters.assembly import Services  # noqa: PLC0415
-    from leto_adapters.replicated import arguments  # noqa: PLC0415
-    from leto_adapters.replicated.lifecycle import NodeOptions, run_node  # noqa: PLC0415
+    from leto_adapters.replicated.arguments import plan_node  # noqa: PLC0415
+    from leto_adapters.replicated.lifecycle import run_node  # noqa: PLC0415
 
     machine_wrapper = ReplicatedMachine(machine) if isinstance(machine, Machine) else None
-    settings = arguments.build_settings(
+    plan = plan_node(
         machine,
+        options_from("replicate", options),
+        Embedder(),
         name=name,
         directory=directory,
         address=address,
-        advertise=advertise,
         join=join,
-        config=config,
         patience_s=patience_s,
         timeout_s=timeout_s,
-        tls=tls,
-        pass_over=pass_over,
-        repair=repair,
-        initial=initial,
-        secret=secret,
         program_version=_program_version(machine, machine_wrapper),
     )
-    options = NodeOptions(
-        settings=arguments.with_priority_and_role(settings, priority, role),
-        directory=Path(directory),
-        initial=None if initial is None else Path(initial),
-        join_timeout_s=patience_s,
-        timeout_s=timeout_s,
-        services=Services(
-            tls=tls, archive=arguments.parse_archive(archive, archive_keep, Path(directory))
-        ),
-        http_address=arguments.parse_http(http, settings),
-    )
     if not shared_by_workers:
-        return run_node(machine, machine_wrapper, options)
+        return run_node(machine, machine_wrapper, plan)
     if machine_wrapper is None:
         raise InvalidSettings("shared_by_workers=True: only a Machine can be shared")
 
@@ -249,8 +171,8 @@ def replicate(
 
         The node gets None as its timeout for calls, because each worker applies its own.
         """
-        hosting_options = attrs.evolve(options, timeout_s=None)
-        return run_node(hosted_machine, ReplicatedMachine(hosted_machine), hosting_options)
+        hosting_plan = attrs.evolve(plan, timeout_s=None)
+        return run_node(hosted_machine, ReplicatedMachine(hosted_machine), hosting_plan)
 
     return shared_node(machine, machine_wrapper, name, Path(directory), start, timeout_s)
 

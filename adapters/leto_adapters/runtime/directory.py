@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from leto.server.wording import SERVER_WORDING, Wording
 from leto.server.world import FileFound
 from leto_adapters.runtime.disk import sync_descriptor
 
@@ -49,12 +50,13 @@ class DataDirectory:
 
     Args:
         path: The directory. It is created, with its parents, if it does not exist.
+        wording: How errors spell the option that names the directory.
 
     Raises:
         DirectoryUnusable: The directory cannot be created or opened, or is already locked.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, wording: Wording = SERVER_WORDING) -> None:
         """Create the directory at `path` if necessary, open it, and lock its lock file.
 
         Raises:
@@ -62,6 +64,7 @@ class DataDirectory:
                 be temporary.
         """
         self.path = path
+        self._remedy = f"choose another {wording.option('directory')}"
         try:
             create_durably(path.resolve())
             self.descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -71,7 +74,7 @@ class DataDirectory:
             is_file = isinstance(error, FileExistsError)
             reason = "it is a file" if is_file else error.strerror
             raise DirectoryUnusable(
-                f"cannot use the data directory {path}: {reason}; choose another -raftdir",
+                f"cannot use the data directory {path}: {reason}; {self._remedy}",
                 may_pass=error.errno not in _PERMANENT_ERRNOS,
             ) from error
         self._take_lock()
@@ -102,7 +105,7 @@ class DataDirectory:
             self.close()
             raise DirectoryInUse(
                 f"the data directory {self.path} is in use by process {holder_pid or '(unknown)'};"
-                " stop that process, or choose another -raftdir",
+                f" stop that process, or {self._remedy}",
                 may_pass=True,
             ) from error
         os.ftruncate(self._lock, 0)

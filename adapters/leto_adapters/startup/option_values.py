@@ -18,6 +18,7 @@ from leto.raft import Config
 from leto.server import InvalidSettings, Limits, OverloadPolicy, ReadMode, Settings, WriteMode
 from leto.server.addresses import Address, parse_partial_address
 from leto.server.settings import CLIENT_PORT, DEFAULT_RAFT_CONFIG, PEER_PORT
+from leto.server.wording import Wording
 from leto_adapters.logs import FORMATS, LEVELS
 from leto_adapters.network.certificates import AuthClients, TlsFiles
 from leto_adapters.runtime.resources import memory_bytes
@@ -26,7 +27,7 @@ from leto_adapters.version import running_version
 HTTP_PORT: Final = 9379
 WATCHDOG_MIN_US: Final = 5_000_000
 _WATCHDOG_MAX_US: Final = 10**13  # four months; the system's timers reject far longer times
-_FILE_PREFIX: Final = "file:"
+FILE_PREFIX: Final = "file:"
 _DIGITS_MAX: Final = 100  # Python cannot print or convert numbers with thousands of digits
 
 ChoiceT = TypeVar("ChoiceT", bound=Enum)
@@ -173,6 +174,19 @@ def read_cluster_secrets(flags: Mapping[str, str]) -> tuple[str, ...]:
     return tuple([line for line in _read_value_lines(flags, "secret") if line])
 
 
+def load_secrets(path: Path, wording: Wording) -> tuple[str, ...]:
+    """Return the secrets in an embedded node's file, which may also begin with empty lines.
+
+    Raises:
+        FileMissing: The file is unreadable, or has no secret.
+    """
+    setting = wording.setting("secret_file", path)
+    secrets = tuple(filter(None, _read_lines(path, setting)))
+    if not secrets:
+        raise FileMissing(f"{setting}: it must have the secret as a line of text")
+    return secrets
+
+
 def read_secret_file(path: Path) -> tuple[str, ...]:
     """Return the lines of a file of passwords or secrets, for nodes and subcommands alike.
 
@@ -195,17 +209,22 @@ def flags_with_outer_spaces(settings: Settings) -> list[str]:
 def _read_value_lines(flags: Mapping[str, str], flag_name: str) -> tuple[str, ...]:
     """Return the lines of the file if the flag's value is `file:PATH`, else the value itself."""
     text = flags[flag_name]
-    if not text.startswith(_FILE_PREFIX):
+    if not text.startswith(FILE_PREFIX):
         return (text,)
-    path = Path(text.removeprefix(_FILE_PREFIX))
-    try:
-        lines = read_secret_file(path)
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
-        raise FileMissing(f"-{flag_name} {path}: {reason}") from error
+    path = Path(text.removeprefix(FILE_PREFIX))
+    lines = _read_lines(path, f"-{flag_name} {path}")
     if not lines or not lines[0]:
         raise FileMissing(f"-{flag_name} {path}: its first line is empty")
     return lines
+
+
+def _read_lines(path: Path, setting: str) -> tuple[str, ...]:
+    """Call `read_secret_file`, and raise its errors as `FileMissing` for this setting."""
+    try:
+        return read_secret_file(path)
+    except (OSError, UnicodeDecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
+        raise FileMissing(f"{setting}: {reason}") from error
 
 
 def _raft_config_from(flags: Mapping[str, str]) -> Config:

@@ -26,18 +26,24 @@ class Reloader:
             may raise `WrongOption`.
         on_files_read: Called with the secrets and the certificate's expiry time, once initially and
             after each change.
+        secrets: The secrets that were read last. They stay in use if the file is now invalid.
     """
 
     def __init__(
-        self, tls: Tls | None, read_secrets: ReadSecrets, on_files_read: Callable[[FilesRead], None]
+        self,
+        tls: Tls | None,
+        read_secrets: ReadSecrets,
+        on_files_read: Callable[[FilesRead], None],
+        secrets: tuple[str, ...] = (),
     ) -> None:
         self._tls = tls
         self._read_secrets = read_secrets
-        self._secrets = read_secrets()
+        self.secrets = secrets or read_secrets()
         self._on_files_read = on_files_read
         self._secrets_error: str | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._reported: FilesRead | None = None
+        self._reload_secrets()
         self._notify_node()
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -80,9 +86,9 @@ class Reloader:
             )
             return False
         self._secrets_error = None
-        if secrets == self._secrets:
+        if secrets == self.secrets:
             return False
-        self._secrets = secrets
+        self.secrets = secrets
         logs.log(LogLevel.INFO, "secrets reloaded", count=len(secrets))
         return True
 
@@ -90,7 +96,7 @@ class Reloader:
         """Tell the node of any change, which may also come from a program's `Tls.reload`."""
         tls = self._tls
         files = FilesRead(
-            secrets=self._secrets,
+            secrets=self.secrets,
             certificate_ends_ms=None if tls is None else tls.expires_at_ms,
             error=self._secrets_error or (None if tls is None else tls.reload_error),
         )

@@ -12,4 +12,6 @@ Reading order:
   `backups` streams a copy of all data, and `pubsub_command` serves PUBSUB.
 - `topology` lists the nodes and the leader for clients. `cluster_commands` and `sentinel_commands`
   present that list in the formats of Redis Cluster and Redis Sentinel. `shard_view` has its types.
+
+`embedder` describes a library that embeds the node.
 """

@@ -17,7 +17,6 @@ from leto.raft.configuration import MemberRole
 from leto.raft.types import Micros
 from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.status import ServerStatus
-from leto.server.host.secret import SECRET_REMEDY
 from leto.server.log.cluster_view import ClusterView
 from leto.server.log.members.exclusion import describe_exclusion
 from leto.server.log.members.split_brain import describe_split_brain
@@ -43,8 +42,9 @@ def find_conditions(server: ServerStatus) -> list[Condition]:
             condition for check in _CLUSTER_CHECKS for condition in check(server, cluster_view)
         ]
     conditions += server.store_status.conditions()
-    if server.embedder is not None:
-        conditions = list(server.embedder.amend_conditions(conditions))
+    conditions += server.embedder.warnings
+    if server.embedder.status is not None:
+        conditions += server.embedder.status.conditions()
     return sorted(conditions, key=lambda condition: list(Severity).index(condition.severity))
 
 
@@ -116,27 +116,27 @@ def _check_disk_space(server: ServerStatus) -> Iterator[Condition]:
     ready as long as it has the space that deletions need.
     """
     disk_space, node_name = server.disk_space, server.settings.name
-    full_in_us = disk_space.time_until_full_us
+    full_in_us, wording = disk_space.time_until_full_us, server.settings.wording
     if not disk_space.has_space and not disk_space.has_reserve:
         yield Condition(
             "disk_full",
             Severity.NOT_SERVING,
-            f"the disk of {node_name} is so full that the node cannot even delete keys: delete"
-            " other files, or enlarge the disk",
+            f"the disk of {node_name} is so full that the node cannot even delete {wording.data}:"
+            " delete other files, or enlarge the disk",
         )
     elif not disk_space.has_space:
         yield Condition(
             "disk_full",
             Severity.PROBLEM,
-            f"the disk of {node_name} is full, so it refuses writes that add data: delete keys or other"
-            " files, or enlarge the disk",
+            f"the disk of {node_name} is full, so it refuses writes that add data:"
+            f" {wording.free_space}, or enlarge the disk",
         )
     elif full_in_us is not None and full_in_us < DISK_FULL_WARNING_US:
         yield Condition(
             "disk_fills",
             Severity.WARNING,
             f"the disk of {node_name} will be full in {full_in_us // _HOUR_US} hours, at the"
-            " current rate: delete keys or other files, or enlarge the disk",
+            f" current rate: {wording.free_space}, or enlarge the disk",
         )
 
 
@@ -196,21 +196,22 @@ def _check_reload(server: ServerStatus) -> Iterator[Condition]:
 
 def _check_archive(server: ServerStatus) -> Iterator[Condition]:
     """Check that the archive for point-in-time recovery, if any, is writable and intact."""
+    option = server.settings.wording.option
     if server.archive_error is not None:
         yield Condition(
             "archive_fails",
             Severity.WARNING,
             f"{server.settings.name} cannot write its archive, so point-in-time recovery is"
-            f" missing the latest writes: {server.archive_error}. Check the disk of -archive, or"
-            " lower -archive-keep",
+            f" missing the latest writes: {server.archive_error}. Check the disk of"
+            f" {option('archive')}, or lower {option('archive_keep')}",
         )
     if server.archive_damage is not None:
         yield Condition(
             "archive_damaged",
             Severity.WARNING,
             f"the archive of {server.settings.name} may not restore every moment, because"
-            f" {server.archive_damage}. Check the disk of -archive; leto check shows which periods"
-            " are left",
+            f" {server.archive_damage}. Check the disk of {option('archive')}; leto check shows"
+            " which periods are left",
         )
 
 
@@ -476,11 +477,12 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
             f" {' and '.join(unreachable_names)}. If that does not help, run leto recover",
         )
     elif spare_voters == 0 and cluster_view.raft.configuration.voters == (server.node_id,):
+        join_setting = server.settings.wording.setting("join", cluster_view.identity.client_address)
         yield Condition(
             "survives_no_loss",
             Severity.WARNING,
             f"{node_name} has the only copy of the data, so a disk failure would lose it: start"
-            f" new nodes with -join {cluster_view.identity.client_address}",
+            f" new nodes with {join_setting}",
         )
     elif spare_voters == 0:
         remedy = (
@@ -495,11 +497,12 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
         )
 
 
-def _check_priorities(_server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+def _check_priorities(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
     """Yield a warning for each voter with priority 0, which can never be elected.
 
     Such a voter may be the only surviving one with the whole log, which leaves no leader.
     """
+    hand_back = "" if server.store is None else ", and start the nodes with -hand-back 10s"
     for member in cluster_view.raft.configuration.members:
         if member.is_voter and member.priority == 0:
             yield Condition(
@@ -507,8 +510,7 @@ def _check_priorities(_server: ServerStatus, cluster_view: ClusterView) -> Itera
                 Severity.WARNING,
                 f"{member.name} has priority 0, so the cluster may be unable to elect a leader"
                 f" even when a majority is up: send RAFT PRIORITY {member.name} 1. If you prefer"
-                " other members as leaders, give them a higher priority, and start the nodes with"
-                " -hand-back 10s",
+                f" other members as leaders, give them a higher priority{hand_back}",
                 member.name,
             )
 
@@ -543,7 +545,7 @@ def _check_repair_login(server: ServerStatus, cluster_view: ClusterView) -> Iter
             "repair_needs_secret",
             Severity.WARNING,
             "the cluster has a password but no -secret, so a node with a damaged or empty disk"
-            f" cannot log in to be repaired: {SECRET_REMEDY}",
+            f" cannot log in to be repaired: {settings.wording.secret_remedy}",
         )
 
 

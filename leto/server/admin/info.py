@@ -117,7 +117,7 @@ def info(server: ServerStatus, sections: tuple[bytes, ...]) -> Reply:
             chain(
                 _SECTIONS[title](server),
                 server.store_status.info_fields(title),
-                () if server.embedder is None else server.embedder.info_fields(title),
+                () if server.embedder.status is None else server.embedder.status.info_fields(title),
             ),
         )
         for section_name, title in titles.items()

@@ -85,12 +85,12 @@ class LeaderCommands:
             on_reply(rejection)
 
     def send_or_serve(self, request: Request, on_reply: ReplyCallback) -> None:
-        """Pass a request to its entry of `extra_handlers` on the leader, which may be this node."""
+        """Pass a request to the embedder's handler on the leader, which may be this node."""
         member = self._status.member
         if member is None or member.raft_driver.status.leader != member.identity.node_id:
             self.send_to_leader(request, on_reply)
-        elif handler := self.extra_handlers.get(request[0]):
-            handler(request, self._preconditions_of(ForwardedAdminCommand(0, b"")), on_reply)
+        elif handler := self._status.embedder.leader_handlers.get(request[0]):
+            handler(request, on_reply)
         else:
             on_reply(errors.LOADING)
 
@@ -150,8 +150,10 @@ class LeaderCommands:
             respond(rejection)
         elif request[0] in self.extra_handlers:
             self.extra_handlers[request[0]](request, preconditions, respond)
+        elif handler := self._status.embedder.leader_handlers.get(request[0]):
+            handler(request, respond)
         elif request[0].upper() not in {b"RAFT", b"LEAVE"}:
-            respond(errors.LOADING)  # the program has not registered its handler yet
+            respond(errors.LOADING)  # a later leader may know the request
         elif rejection := self._log.preconditions.check(preconditions):
             respond(rejection)
         else:

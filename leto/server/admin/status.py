@@ -3,8 +3,8 @@
 The view holds references to the node's parts, so each value is current when it is read.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -12,9 +12,9 @@ from leto.kv.eviction import eviction_parameters
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
 from leto.server.admin.check_result import CheckResult
-from leto.server.admin.condition import Condition
+from leto.server.admin.embedder import Embedder
 from leto.server.admin.progress_history import ProgressHistory
-from leto.server.admin.store_status import InfoFields, StoreStatus
+from leto.server.admin.store_status import StoreStatus
 from leto.server.clients.auth import AccessControl
 from leto.server.clients.client_table import ClientTable
 from leto.server.host.disk_queue import DiskQueue
@@ -34,18 +34,6 @@ from leto.server.world import ProcessUsage
 
 if TYPE_CHECKING:
     from leto.kv import KeyValueMachine
-
-
-class EmbedderStatus(Protocol):
-    """What a library that embeds a node adds to its status."""
-
-    def info_fields(self, section: str) -> InfoFields:
-        """Yield further fields for the section of INFO that has this title."""
-        ...
-
-    def amend_conditions(self, conditions: list[Condition]) -> Iterator[Condition]:
-        """Yield the health conditions to report, given those of the node."""
-        ...
 
 
 @attrs.define(kw_only=True)
@@ -82,7 +70,7 @@ class ServerStatus:
     diverged_archive_folders: Sequence[str] = ()
     unrelated_archive_folders: Sequence[str] = ()
     data_directory: str = ""  # its path, if the I/O layer has one
-    embedder: EmbedderStatus | None = None
+    embedder: Embedder = attrs.field(factory=Embedder)
     started_at: Micros | None = None
     # The result of the last consistency check that this node has received.
     last_check_result: CheckResult | None = None

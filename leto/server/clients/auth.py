@@ -87,6 +87,7 @@ class AccessControl:
     """The ACL users of this node, which determine each connection's identity and guard.
 
     The configured `-requirepass` is the default user's password until the log changes any user.
+    An embedded node whose password is its secret accepts each of its current secrets.
     """
 
     def __init__(
@@ -112,6 +113,8 @@ class AccessControl:
         self._connected = connected
         self._runtime_config = runtime_config
         self.requirepass_hash = hash_password(password.encode()) if password else b""
+        self._is_secret_the_password = users is None and (password,) == settings.secrets[:1]
+        self._secret_hashes: tuple[bytes, ...] = ()
         # The users in force, by name. A change is compared with them, to find whom it affects.
         self.users = self._load_users()
         self.acl_log: list[AclLogEntry] = []  # newest first
@@ -152,6 +155,12 @@ class AccessControl:
         `is_boot_acl` marks the provisional users that apply until the node knows a leader.
         """
         self._user_source, self._uses_boot_acl = users, is_boot_acl
+
+    def on_secrets_read(self, secrets: Sequence[str]) -> None:
+        """Let an embedded node's password follow a rotation. Clients stay logged in."""
+        if self._is_secret_the_password:
+            self._secret_hashes = tuple([hash_password(secret.encode()) for secret in secrets])
+            self.users = self._load_users()
 
     def users_fingerprint(self) -> int:
         """Return a hash of the users by whose rules this node checks requests; 0 if it has none."""
@@ -351,9 +360,9 @@ class AccessControl:
             else dict(self._user_source)
         )
         if self.are_users_unchanged and self.requirepass_hash:
-            password_hash = self.requirepass_hash
+            passwords = self._secret_hashes or (self.requirepass_hash,)
             users[DEFAULT_USER] = attrs.evolve(
-                UNRESTRICTED_USER, needs_no_password=False, passwords=(password_hash,)
+                UNRESTRICTED_USER, needs_no_password=False, passwords=passwords
             )
         return users
 

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import attrs
 
 from leto.resp import OK, ErrorReply
+from leto.server.wording import SERVER_WORDING
 from leto.wire import NONCE_BYTES, Hello, Proof, compute_proof
 
 if TYPE_CHECKING:
@@ -30,11 +31,10 @@ if TYPE_CHECKING:
     from leto.server.settings import Settings
     from leto.wire import PeerMessage
 
-SECRET_REMEDY: Final = "start every node with the same -secret"  # noqa: S105 - this is a hint, not a secret
+SECRET_REMEDY: Final = SERVER_WORDING.secret_remedy  # for what only key-value nodes report
 
 _RESPONDER_LABEL, _REQUESTER_LABEL = b"asked", b"asker"
 _ACCEPTOR_LABEL, _DIALER_LABEL = b"dialled", b"dialler"
-_WRONG_SECRET: Final = ErrorReply(f"NOAUTH wrong cluster secret: {SECRET_REMEDY}")
 
 
 Challenge: TypeAlias = tuple[bytes, bytes]
@@ -63,6 +63,7 @@ class ClusterSecret:
     def __init__(self, settings: Settings, secure_random: SecureRandom) -> None:
         """Take the secrets from the settings. `secure_random` generates the nonces."""
         self._secure_random = secure_random
+        self._remedy = settings.wording.secret_remedy
         self._accepted_secrets = settings.secrets  # this node authenticates with the first
         self.is_optional = settings.secret_optional  # also accept nodes that have no secret
 
@@ -108,7 +109,7 @@ class ClusterSecret:
         if not self.is_set or (not peer_hello.nonce and self.is_optional):
             return peer_hello
         if not peer_hello.nonce:
-            return f"{our_hello} refuses {peer_hello}: it has no secret: {SECRET_REMEDY}"
+            return f"{our_hello} refuses {peer_hello}: it has no secret: {self._remedy}"
         our_challenge, peer_challenge = (
             b"%d %b" % (our_hello.node_id, nonce),
             b"%d %b" % (peer_hello.node_id, peer_hello.nonce),
@@ -124,7 +125,7 @@ class ClusterSecret:
             response.proof, peer_label, *challenges
         ):
             return peer_hello
-        return f"{our_hello} refuses {peer_hello}: it has a different secret: {SECRET_REMEDY}"
+        return f"{our_hello} refuses {peer_hello}: it has a different secret: {self._remedy}"
 
     # --- the client port -------------------------------------------------------------------
 
@@ -140,7 +141,8 @@ class ClusterSecret:
         challenge is valid.
         """
         if not self.is_set:
-            return ErrorReply(f"ERR this node has no secret: {SECRET_REMEDY}"), None
+            return ErrorReply(f"ERR this node has no secret: {self._remedy}"), None
+        wrong_secret = ErrorReply(f"NOAUTH wrong cluster secret: {self._remedy}")
         match request[2:]:
             case (peer_nonce,) if len(peer_nonce) == NONCE_BYTES:
                 our_nonce = self.new_nonce()
@@ -152,8 +154,8 @@ class ClusterSecret:
                 last_challenge is not None and last_challenge[0] == peer_nonce
             ):
                 is_valid = self._is_valid_proof(proof, _REQUESTER_LABEL, *last_challenge)
-                return (OK if is_valid else _WRONG_SECRET), None
-        return _WRONG_SECRET, None
+                return (OK if is_valid else wrong_secret), None
+        return wrong_secret, None
 
     def auth_exchange(self) -> AuthExchange:
         """Authenticate mutually with another node on its client port, using RAFT PROVE.
@@ -179,4 +181,4 @@ class ClusterSecret:
                 is_authenticated = reply == OK
         if is_authenticated or (isinstance(reply, ErrorReply) and self.is_optional):
             return None
-        return f"it does not know the secret of this node: {SECRET_REMEDY}"
+        return f"it does not know the secret of this node: {self._remedy}"

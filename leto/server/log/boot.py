@@ -73,9 +73,10 @@ def boot(
         opened = resumed
     restored, log = opened.restored, opened.log
     if not has_configuration(restored) and settings.join is None:
+        option = settings.wording.option
         return (
             "the data directory belongs to a node that has not joined a cluster yet: start it with"
-            " -join, or choose another -raftdir"
+            f" {option('join')}, or choose another {option('directory')}"
         )
     _log_startup(turn, restored, log.cluster_id)
     yield opened.steps
@@ -85,12 +86,12 @@ def boot(
 
 def check_owner(head: SegmentHead, settings: Settings) -> str | None:
     """Return an error message if the log with this head belongs to a node of another name."""
-    owner = head.identity.name
+    owner, wording = head.identity.name, settings.wording
     if owner == settings.name:
         return None
     return (
         f"the data directory belongs to node {owner!r}, not to {settings.name!r}: start it with"
-        f" -id {owner}, or choose another -raftdir"
+        f" {wording.setting('name', owner)}, or choose another {wording.option('directory')}"
     )
 
 

@@ -24,7 +24,7 @@ class CannotApply(LetoError):
         super().__init__(
             f"entry {index} of the log cannot be applied ({type(error).__name__}: {error}). If no"
             f" node can apply it, skip it by starting every node with -pass-over {index} (in"
-            f" Python: pass_over=[{index}])"
+            f" Python: pass_over=[{index}]), or --pass-over {index} for leto database"
         )
 
 

@@ -35,7 +35,7 @@ class ChecksumExchange:
         self, checksum: ResultChecksum, timers: Timers, log: ReplicatedLog, status: ServerStatus
     ) -> None:
         """Hook into `checksum`: new results trigger checks, and mismatches trigger votes."""
-        self.interval_us = CHECK_INTERVAL_US
+        self._interval_us = status.embedder.check_interval_us or CHECK_INTERVAL_US
         self._checksum = checksum
         self._batches = log.batches
         self._status = status
@@ -61,7 +61,7 @@ class ChecksumExchange:
     def _schedule_check(self) -> None:
         """Start the timer for the next check, unless it is already running."""
         if self._check_timer.deadline is None:
-            self._check_timer.set_in(self.interval_us)
+            self._check_timer.set_in(self._interval_us)
 
     def on_command_proposed(self) -> None:
         """Add a check to the batch of a new command, unless a check is already scheduled.
@@ -76,7 +76,7 @@ class ChecksumExchange:
         if not self._checksum.needs_check:
             return
         # Keep the timer running until the results are compared, even if the leader changes.
-        self._check_timer.set_in(self.interval_us)
+        self._check_timer.set_in(self._interval_us)
         if self._may_propose_check:
             self._last_check = self._batches.submit([self._new_check_command()], first=True)
 

@@ -65,8 +65,7 @@ class Program:
         self._checksum = checksum  # None for a key-value node
         self.queued_work = deque[Callable[[LocalMember], None]]()  # to run in the next turn
         self.watchers = Watchers()
-        # If set, the requests for which it returns False may use the reserve of a full disk.
-        self.may_grow: Callable[[Request], bool] | None = None
+        self._may_grow = frontend.status.embedder.may_grow
         self._own_role = RoleRequester(frontend.status, frontend.leader_commands, host.timers)
         self.schedule(self._own_role.start)
         self._object_tasks: ObjectTasks | None = None
@@ -114,11 +113,6 @@ class Program:
     def schedule(self, work: Callable[[], None]) -> None:
         """Queue `work` to run in the node's next turn."""
         self.queued_work.append(lambda _node: work())
-
-    def set_check_interval(self, interval_us: Micros) -> None:
-        """Set the time between two comparisons of the results, while this node leads."""
-        if self._checksum_exchange is not None:
-            self._checksum_exchange.interval_us = interval_us
 
     def call_soon(self, work: Callable[[], None]) -> None:
         """Run `work` in the node's next turn, even if the node has not booted yet."""
@@ -233,19 +227,8 @@ class Program:
             lambda member: request(member, member.raft_driver.status.last_applied)
         )
 
-    def serve_at_leader(
-        self, name: bytes, handler: Callable[[Request, Callable[[Reply], None]], None]
-    ) -> None:
-        """Serve the requests of `send_to_leader` that start with `name`, while this node leads.
-
-        `handler` gets a request, and a function that sends the reply when it is called in a turn.
-        """
-        self._leader_commands.extra_handlers[name] = lambda request, _, on_reply: handler(
-            request, on_reply
-        )
-
     def send_to_leader(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
-        """Send a request to the leader's program, without a log entry; see `serve_at_leader`.
+        """Send a request to the leader's program, without a log entry; see `Embedder`.
 
         The request or its reply may be lost. `on_reply` may also get an error.
         """
@@ -315,7 +298,7 @@ class Program:
         if rejection is not None:
             pending.reject(rejection)
         else:
-            may_grow = self.may_grow is None or self.may_grow(request)
+            may_grow = self._may_grow is None or self._may_grow(request)
             self._batches.add(pending, encoded_request, may_grow=may_grow)
             if self._checksum_exchange is not None:
                 self._checksum_exchange.on_command_proposed()

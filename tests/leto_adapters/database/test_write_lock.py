@@ -11,14 +11,15 @@ import pytest
 
 from leto_adapters.commands import status
 from leto_adapters.database import Conflict, NotCommitted
-from leto_adapters.database.node.write_lock import LockQueue
+from leto_adapters.database.node.embedding import ServiceProxy
 from tests.leto_adapters.database.conftest import values, wait_for
 
 
 @pytest.mark.usefixtures("in_threads")
 def test_a_leader_that_does_not_serve_the_lock_yet_keeps_running(new_cluster, monkeypatch, caplog):
     with monkeypatch.context() as patches:
-        patches.setattr(LockQueue, "attach", lambda _queue: None)
+        hidden = property(lambda _: None, lambda proxy, value: vars(proxy).update(service=value))
+        patches.setattr(ServiceProxy, "service", hidden)
         cluster = new_cluster(2).start()
         for host in (0, 1):
             with pytest.raises(NotCommitted, match="database is locked"):

@@ -25,7 +25,8 @@ from django.utils.asyncio import async_unsafe
 
 from leto.server.settings import InvalidSettings
 from leto_adapters.database.connection import Connection
-from leto_adapters.database.opening import NODE_ARGUMENTS, connect, start_node
+from leto_adapters.database.opening import connect, start_node
+from leto_adapters.node_options import NODE_ARGUMENTS
 
 _ENGINE: Final = __name__.removesuffix(".base")
 _OWN_OPTIONS: Final = NODE_ARGUMENTS | {"cluster_timeout", "idle_timeout", "stale"}

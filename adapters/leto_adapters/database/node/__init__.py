@@ -9,7 +9,7 @@ Modules, in reading order:
 - `supervisor`: restarts the node's process, and `process`: decides when it ends
 - `foreground`: that process as a command, and `thread`: the substitute for a process
 - `runner`: runs the node in any of them
-- `messages`: the server's messages in the words of the database
+- `embedding`: describes the database to its server, and `messages`: has its words
 - `protocol`: the requests of a connection to the node
 - `service`: the node's side of those requests
 - `link`: the connection's side

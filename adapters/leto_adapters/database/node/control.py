@@ -26,7 +26,7 @@ class Request(StrEnum):
 
     STATUS = "status"
     LOGS = "logs"  # the reply waits until there are log records
-    RELOAD = "reload"  # read the certificates again
+    RELOAD = "reload"  # read the certificates and the secrets again
     LEAVE = "leave"  # if the node now has no user, the reply waits until it has stopped
 
 

@@ -14,10 +14,8 @@ from typing import Any, Final
 
 from leto_adapters.database.node import control, users
 from leto_adapters.database.node.control import Report, Request
-from leto_adapters.database.node.messages import reword_record
 from leto_adapters.database.node.runner import NodeRunner
 from leto_adapters.database.node.settings import NodeSettings
-from leto_adapters.logs import LOGGER
 from leto_adapters.runtime.disk import SWITCH_INTERVAL_S
 from leto_adapters.runtime.resources import raise_file_limit
 from leto_adapters.version import running_version
@@ -30,7 +28,6 @@ _PENDING_RECORDS_MAX: Final = 1000
 def tune_process() -> None:
     """Change the settings of a process that runs nothing but the node."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    LOGGER.addFilter(reword_record)
     raise_file_limit()  # it has a socket for each connection of each worker
 
 
@@ -76,7 +73,7 @@ class NodeProcess:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop)
-        loop.add_signal_handler(signal.SIGHUP, self._reload)
+        loop.add_signal_handler(signal.SIGHUP, self._runner.reload_files)
         # Unlike `start_unix_server`, this never deletes the socket, which a supervisor still needs.
         with closing(await asyncio.start_server(self._on_connection, sock=listener, backlog=4096)):
             self._task = task = asyncio.create_task(run(self._runner))
@@ -111,10 +108,6 @@ class NodeProcess:
         if self._task is not None and not self._task.cancelling():
             self._task.cancel()
 
-    def _reload(self) -> None:
-        if self._settings.tls is not None:
-            self._settings.tls.try_reload()
-
     async def _on_connection(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
@@ -123,7 +116,7 @@ class NodeProcess:
             request = fields.get("request")
             self._stop_unless_needed()
             if request == Request.RELOAD:
-                self._reload()
+                self._runner.reload_files()
             if request == Request.LOGS or (request == Request.LEAVE and self._is_stopping):
                 # Prefer the web server to an interactive shell.
                 self._ranks[writer] = (fields["key"] != list(self._key), fields["since"])

@@ -1,14 +1,23 @@
 """The proposal of a part of a commit, and the replies for the ways in which it can fail."""
 
 import asyncio
+from typing import Final
 
 from leto.resp import ErrorReply
 from leto.server.log import errors
 from leto.server.program import NotDone, NotLeader, Refused
-from leto_adapters.database.node.messages import reword
+from leto_adapters.database.node.messages import LIBRARY_WORDING
 from leto_adapters.database.node.protocol import ReplyType
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.replicated.disk_node import DiskNode
+
+# The codes with which the log's errors begin. They mean nothing to a user of SQL.
+_ERROR_CODES: Final = frozenset({"BUSY", "CLUSTERDOWN", "ERR", "LOADING", "MISCONF", "UNKNOWN"})
+_FULL_DISKS: Final = {
+    errors.DISK_FULL.message: "the leader's disk is full",
+    errors.DISKS_FULL.message: "too few of the nodes that answer have room on their disks",
+    errors.LOCAL_DISK_FULL.message: "the disk of this node is full",
+}
 
 
 class Failure(Exception):
@@ -16,7 +25,8 @@ class Failure(Exception):
 
     def __init__(self, reply_type: ReplyType, reason: object) -> None:
         self.reply_type = reply_type
-        self.reason = reword(str(reason))
+        code, _, text = str(reason).partition(" ")
+        self.reason = text if code in _ERROR_CODES else str(reason)
 
 
 class DiskFull(Failure):
@@ -40,7 +50,8 @@ def failure_for(error: NotDone) -> Failure:
         return Failure(ReplyType.UNKNOWN, error)
     reply = ErrorReply(str(error))
     if errors.is_out_of_space(reply):
-        return DiskFull(ReplyType.REJECTED, error)
+        cause = _FULL_DISKS.get(reply.message, "a disk is full")
+        return DiskFull(ReplyType.REJECTED, f"{cause}: {LIBRARY_WORDING.free_space}")
     may_pass = errors.is_retriable(reply) or reply in (errors.STOPPING, errors.LOADING)
     if may_pass or isinstance(error, NotLeader):
         return Failure(ReplyType.UNAVAILABLE, error)

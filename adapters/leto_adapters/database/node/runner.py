@@ -6,11 +6,13 @@ from typing import Final, NoReturn
 
 from leto.server.world import LogLevel
 from leto_adapters import logs
-from leto_adapters.database.node.messages import describe_outage, reword
+from leto_adapters.database.node.embedding import ServiceProxy
+from leto_adapters.database.node.messages import describe_outage
 from leto_adapters.database.node.protocol import SOCKET_NAME
 from leto_adapters.database.node.service import Service
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.database.storage.machine import PageMachine
+from leto_adapters.replicated.lifecycle import run_node
 from leto_adapters.replicated.socket_paths import socket_path
 from leto_adapters.runtime.directory import DirectoryInUse
 
@@ -40,6 +42,11 @@ class NodeRunner:
             return self._directory_error
         return describe_outage(self._machine.server_status())
 
+    def reload_files(self) -> None:
+        """Read the certificates and the secrets again. A node that starts does so by itself."""
+        if self._machine is not None and self._machine.reload_files is not None:
+            self._machine.reload_files()
+
     async def run_forever(self) -> NoReturn:
         """Run the node until the task is cancelled."""
         loop, delay_s = asyncio.get_running_loop(), RESTART_DELAY_S
@@ -61,11 +68,11 @@ class NodeRunner:
                 if self._settings.can_host:
                     await self._run()
             except DirectoryInUse as error:
-                self._directory_error = reword(str(error))
+                self._directory_error = str(error)
             except Exception as error:
                 if (task := asyncio.current_task()) is not None and task.cancelling():
                     raise asyncio.CancelledError from error  # it has failed while it was stopping
-                self.failure = reword(str(error)) or repr(error)
+                self.failure = str(error) or repr(error)
                 return self.failure
             await asyncio.sleep(_POLL_INTERVAL_S)
 
@@ -89,7 +96,10 @@ class NodeRunner:
         self._machine, self._directory_error = PageMachine(), ""
         try:
             self._settings.record()
-            async with self._settings.replicate(self._machine) as node:
-                await Service(node, self._machine, self._settings.directory).run()
+            proxy = ServiceProxy()
+            plan = self._settings.plan(self._machine, proxy.describe(self._settings))
+            async with run_node(self._machine, None, plan) as node:
+                proxy.service = service = Service(node, self._machine, self._settings.directory)
+                await service.run()
         finally:
             self._machine = None

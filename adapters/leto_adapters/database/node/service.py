@@ -34,8 +34,6 @@ from leto_adapters.replicated.disk_adapter import DiskAdapter
 from leto_adapters.replicated.disk_node import DiskNode
 from leto_adapters.replicated.socket_paths import listen_in
 
-_ATTACH_INTERVAL_S: Final = 0.5
-_CHECK_INTERVAL_US: Final = 1_000_000  # each comparison of checksums costs a log entry
 _LAST_GROUP_TIMEOUT_S: Final = 2.0
 _BARRIER_AFTER_S: Final = 0.5  # it tells a lock that is held from a cluster that is unavailable
 
@@ -54,16 +52,16 @@ class Service:
         self.writers = WriterQueue(node, machine)
         self._directory = directory
         self._loop = asyncio.get_running_loop()
-        self._lock_queue = LockQueue(
+        self.lock_queue = LockQueue(
             node, lambda: machine.visible.head.number, {reserve.ACTION: self.reserve.on_request}
         )
+        self.status = DatabaseStatus(self.lock_queue)
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> NoReturn:
         """Serve until the task is cancelled."""
-        self.machine.on_new_version = self._lock_queue.drop
+        self.machine.on_new_version = self.lock_queue.drop
         self.machine.on_damage = self._report_damage
-        self._attach()
         listener = listen_in(self._directory, SOCKET_NAME)
         server = await asyncio.start_server(self._start_session, sock=listener, start_serving=False)
         self._tasks.add(
@@ -73,9 +71,7 @@ class Service:
         self._tasks.add(writing := asyncio.create_task(self.writers.run()))
         try:
             await server.start_serving()
-            while not writing.done():
-                await asyncio.wait([writing], timeout=_ATTACH_INTERVAL_S)
-                self._attach()
+            await asyncio.wait([writing])
             raise writing.exception() or AssertionError("it runs until it is closed")
         finally:
             server.close()
@@ -86,13 +82,6 @@ class Service:
                 for task in self._tasks:
                     task.cancel()
                 await asyncio.wait(self._tasks)
-
-    def _attach(self) -> None:
-        """Extend the node's current server, which a repair replaces."""
-        self._lock_queue.attach()
-        self.node.program.set_check_interval(_CHECK_INTERVAL_US)
-        self.node.program.may_grow = self.reserve.may_grow
-        self.server_status().embedder = DatabaseStatus(self._lock_queue)
 
     def _start_session(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.create_task(_Session(self).serve(reader, writer))

@@ -1,4 +1,4 @@
-"""The arguments that describe a host's node, and their translation for `replicate`."""
+"""The arguments that describe a host's node, and the plan that follows from them."""
 
 import hashlib
 import json
@@ -6,23 +6,34 @@ import os
 import re
 import secrets
 import socket
-from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypedDict, Unpack
+from typing import Any, Final, Unpack
 
 import attrs
 
 from leto.raft import Config
 from leto.raft.config import with_defaults
+from leto.server.admin.condition import Condition, Severity
+from leto.server.admin.embedder import Embedder
 from leto.server.settings import InvalidSettings
+from leto.server.wording import Wording
+from leto_adapters.database.node.messages import LIBRARY_WORDING
 from leto_adapters.database.node.users import UserKey
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.network.certificates import AuthClients, Tls, TlsFiles
-from leto_adapters.replicated import replicate
-from leto_adapters.replicated.arguments import DISK_RAFT_CONFIG
-from leto_adapters.replicated.disk_node import DiskNode
-from leto_adapters.replicated.startup import ARCHIVE_KEEP
+from leto_adapters.node_options import (
+    DEFAULTS,
+    DIRECTORY,
+    FILE,
+    PRIORITY,
+    SWITCH,
+    VALUE_TYPES,
+    NodeArguments,
+    NodeOptions,
+)
+from leto_adapters.replicated.arguments import DISK_RAFT_CONFIG, NodePlan, plan_node
 from leto_adapters.runtime.directory import create_durably, sync_directory
 from leto_adapters.runtime.disk import sync_descriptor
 from leto_adapters.version import running_version
@@ -30,38 +41,15 @@ from leto_adapters.version import running_version
 _RECORD_FILE: Final = "node.json"
 
 
-class NodeArguments(TypedDict, total=False):
-    """The keyword arguments that describe a node; see `connect`."""
-
-    address: str | None
-    peers: str | Sequence[str]
-    advertise: str | None
-    name: str | None
-    secret: str | None
-    tls: Tls | None
-    initial: str | os.PathLike[str] | None
-    config: Config | None
-    http: str | None
-    archive: str | os.PathLike[str] | None
-    archive_keep: str | None
-
-
 @attrs.frozen(kw_only=True)
-class NodeSettings:
-    """A node's directory, and the values of `NodeArguments`."""
+class NodeSettings(NodeOptions):
+    """A node's directory, the values of `NodeArguments`, and how its user spells those."""
 
     directory: Path
     address: str | None = None
     peers: tuple[str, ...] = ()
-    advertise: str | None = None
     name: str | None = None
-    secret: str | None = attrs.field(default=None, repr=False)
-    tls: Tls | None = attrs.field(default=None, eq=False)
-    initial: Path | None = attrs.field(default=None, eq=False)
-    config: Config | None = None
-    http: str | None = None
-    archive: Path | None = None
-    archive_keep: str = ARCHIVE_KEEP
+    wording: Wording = attrs.field(default=LIBRARY_WORDING, eq=False, repr=False)
 
     @classmethod
     def of(
@@ -75,24 +63,19 @@ class NodeSettings:
         peers = peers.split(",") if isinstance(peers, str) else peers
         if not isinstance(peers, Sequence) or not all(isinstance(peer, str) for peer in peers):
             raise InvalidSettings(f"peers={peers!r:.200}: it must be a list of addresses")
+        options: dict[str, Any] = {name: _normalize(name, arguments.get(name)) for name in DEFAULTS}
         return cls(
             directory=Path(directory).resolve(),
             address=arguments.get("address") or None,
             peers=tuple(peer.strip() for peer in peers if peer.strip()),
-            advertise=arguments.get("advertise") or None,
             name=arguments.get("name") or None,
-            secret=arguments.get("secret") or None,
-            tls=arguments.get("tls"),
-            initial=_optional_path("initial", arguments.get("initial")),
-            config=arguments.get("config"),
-            http=arguments.get("http") or None,
-            archive=_optional_path("archive", arguments.get("archive")),
-            archive_keep=arguments.get("archive_keep") or ARCHIVE_KEEP,
+            **options,
         )
 
     def encode(self) -> str:
         """Return the settings as JSON, for the node's process."""
         values = attrs.asdict(self, recurse=False)
+        del values["wording"]
         if self.config is not None:
             values["config"] = attrs.asdict(with_defaults(self.config, DISK_RAFT_CONFIG))
         if self.tls is not None:
@@ -107,7 +90,6 @@ class NodeSettings:
         if values["config"] is not None:
             values["config"] = Config(**values["config"])
         if (files := values["tls"]) is not None:
-            files |= {name: Path(files[name]) for name in ("certificate", "key", "authority")}
             files["auth_clients"] = AuthClients(files["auth_clients"])
             values["tls"] = Tls(TlsFiles(**files))
         return cls.of(**values)
@@ -115,7 +97,9 @@ class NodeSettings:
     def user_key(self) -> UserKey:
         """Return the key of the processes that have these settings, this release and this user."""
         # Containers may mount the directory in different places.
-        settings = attrs.evolve(self, directory=Path("/"), peers=tuple(sorted(self.peers)))
+        settings = attrs.evolve(
+            self, directory=Path("/"), peers=tuple(sorted(self.peers)), secret=self.secret or None
+        )
         return UserKey(
             self.address is not None,
             _digest(running_version()),
@@ -135,45 +119,56 @@ class NodeSettings:
 
     def validate(self) -> None:
         """Raise `InvalidSettings` if a node cannot run with these settings."""
+        option = self.wording.option
         if self.directory.is_file():
             raise InvalidSettings(
-                f"{self.directory} is a file: pass a new directory, and this file as initial="
+                f"{self.directory} is a file: pass a new directory, and this file as"
+                f" {option('initial')}"
             )
         if self.peers and self.address is None:
-            raise InvalidSettings("peers= needs address=, the host:port on which this node listens")
-        try:
-            self.replicate(PageMachine())
-        except InvalidSettings as error:
-            raise InvalidSettings(str(error).replace("join=", "peers=")) from None
+            raise InvalidSettings(
+                f"{option('join')} needs {option('address')}, the host:port on which this node listens"
+            )
+        self.plan(PageMachine(), Embedder(wording=self.wording))
+
+    def warnings(self) -> Iterator[Condition]:
+        """Yield a warning if the secret is empty, as it is if its variable has no value."""
+        if self.address is not None and self.secret == "" and self.secret_file is None:
+            others = "anyone with a certificate" if self.tls else "anyone who reaches its port"
+            yield Condition(
+                "secret_empty",
+                Severity.WARNING,
+                f"the secret of {self._node_name} is empty, so {others} can read and change the"
+                f" database: {self.wording.secret_remedy}",
+            )
 
     @property
     def can_host(self) -> bool:
         """False if the directory's node has an address, and these settings do not name one."""
         return self.address is not None or not self._read_record().get("has_address")
 
-    def replicate(self, machine: PageMachine) -> AbstractAsyncContextManager[DiskNode[PageMachine]]:
-        """Return the context that runs the node.
+    def plan(self, machine: PageMachine, embedder: Embedder) -> NodePlan:
+        """Return the plan of the node, or raise `InvalidSettings`.
 
         A node must listen somewhere. Without an address it takes a free port on the loopback
         address, and a secret that nobody knows.
         """
         join = sorted({*self.peers, self.advertise or self.address or ""})
         machine.joins_without_initial = len(join) > 1
-        return replicate(
+        if self.address is None:
+            options = attrs.evolve(
+                self, secret=secrets.token_hex(), secret_file=None, secret_optional=False
+            )
+        else:
+            options = attrs.evolve(self, secret=self.secret or None)
+        return plan_node(
             machine,
+            options,
+            embedder,
             name=self._node_name,
             directory=self.directory,
             address=self.address or _free_loopback_address(),
-            advertise=self.advertise,
             join=join if len(join) > 1 else None,
-            secret=self.secret if self.address else secrets.token_hex(),
-            tls=self.tls,
-            initial=self.initial,
-            config=self.config,
-            patience_s=None,
-            http=self.http,
-            archive=self.archive,
-            archive_keep=self.archive_keep,
         )
 
     def record(self) -> None:
@@ -201,12 +196,24 @@ class NodeSettings:
             return {}
 
 
-def _optional_path(name: str, value: object) -> Path | None:
-    if not value:
-        return None
-    if not isinstance(value, str | os.PathLike):
-        raise InvalidSettings(f"{name}={value!r:.200}: it must be a path")
-    return Path(value).absolute()  # `resolve` would wait for an archive's file system that hangs
+def _normalize(name: str, value: object) -> object:
+    """Return an option in the form that the node's process needs, or as it is if it is invalid.
+
+    A value may be the text of a variable, and an empty one means the default.
+    """
+    if name == "secret_file" and value == "":
+        return value  # the default would leave the database open
+    if (value_type := VALUE_TYPES.get(name)) is None:
+        return value
+    if value in (None, "") or (not value and value_type not in (PRIORITY, SWITCH)):
+        return DEFAULTS[name]
+    if value_type in (FILE, DIRECTORY) and isinstance(value, str | os.PathLike):
+        return Path(value).absolute()  # `resolve` would wait for a file system that hangs
+    if isinstance(value, str):
+        with suppress(ValueError):
+            return value_type.parse(value)
+        return value
+    return tuple(value) if isinstance(value, Sequence) else value
 
 
 def _digest(text: str) -> str:

@@ -6,7 +6,6 @@ from typing import Final
 import attrs
 
 from leto.server.admin.condition import Condition, Severity
-from leto_adapters.database.node.messages import reword
 from leto_adapters.database.node.write_lock import LockQueue
 
 _WARNING_AFTER_S: Final = 5.0  # the default timeout of the other writers
@@ -24,10 +23,8 @@ class DatabaseStatus:
         if section == "Raft":
             yield "write_lock", self._lock_queue.describe_holder()[0]
 
-    def amend_conditions(self, conditions: list[Condition]) -> Iterator[Condition]:
-        """Yield the conditions in the database's words, and one for a lock that is held long."""
-        for condition in conditions:
-            yield attrs.evolve(condition, text=reword(condition.text))
+    def conditions(self) -> Iterator[Condition]:
+        """Yield a condition if the write lock has been held for long."""
         holder, age_s = self._lock_queue.describe_holder()
         if age_s >= _WARNING_AFTER_S:
             yield Condition(

@@ -25,7 +25,7 @@ import attrs
 from leto.resp import Reply, Request
 from leto_adapters.replicated.node import ReplicatedNode
 
-_COMMAND: Final = b"WRITELOCK"
+COMMAND: Final = b"WRITELOCK"
 _WAIT: Final = b"wait"
 _DROP: Final = b"drop"
 _HOLDER: Final = b"holder"
@@ -67,11 +67,8 @@ class LockQueue:
         self._places: dict[bytes, _Place] = {}  # the first owner holds the lock
         self._reported_number = 0  # a follower may apply a commit before the leader does
 
-    def attach(self) -> None:
-        """Serve the requests that reach the node's current server."""
-        self._node.program.serve_at_leader(_COMMAND, self._on_request)
-
-    def _on_request(self, request: Request, on_reply: ReplyCallback) -> None:
+    def on_request(self, request: Request, on_reply: ReplyCallback) -> None:
+        """Serve a request that starts with `COMMAND`."""
         action, owner, arguments = request[1], request[2], request[3:]
         if action == _WAIT:
             self._enqueue(owner, arguments[0] if arguments else b"a process of Leto 0.4", on_reply)
@@ -125,7 +122,7 @@ def ask_leader(node: ReplicatedNode[Any], *request: bytes) -> asyncio.Future[Rep
     """Send an action with its owner and arguments to the leader; return a future for the reply."""
     reply: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
     node.program.send_to_leader(
-        (_COMMAND, *request), lambda value: None if reply.done() else reply.set_result(value)
+        (COMMAND, *request), lambda value: None if reply.done() else reply.set_result(value)
     )
     node.next_turn()
     return reply
@@ -169,7 +166,7 @@ class LockRequest:
     def _send(self, action: bytes, *arguments: bytes) -> None:
         if self._node.is_running:
             self._node.program.send_to_leader(
-                (_COMMAND, action, self.owner, *arguments), self._on_reply
+                (COMMAND, action, self.owner, *arguments), self._on_reply
             )
             self._node.next_turn()
 

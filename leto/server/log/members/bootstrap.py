@@ -136,7 +136,7 @@ class Bootstrap:
             for target, result in self._blank_by_target.items()
             if result.initial_data is not None
         }
-        return _describe_conflict(data_by_target)
+        return _describe_conflict(data_by_target, self._identity.settings.wording.option("initial"))
 
     def initial_data_of(self, founder: ClusterId) -> InitialData | None:
         """Return the data of the node that `next_founder_vote` has chosen."""
@@ -179,12 +179,13 @@ class Bootstrap:
         excluded = dict.fromkeys(targets)
         unknown = [target for target in excluded if target not in self._targets]
         remaining_count = len(self._targets) - len(excluded)
+        join = self._identity.settings.wording.option("join")
         if unknown:
-            return f"{unknown[0]} is not listed in -join: {self._targets_text}"
+            return f"{unknown[0]} is not listed in {join}: {self._targets_text}"
         if remaining_count * 2 <= len(self._targets):
             return (
-                f"a majority of the nodes in -join must be running: {self._targets_text}. To"
-                " bootstrap with fewer nodes, change -join, or start one node without -join"
+                f"a majority of the nodes in {join} must be running: {self._targets_text}. To"
+                f" bootstrap with fewer nodes, change {join}, or start one node without {join}"
             )
         return None
 
@@ -227,13 +228,13 @@ class Bootstrap:
         return self._has_majority and not self.missing_targets and not self.data_conflict
 
 
-def _describe_conflict(data_by_target: dict[str, InitialData]) -> str:
+def _describe_conflict(data_by_target: dict[str, InitialData], initial_option: str) -> str:
     """Return why it is unclear which data a cluster should start with; empty if it is clear."""
     for target, data in data_by_target.items():
         if data.origin is DataOrigin.MISSING:
             return (
                 f"the new cluster should start with {data.source} on {target}, but there is no such"
-                " file: correct initial= there, or remove it"
+                f" file: correct {initial_option} there, or remove it"
             )
     best_rank = min([_RANKS[data.origin] for data in data_by_target.values()], default=0)
     sources_by_digest = {
@@ -245,5 +246,6 @@ def _describe_conflict(data_by_target: dict[str, InitialData]) -> str:
         return ""
     return (
         f"a new cluster cannot start with different data: {' and '.join(sources_by_digest.values())}."
-        " On each host whose data you do not want, delete the node's directory and remove initial="
+        " On each host whose data you do not want, delete the node's directory and remove"
+        f" {initial_option}"
     )

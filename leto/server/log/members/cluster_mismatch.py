@@ -81,17 +81,23 @@ class ClusterMismatch:
                 " directory, so they replicate nothing, and refuse writes. Keep the directory on"
                 " one host. Stop the others, and start them with empty directories."
             )
-        our_summary = f"cluster {cluster_id:016x} of {name} has {self._machine.summary}"
+        wording = self._identity.settings.wording
         location = f" at {self._address}" if self._address else ""
-        key_count = "an unknown number of" if self._key_count is None else str(self._key_count)
-        other_summary = f"cluster {self._cluster_id:016x}{location} has {key_count} keys"
+        ours = f"cluster {cluster_id:016x} of {name}"
+        other = f"cluster {self._cluster_id:016x}{location}"
+        if wording.data == "keys":  # only these can be counted
+            key_count = "an unknown number of" if self._key_count is None else str(self._key_count)
+            both = f"{ours} has {self._machine.summary}, {other} has {key_count} keys"
+        else:
+            both = f"They are {ours}, and {other}"
         rejects_writes = self._identity.other_cluster_id != NO_CLUSTER
         writes_notice = f" {name} refuses writes until then." if rejects_writes else ""
         return (
-            f"TWO CLUSTERS: which one holds your data? {our_summary}, {other_summary}. Keep the"
+            f"TWO CLUSTERS: which one holds your data? {both}. Keep the"
             " one with your data. Stop each node of the other cluster, and move its data"
             " directory away. If the cluster that you keep still lists that node as a member,"
-            f" remove it with LEAVE. Then start the node with -join.{writes_notice}"
+            f" remove it with leto remove. Then start the node with {wording.option('join')}."
+            f"{writes_notice}"
         )
 
     # --- helpers -----------------------------------------------------------------------------

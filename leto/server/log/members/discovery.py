@@ -134,8 +134,9 @@ class PeerDiscovery:
             self._mark_confirmed(address)
             return
         if self._own_membership.is_of_other_cluster(result.cluster_id):
+            join = self._identity.settings.wording.option("join")
             self._cluster_mismatch.on_detected(
-                result.cluster_id, address, "it answers at an address in -join"
+                result.cluster_id, address, f"it answers at an address in {join}"
             )
             return
         if self._own_membership.is_alone and is_copy_of(result, self._identity):

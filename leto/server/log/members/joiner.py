@@ -30,7 +30,6 @@ from leto.resp import OK, ErrorReply, Reply
 from leto.server.addresses import is_loopback_address, parse_address, parse_partial_address
 from leto.server.host.host import EXIT_FAILED
 from leto.server.host.randomness import Backoff
-from leto.server.host.secret import SECRET_REMEDY
 from leto.server.host.tasks import Sleeper, Task, start_task
 from leto.server.host.timers import Timer
 from leto.server.log import errors
@@ -38,6 +37,7 @@ from leto.server.log.errors import NOTHING_TO_REPLACE, name_taken_error
 from leto.server.log.members.bootstrap import Bootstrap
 from leto.server.log.members.probe import RESPONSE_TIMEOUT_US, Probe, parse_probe_result
 from leto.server.settings import CLIENT_PORT, DataOrigin, InitialData
+from leto.server.wording import SERVER_WORDING, Wording
 from leto.wire import NO_CLUSTER, ClusterId
 
 if TYPE_CHECKING:
@@ -172,8 +172,9 @@ class Joiner:
         bootstrap = self.bootstrap
         while (yield from self._ask_all_targets()):
             if bootstrap.targets_only_self:
+                join = self._host.settings.wording.option("join")
                 self._exit(
-                    f"-join names only this node itself, {self._host.settings.join}: omit -join to"
+                    f"{join} names only this node itself, {self._host.settings.join}: omit {join} to"
                     " bootstrap a new cluster, or give the address of a node in an existing cluster"
                 )
                 return
@@ -209,7 +210,7 @@ class Joiner:
             reason = failure if isinstance(failure, str) else self._reason_to_retry(failure)
             if reason is None:
                 assert isinstance(failure, ErrorReply), "only an error can be permanent"
-                self._exit(_describe_refusal(address, failure))
+                self._exit(_describe_refusal(address, failure, self._host.settings.wording))
                 return False
             if reason:
                 self._failure_reasons[address] = reason
@@ -275,7 +276,7 @@ class Joiner:
         dead = " ".join(self.bootstrap.excludable_targets)
         return dead and (
             f"start {dead}, which may hold the data. Only if the cluster is new and {dead} will never"
-            f" start, send RAFT FOUND WITHOUT {dead}"
+            f" start, run leto send RAFT FOUND WITHOUT {dead}"
         )
 
     def _log_failure(self, reason: str) -> None:
@@ -334,7 +335,10 @@ class Joiner:
                 return probe.failure
         if not self._host.disk_space.has_space:
             # A member with a full disk would never catch up, and the operator would not see why.
-            return "the disk is full: free some space, or lower -diskreserve"
+            has_flag = self._host.settings.wording is SERVER_WORDING
+            return "the disk is full: free some space" + (
+                ", or lower -diskreserve" if has_flag else ""
+            )
         own_address = str(self._identity.peer_address)
         self._turn.log_info("asking to join", target=probe.address, address=own_address)
         probe.send_request(b"JOIN", own_address.encode(), self._identity.settings.name.encode())
@@ -429,7 +433,7 @@ class Joiner:
         """Describe an error for the operator, or return None if asking again cannot help."""
         message, name = error.message, self._identity.settings.name
         if message.startswith("NOAUTH"):
-            return f"it asks for a password: {SECRET_REMEDY}"
+            return f"it asks for a password: {self._host.settings.wording.secret_remedy}"
         if (
             errors.parse_leader_address(error) is not None
             or message.startswith(_TRANSIENT_ERROR_PREFIXES)
@@ -477,7 +481,7 @@ class Joiner:
             self._probe.close()
 
 
-def _describe_refusal(address: str, error: ErrorReply) -> str:
+def _describe_refusal(address: str, error: ErrorReply, wording: Wording) -> str:
     if error == errors.TLS_REQUIRED:
-        return f"{address} uses TLS: start this node with -tls-cert, -tls-key and -tls-ca too"
+        return f"{address} uses TLS: start this node with {wording.option('tls')} too"
     return f"{address} refused the JOIN: {error.message}"

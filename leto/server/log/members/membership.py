@@ -35,6 +35,7 @@ from leto.resp import OK, ErrorReply, Reply
 from leto.server.addresses import parse_address
 from leto.server.host.tasks import drive
 from leto.server.log import errors
+from leto.server.wording import SERVER_WORDING, Wording
 
 if TYPE_CHECKING:
     from leto.raft.status import Status
@@ -129,7 +130,9 @@ class Membership:
             for member in self._status.configuration.members
             if member.node_id != identity.node_id and member.address != address
         ]
-        rejection = check_peer_address(address, [*other_addresses, str(identity.peer_address)])
+        rejection = check_peer_address(
+            address, [*other_addresses, str(identity.peer_address)], identity.settings.wording
+        )
         if rejection is not None:
             request.finish(ErrorReply(f"ERR {rejection}; nothing was changed"))
             return
@@ -150,9 +153,8 @@ class Membership:
         if request.is_done:
             return
         if isinstance(hello_or_error, str):
-            rejection = (
-                f"cannot reach {address}, which must be a node's -raftbind: {hello_or_error}"
-            )
+            option = self._identity.settings.wording.option("address")
+            rejection = f"cannot reach {address}, which must be a node's {option}: {hello_or_error}"
         elif hello_or_error.name != name:
             rejection = f"the node at {address} is named '{hello_or_error.name}', not '{name}'"
         elif hello_or_error.command_level < self._machine.command_level:
@@ -446,14 +448,16 @@ def _no_such_member(name: str) -> ErrorReply:
     return ErrorReply(f"ERR no such member '{name}'")
 
 
-def check_peer_address(text: str, other_addresses: Iterable[str]) -> str | None:
+def check_peer_address(
+    text: str, other_addresses: Iterable[str], wording: Wording = SERVER_WORDING
+) -> str | None:
     """Return the reason why `text` is not a valid address for a member, or None if it is.
 
     Loopback and other addresses must not be mixed.
     """
     address = parse_address(text)
     if address is None or address.port == 0 or not address.has_specific_host:
-        return f"'{text}' is not the host:port of a peer port (the joiner's -raftbind)"
+        return f"'{text}' is not the host:port of a peer port (the joiner's {wording.option('address')})"
     for other_address in map(parse_address, other_addresses):
         if (
             other_address is not None
@@ -462,7 +466,7 @@ def check_peer_address(text: str, other_addresses: Iterable[str]) -> str | None:
         ):
             return (
                 f"a cluster cannot mix loopback and other addresses ({text} and {other_address});"
-                " set -advertise on each node to a host that all nodes can reach"
+                f" set {wording.option('advertise')} on each node to a host that all nodes can reach"
             )
     return None
 

@@ -202,8 +202,9 @@ class OwnMembership:
 
     def _exit_as_removed(self, reason: str) -> None:
         """Stop the node with a message that explains its removal and how to rejoin."""
-        name = self._identity.settings.name
+        settings = self._identity.settings
         self._host.stop(
             EXIT_NOT_A_MEMBER,
-            f"{reason}; to rejoin, move its data directory away and start {name} with -join",
+            f"{reason}; to rejoin, move its data directory away and start {settings.name} with"
+            f" {settings.wording.option('join')}",
         )

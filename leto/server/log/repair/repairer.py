@@ -25,10 +25,15 @@ from leto.server.host.timers import Timer
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.machine_files import MachineFiles
 from leto.server.log.repair.file_check import FileCheck
-from leto.server.log.repair.state import LAST_REPAIR_FILE, REPLACING_FILE, RepairState
+from leto.server.log.repair.state import (
+    LAST_REPAIR_FILE,
+    REPLACING_FILE,
+    RepairState,
+    describe_damage,
+)
 from leto.server.world import FilesDeleted
 from leto.wal import Corrupt, Delete, DiskOperation, SyncDirectory, WriteAheadLog, segment_number
-from leto.wal.corruption import REJOIN_REMEDY
+from leto.wal.corruption import rejoin_remedy
 from leto.wal.recovery import is_wal_or_snapshot_file
 
 REPAIR_POLL_INTERVAL_US: Final = 500_000
@@ -76,7 +81,7 @@ class Repairer:
         the core take a new snapshot; for a damaged log without such a read, that is sent later.
         """
         if not self._host.settings.repairs:
-            self._host.stop(EXIT_BAD_DATA, f"the data directory is damaged: {damage}")
+            self._host.stop(EXIT_BAD_DATA, describe_damage(damage, self._host.settings))
             return
         is_log_damaged = segment_number(damage.file) is not None
         self._begin_rewrite(damage.finding, abandons_segments=is_log_damaged)
@@ -147,7 +152,8 @@ class Repairer:
             return
         obstacle = self._state.find_replacement_obstacle(host.settings)
         if obstacle is not None:
-            message = f"the data directory is damaged: {reason}. {REJOIN_REMEDY} ({obstacle})"
+            remedy = rejoin_remedy(host.settings.wording.option("join"))
+            message = f"the data directory is damaged: {reason}. {remedy} ({obstacle})"
             host.stop(EXIT_BAD_DATA, message)
             return
         self._is_restarting = True

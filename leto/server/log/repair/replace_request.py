@@ -15,7 +15,6 @@ from leto.resp import OK, ErrorReply, Reply
 from leto.server.addresses import parse_address
 from leto.server.host.host import EXIT_NOT_A_MEMBER, Host
 from leto.server.host.randomness import Backoff
-from leto.server.host.secret import SECRET_REMEDY
 from leto.server.host.tasks import Task, sleep
 from leto.server.log import errors
 from leto.server.log.members.probe import Probe, parse_probe_result
@@ -137,7 +136,7 @@ class ReplaceRequest:
                 EXIT_NOT_A_MEMBER,
                 f"the data directory is damaged: {record.reason}, and this node is not a member of"
                 " the cluster; to rejoin, move its data directory away and start"
-                f" {host.settings.name} with -join",
+                f" {host.settings.name} with {host.settings.wording.option('join')}",
             )
         return True
 
@@ -150,5 +149,5 @@ class ReplaceRequest:
         if "unknown subcommand" in reply.message and info.is_leader and self._is_own_cluster(info):
             return "the leader's release is too old to repair a node: upgrade it"
         if reply.message.startswith("NOAUTH"):
-            return f"it asks for a password: {SECRET_REMEDY}"
+            return f"it asks for a password: {self._host.settings.wording.secret_remedy}"
         return reply.message

@@ -43,6 +43,7 @@ from leto.server.log.repair.state import (
     REPLACING_FILE,
     RepairRecord,
     RepairState,
+    describe_damage,
     parse_record,
 )
 from leto.server.world import FileFound
@@ -128,7 +129,7 @@ class Startup:
         upgrade.
         """
         host, settings = self._host, self._host.settings
-        message = f"the data directory is damaged: {damage}"
+        message = describe_damage(damage, settings)
         if damage.remedy == UPGRADE_REMEDY or not settings.repairs:
             return message
         obstacle = self._state.find_replacement_obstacle(settings)
@@ -156,7 +157,7 @@ class Startup:
         record = yield from self._read_record(REPLACING_FILE)
         if record is None:
             damage = Corrupt(REPLACING_FILE, 0, "its checksum does not match")
-            return f"the data directory is damaged: {damage}"
+            return describe_damage(damage, settings)
         obstacle = self._state.find_replacement_obstacle(settings)
         if obstacle is not None:
             return f"the data directory is damaged: {record.reason} ({obstacle})"

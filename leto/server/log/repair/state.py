@@ -18,6 +18,7 @@ import attrs
 from leto.raft.types import EntryId, Micros, NodeId
 from leto.server.settings import Settings
 from leto.wal import DiskOperation, Rename, SyncDirectory, SyncFile, Truncate, WriteAt
+from leto.wal.corruption import REJOIN_REMEDY, Corrupt, rejoin_remedy
 from leto.wire import ClusterId
 
 REPLACING_FILE: Final = "replacing"
@@ -128,7 +129,15 @@ class RepairState:
         if not settings.repairs:
             return "automatic repair is off"
         if settings.join is None:
-            return "without -join it cannot repair itself"
+            return f"without {settings.wording.option('join')} it cannot repair itself"
         if self.damaged_files:
             return "it was damaged again before its repair was complete"
         return None
+
+
+def describe_damage(damage: Corrupt, settings: Settings) -> str:
+    """Return the message of a node that stops because of this damage."""
+    remedy = damage.remedy
+    if remedy == REJOIN_REMEDY:
+        remedy = rejoin_remedy(settings.wording.option("join"))
+    return f"the data directory is damaged: {damage.finding}. {remedy}"

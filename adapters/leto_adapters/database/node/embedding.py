@@ -1,0 +1,50 @@
+"""The database's description of itself, which its server gets before it starts."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from leto.resp import Request
+from leto.server.admin.condition import Condition
+from leto.server.admin.embedder import Embedder
+from leto.server.log import errors
+from leto_adapters.database.node import write_lock
+from leto_adapters.database.node.service import Service
+from leto_adapters.database.node.settings import NodeSettings
+
+_CHECK_INTERVAL_US: Final = 1_000_000  # each comparison of checksums costs a log entry
+
+
+class ServiceProxy:
+    """What the server calls in place of the `Service`, which exists once the node has joined."""
+
+    service: Service | None = None
+
+    def describe(self, settings: NodeSettings) -> Embedder:
+        """Return the description of a database with these settings."""
+        return Embedder(
+            wording=settings.wording,
+            warnings=tuple(settings.warnings()),
+            status=self,
+            check_interval_us=_CHECK_INTERVAL_US,
+            may_grow=self._may_grow,
+            leader_handlers={write_lock.COMMAND: self._on_lock_request},
+        )
+
+    def info_fields(self, section: str) -> Iterator[tuple[str, str]]:
+        """Yield the service's fields of INFO."""
+        if self.service is not None:
+            yield from self.service.status.info_fields(section)
+
+    def conditions(self) -> Iterator[Condition]:
+        """Yield the service's health conditions."""
+        if self.service is not None:
+            yield from self.service.status.conditions()
+
+    def _may_grow(self, request: Request) -> bool:
+        return self.service is None or self.service.reserve.may_grow(request)
+
+    def _on_lock_request(self, request: Request, on_reply: write_lock.ReplyCallback) -> None:
+        if self.service is None:
+            on_reply(errors.LOADING)
+        else:
+            self.service.lock_queue.on_request(request, on_reply)
