@@ -20,6 +20,7 @@ import pytest
 from leto_sim.dependencies import missing_dependency_error
 from leto_sim.reports.artifacts import FOLDER, file_name, rerun_argument, running_test
 from leto_sim.reports.notices import collectors
+from leto_sim.time_zone import track_restored_zone
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
@@ -119,6 +120,13 @@ def pytest_unconfigure() -> None:
     """Stop collecting notices."""
     del collectors[-1:]
     running_test.clear()
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_protocol() -> Generator[None]:
+    """Keep a time zone that one test has set and restored from affecting later simulations."""
+    with track_restored_zone():
+        yield
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -58,6 +58,7 @@ class Kernel:
         on_program_error: Called with a process's name, an exception that has not ended the process,
             and whether the program has caught it.
         processes: The test, and then every incarnation of every program.
+        disks: The simulated disks of the hosts.
         scratch: A directory for temporary files, which is deleted after the run.
         test_directory: The test's working directory.
         pipes: The inode numbers of the real pipes that processes have created.
@@ -78,6 +79,7 @@ class Kernel:
     jitter_us: Micros
     on_program_error: Callable[[str, BaseException, bool], None]
     processes: list["Process"] = attrs.Factory(list)
+    disks: list[Disk] = attrs.Factory(list)
     scratch: Path = attrs.Factory(Path.cwd)
     test_directory: Path = attrs.Factory(Path.cwd)
     pipes: set[int] = attrs.Factory(set)
@@ -107,6 +109,7 @@ class Process(BaseProcess):
         unread_errors: The exception of each executor job whose outcome it has not asked for.
         executors: The pool that does its jobs for each `ThreadPoolExecutor`; None for its own.
         open_files: The inode number of each real descriptor to close after the run.
+        open_file_limits: Its soft and hard limit of open files, if it has set them.
         jobs: The futures of its executors' jobs, by their IDs.
         file_locks: The function that releases each file lock which it may hold.
         receive_signal: Delivers a signal from another process of its host.
@@ -147,6 +150,7 @@ class Process(BaseProcess):
         self.executors = WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor | None]()
         self.exit_handlers: list[partial[object]] = []  # from `atexit.register`
         self.open_files: dict[int, int] = {}
+        self.open_file_limits: tuple[int, int] | None = None
         self.jobs = WeakValueDictionary[int, Future[object]]()
         self.file_locks: dict[tuple[str, int], Callable[[], None]] = {}
         self.receive_signal: Callable[[int], object] = self.signals.send

@@ -1,7 +1,6 @@
 """`HostWorld`: a simulation of machines (hosts) and their network, and its API for tests."""
 
 import re
-import shutil
 import sys
 import tempfile
 import warnings
@@ -21,6 +20,7 @@ from leto_sim.hosts.errors import ErrorTypes, SimulationWarning, TookTooLong
 from leto_sim.hosts.execution import TEST, TEST_ADDRESS, Execution
 from leto_sim.hosts.failures import BUG_TYPES, is_assertion
 from leto_sim.hosts.fakes import install_fakes
+from leto_sim.hosts.fakes.machine import default_to_utc, raise_open_file_limit
 from leto_sim.hosts.fakes.sqlite import simulate_sqlite
 from leto_sim.hosts.fakes.unsupported import block_unsupported_packages
 from leto_sim.hosts.hangs import describe_tasks, describe_threads
@@ -37,6 +37,8 @@ from leto_sim.hosts.raft import GroupOf, RaftChecks
 from leto_sim.hosts.report import UNSIMULATED_FILES, Totals, describe_causes, describe_events
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.stalls import StallPlan, Stalls
+from leto_sim.hosts.storage.disk import TEMPORARY_DIRECTORY
+from leto_sim.hosts.storage.real_files import remove_tree
 from leto_sim.hosts.storm import DURATION_MAX_US, FAULTS, Storms
 from leto_sim.reports.notices import publish_notices
 from leto_sim.systems.servers.network import StreamConditions, StreamNetwork
@@ -328,6 +330,8 @@ class HostWorld:
         # In a checkout, Leto asks git for its version, once. A simulated program could not.
         import_module("leto_adapters.version").running_version()
         with ExitStack() as stack:
+            stack.enter_context(default_to_utc())
+            stack.enter_context(raise_open_file_limit())
             stack.enter_context(install_fakes())
             stack.enter_context(make_private(self.private_packages))
             if self._names:
@@ -378,14 +382,14 @@ class HostWorld:
     def _create_hosts(self, stack: ExitStack) -> None:
         """Create the hosts and all that simulated disks need; `stack` removes them."""
         root = Path(tempfile.mkdtemp(prefix=ROOT_PREFIX)).resolve()
-        stack.callback(shutil.rmtree, root, ignore_errors=True)
-        stack.callback(self._close_disks)
-        self.kernel.scratch = root / ".tmp"
+        stack.callback(remove_tree, root)
+        self.kernel.scratch = root / TEMPORARY_DIRECTORY
         self.kernel.scratch.mkdir()
         stack.callback(setattr, tempfile, "tempdir", tempfile.tempdir)
         tempfile.tempdir = str(self.kernel.scratch)
         for number, name in enumerate(self._names, 1):
             self.hosts.append(Host(self, name, f"10.0.1.{number}", root / name))
+        self.kernel.disks += [host.disk for host in self.hosts if host.disk]
         stack.enter_context(block_unsupported_packages())
         stack.enter_context(simulate_sqlite())
         if self._checks_raft:
@@ -408,7 +412,7 @@ class HostWorld:
             )
         if self._recorded is not None and not self.journal.checked_histories:
             notices["unchecked"] = "the test records operations, but never calls check_history"
-        for disk in filter(None, (host.disk for host in self.hosts)):
+        for disk in kernel.disks:
             disk.find_unsimulated_files()
             for path in sorted(disk.unsimulated, reverse=True):
                 if not path.startswith(tuple(kernel.test_paths)):
@@ -417,11 +421,6 @@ class HostWorld:
                         " simulation, probably by C code: its syncs and crash points are not"
                         " simulated, and what that code keeps in memory survives every fault"
                     )
-
-    def _close_disks(self) -> None:
-        for host in self.hosts:
-            if host.disk is not None:
-                host.disk.close()
 
     def _on_program_error(self, host: str, error: BaseException, is_handled: bool) -> None:  # noqa: FBT001
         """Record an exception that a program has survived; fail on an unhandled assertion."""

@@ -2,9 +2,10 @@
 
 Each fake first checks whether a simulated program is calling, and calls the real function
 otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files`, `file_locks`,
-`sqlite`, `imports` and `system`. `paths` watches changes to directories, `unhandled` reports the
-exceptions that Python would only print, and `unsupported` rejects what cannot be simulated. `fake`
-has the wrappers, and `patching` puts them in place.
+`sqlite`, `imports`, `machine` and `system`. `paths` watches changes to directories, `permissions`
+checks the modes of files, `unhandled` reports the exceptions that Python would only print, and
+`unsupported` rejects what cannot be simulated. `fake` has the wrappers, and `patching` puts them in
+place.
 """
 
 import gc
@@ -23,6 +24,7 @@ from leto_sim.hosts.fakes import (
     file_locks,
     files,
     imports,
+    machine,
     paths,
     sockets,
     sqlite,
@@ -41,6 +43,7 @@ _MODULES = (
     file_locks,
     files,
     imports,
+    machine,
     paths,
     sockets,
     sqlite,

@@ -5,9 +5,11 @@ waits in simulated time first, until the real call will succeed.
 """
 
 import _socket
+import errno
 import fcntl
 import io
 import os
+import posix
 import select
 import stat
 import struct
@@ -24,7 +26,9 @@ from leto_sim.hosts.network.polling import RealFile, descriptor_of
 from leto_sim.hosts.network.sockets import SimulatedSocket
 from leto_sim.hosts.process import Process
 
-_FIRST_PIPE: Final = 512  # above the test's own descriptors, so that a pipe's number is repeatable
+# Above the test's own descriptors, so that a pipe's number is repeatable. The second is for a low
+# limit of open files. It has the same low bits, which decide the order in a selector's set.
+_FIRST_PIPES: Final = (512, 128)
 _COPY_BYTES_MAX: Final = 1 << 20
 
 
@@ -56,14 +60,24 @@ def _new_pipe(process: Process, real: Function, *arguments: Any, **options: Any)
     created, descriptors = real(*arguments, **options), []
     for original in created if isinstance(created, tuple) else [created]:
         with outside():
-            descriptor = original
-            with suppress(OSError):  # the limit of open files is lower
-                descriptor = fcntl.fcntl(original, fcntl.F_DUPFD_CLOEXEC, _FIRST_PIPE)
-                os.close(original)
+            descriptor = _renumber(original)
             process.open_files[descriptor] = os.fstat(descriptor).st_ino
         process.kernel.pipes.add(process.open_files[descriptor])
         descriptors.append(descriptor)
     return tuple(descriptors) if isinstance(created, tuple) else descriptors[0]
+
+
+def _renumber(pipe: int) -> int:
+    for first in _FIRST_PIPES:
+        try:
+            descriptor = fcntl.fcntl(pipe, fcntl.F_DUPFD_CLOEXEC, first)
+        except OSError as error:
+            if error.errno not in {errno.EINVAL, errno.EMFILE}:  # the limit of open files is lower
+                raise
+        else:
+            os.close(pipe)
+            return descriptor
+    return pipe
 
 
 def _can_block(process: Process, descriptor: int) -> bool:
@@ -128,7 +142,7 @@ def _write(process: Process, real: Function, file: Any, data: Any) -> Any:
 
 def _position_of(descriptor: int) -> int | None:
     """Return the offset of the next write, or None if it appends or the file has no position."""
-    with outside(), suppress(OSError):
+    with outside(), suppress(OSError):  # a pipe, or a bad descriptor, which the write reports
         if not fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_APPEND:
             return os.lseek(descriptor, 0, os.SEEK_CUR)
     return None
@@ -155,6 +169,12 @@ def _send_file(process: Process, out_fd: int, in_fd: int, offset: int | None, co
     return _copy_range(process, in_fd, out_fd, count, offset)
 
 
+def _copy_file(process: Process, source: int, target: int, _flags: int) -> None:
+    """Implement macOS's `fcopyfile`, which `shutil` uses there instead of `sendfile`."""
+    while _copy_range(process, source, target, _COPY_BYTES_MAX):
+        pass
+
+
 def _write_buffers(_process: Process, descriptor: int, buffers: Sequence[bytes]) -> int:
     return os.write(descriptor, b"".join(buffers))
 
@@ -179,12 +199,6 @@ def _duplicate(process: Process, real: Function, descriptor: int) -> int:
 
 def _duplicate_socket(socket: SimulatedSocket) -> int:
     return socket.table.open(socket.endpoint)
-
-
-def _fstat(process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
-    if process.disk is None:
-        return real(*arguments, **options)
-    return files.stat(process, real, *arguments, **options)
 
 
 def _set_blocking(socket: SimulatedSocket, is_blocking: object) -> None:
@@ -245,7 +259,7 @@ FAKES: Final = [
             "close": _close_any,
             "dup": _duplicate_any,
             "dup2": _for_sockets(lambda own, *_: own.table.process.reject("os.dup2 of a socket")),
-            "fstat": _for_sockets(lambda _: os.stat_result((stat.S_IFSOCK, *[0] * 9)), _fstat),
+            "fstat": _for_sockets(lambda _: os.stat_result((stat.S_IFSOCK, *[0] * 9)), files.stat),
             "get_blocking": _for_sockets(lambda socket: not socket.endpoint.is_nonblocking),
             "get_inheritable": _for_sockets(lambda _: False),
             "read": _for_sockets(SimulatedSocket.recv, _read),
@@ -263,6 +277,7 @@ FAKES: Final = [
             "writev": _write_buffers,
         },
     ),
+    *fakes_of(posix, {"_fcopyfile": _copy_file}),
     *wrappers_of(_socket, {"close": _close_any, "dup": _duplicate_any}),
     *wrappers_of(
         fcntl,

@@ -11,6 +11,7 @@ from typing import Any, Final, Self, cast
 
 from leto_sim.hosts.fakes.fake import Function, fake_method, fakes_of, rejecting, wrappers_of
 from leto_sim.hosts.fakes.paths import absolute_path
+from leto_sim.hosts.fakes.permissions import check_access, is_permitted
 from leto_sim.hosts.network.polling import descriptor_of
 from leto_sim.hosts.process import Process
 from leto_sim.hosts.storage.disk import Disk, DiskState
@@ -108,9 +109,34 @@ def _open_buffered(
 
 def stat(process: Process, real: Function, *arguments: Any, **options: Any) -> os.stat_result:
     """Implement `os.stat` and its variants, with the times of the host's clock."""
-    process.reach(PointKind.CALL, "stat")
-    _disk(process).apply_times()
-    return _disk(process).hide_real_times(_with_real_path(process, real, *arguments, **options))
+    disk = process.disk
+    if disk is None:
+        status: os.stat_result = real(*arguments, **options)
+    else:
+        process.reach(PointKind.CALL, "stat")
+        disk.apply_times()
+        if arguments:
+            _check_access(disk, arguments[0], os.F_OK, options.get("dir_fd"))
+        status = disk.hide_real_times(_with_real_path(process, real, *arguments, **options))
+    for any_disk in process.kernel.disks:
+        status = any_disk.hide_private_link(status)
+    return status
+
+
+def _check_access(disk: Disk, path: Any, access: int, directory: int | None = None) -> None:
+    if not isinstance(path, int):
+        check_access(disk, absolute_path(path or ".", directory), access)
+
+
+def _access(process: Process, real: Function, path: Any, mode: int, **options: Any) -> bool:
+    return bool(real(path, mode, **options)) and is_permitted(
+        _disk(process), absolute_path(path, options.get("dir_fd")), mode
+    )
+
+
+def _list_directory(process: Process, real: Function, path: Any = None) -> list[Any]:
+    _check_access(_disk(process), path, os.R_OK)
+    return sorted(real(_real_path(process, path)))
 
 
 def _set_times(
@@ -133,9 +159,10 @@ def _statvfs(process: Process, _file: object) -> "os.statvfs_result":
 class _SortedScan:
     """The result of `os.scandir` in the order of the names, whatever the real file system is."""
 
-    def __init__(self, process: Process, real: Function, *arguments: Any, **options: Any) -> None:
+    def __init__(self, process: Process, real: Function, path: Any = None) -> None:
+        _check_access(_disk(process), path, os.R_OK)
         _disk(process).apply_times()
-        with _with_real_path(process, real, *arguments, **options) as entries:
+        with real(_real_path(process, path)) as entries:
             self._entries: Iterator[Any] = iter(sorted(entries, key=lambda entry: entry.name))
 
     def __iter__(self) -> Self:
@@ -168,18 +195,18 @@ FAKES: Final = [
     *wrappers_of(
         os,
         {
-            "listdir": lambda process, real, path=None: sorted(real(_real_path(process, path))),
-            "lstat": stat,
+            "access": _access,
+            "listdir": _list_directory,
             "open": _open,
             "posix_fallocate": _allocate,
             "pwrite": _pwrite,
             "readlink": _with_real_path,
             "scandir": _SortedScan,
-            "stat": stat,
             "utime": _set_times,
         },
         needs_disk=True,
     ),
+    *wrappers_of(os, {"lstat": stat, "stat": stat}),
     *wrappers_of(builtins, {"open": _open_buffered}, needs_disk=True),
 ]
 METHODS: Final = [fake_method(io.FileIO, "truncate", _truncate_file)]

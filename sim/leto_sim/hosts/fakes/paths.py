@@ -6,19 +6,22 @@ Each is a crash point. A change outside the host's directory and the temporary o
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.fakes.fake import Function, MethodPatch, wrappers_of
+from leto_sim.hosts.fakes.permissions import check_access, check_entry, check_open
 from leto_sim.hosts.fakes.sqlite import is_sqlite_simulated
 from leto_sim.hosts.frames import describe_location, program_frame, system_caller
 from leto_sim.hosts.network.base import FIRST_DESCRIPTOR
+from leto_sim.hosts.network.unix import BIND_EVENT
 from leto_sim.hosts.process import Process
 from leto_sim.hosts.storage.disk import Disk
+from leto_sim.hosts.storage.real_files import path_of_directory
 
 EVENTS: Final = {
+    BIND_EVENT: ((0, None),),
     "open": ((0, None),),
     "os.chmod": ((0, 2),),
     "os.chown": ((0, 3),),
@@ -34,7 +37,9 @@ EVENTS: Final = {
 }
 """For each event, the positions in its arguments of each changed path and of its `dir_fd`."""
 
-_NAME_EVENTS: Final = {"os.link", "os.mkdir", "os.remove", "os.rename", "os.rmdir", "os.symlink"}
+_CREATING_EVENTS: Final = {BIND_EVENT, "os.link", "os.mkdir", "os.rename", "os.symlink"}
+_REMOVING_EVENTS: Final = {"os.remove", "os.rename", "os.rmdir"}
+_NAME_EVENTS: Final = _CREATING_EVENTS | _REMOVING_EVENTS
 _WRITING_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _SYNCING_FLAGS: Final = getattr(os, "O_DSYNC", 0) | getattr(os, "O_SYNC", 0)
 
@@ -45,6 +50,9 @@ def on_event(process: Process, disk: Disk, event: str, arguments: Sequence[Any])
         if arguments[0] >= FIRST_DESCRIPTOR:
             process.reject("opening a socket's descriptor as a file; use socket.makefile")
         process.open_files.pop(arguments[0], None)  # the file object will close it
+    paths = _paths_of(event, arguments)
+    for path in filter(disk.contains, paths):
+        _check_permission(disk, path, event, arguments)
     if event == "open" and not arguments[2] & _WRITING_FLAGS:
         return
     if event == "open" and arguments[2] & _SYNCING_FLAGS:
@@ -54,7 +62,6 @@ def on_event(process: Process, disk: Disk, event: str, arguments: Sequence[Any])
             "SQLite, because this Python build does not expose SQLite's C functions; use a Python"
             " that links to the SQLite library"
         )
-    paths = _paths_of(event, arguments)
     on_disk = [path for path in paths if _check_path(process, disk, path, event)]
     if process.has_ended:
         return
@@ -63,7 +70,7 @@ def on_event(process: Process, disk: Disk, event: str, arguments: Sequence[Any])
     elif event == "open" and on_disk:
         _before_open(process, disk, on_disk[0], arguments[2])
     elif event in _NAME_EVENTS and on_disk:
-        disk.before_names_change(process, event.removeprefix("os."), on_disk)
+        disk.before_names_change(process, event.rpartition(".")[2], on_disk)
         if event in {"os.link", "os.rename"} and paths[-1] in on_disk:
             disk.before_move(absolute_path(arguments[0], arguments[2]), paths[-1])
 
@@ -72,6 +79,21 @@ def on_event_of_test(process: Process, event: str, arguments: Sequence[Any]) -> 
     """Remember what the test changes, so that this is not mistaken for a program's I/O in C."""
     if event != "os.mkdir" and (event != "open" or arguments[2] & _WRITING_FLAGS):
         process.kernel.test_paths.update(_paths_of(event, arguments))
+    if event in _NAME_EVENTS:
+        removed_directory = _paths_of(event, arguments)[0] if event == "os.rmdir" else None
+        for disk in process.kernel.disks:
+            disk.before_test_change(removed_directory)
+
+
+def _check_permission(disk: Disk, path: str, event: str, arguments: Sequence[Any]) -> None:
+    if event == "open":
+        check_open(disk, path, arguments[2])
+    if event == "os.truncate":
+        check_access(disk, path, os.W_OK)
+    if event in _CREATING_EVENTS:
+        check_entry(disk, path, creates=True)
+    if event in _REMOVING_EVENTS:
+        check_entry(disk, path, creates=False)
 
 
 def _paths_of(event: str, arguments: Sequence[Any]) -> list[str]:
@@ -85,9 +107,9 @@ def _paths_of(event: str, arguments: Sequence[Any]) -> list[str]:
 def absolute_path(path: Any, directory: int | None = None) -> str:
     """Return the absolute form of a path, which may be relative to an open directory."""
     name = os.fsdecode(path).removeprefix("file:")
-    if directory is not None and directory >= 0:
-        with outside(), suppress(OSError):  # only Linux can tell
-            name = str(Path(f"/proc/self/fd/{directory}").readlink() / name)
+    if directory is not None and directory >= 0 and not name.startswith("/"):
+        with outside():
+            name = f"{path_of_directory(directory)}/{name}"
     return os.path.abspath(name)  # noqa: PTH100 - symbolic links must not be followed
 
 
@@ -103,7 +125,7 @@ def _before_open(process: Process, disk: Disk, path: str, flags: int) -> None:
 
 def _check_path(process: Process, disk: Disk, name: str, event: str) -> bool:
     """Return whether a path is on the host's disk; fail the run if it may not be changed."""
-    if f"{name}{os.sep}".startswith(f"{disk.path}{os.sep}"):
+    if disk.contains(name):
         return "__pycache__" not in name  # Python writes there only in the first run
     path = Path(name)
     cache = sys.pycache_prefix and Path(sys.pycache_prefix).absolute()

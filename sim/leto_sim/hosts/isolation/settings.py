@@ -3,6 +3,7 @@
 import logging
 import os
 import sys
+import time
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -38,12 +39,11 @@ class Settings:
     def restore(self, current: "Settings") -> None:
         """Put these settings into effect, changing only what differs from the `current` ones."""
         if current.environment != self.environment:
-            wanted_environment = {
-                os.fsdecode(key): os.fsdecode(value) for key, value in self.environment.items()
-            }
-            for name in os.environ.keys() - wanted_environment.keys():
-                del os.environ[name]
-            os.environ.update(wanted_environment)
+            for name in current.environment.keys() - self.environment.keys():
+                del os.environb[name]
+            os.environb.update(sorted(self.environment.items() - current.environment.items()))
+            if current.environment.get(b"TZ") != self.environment.get(b"TZ"):
+                time.tzset()
         sys.path[:], sys.argv[:] = self.path, self.arguments
         if current.loggers != self.loggers or current.disabled != self.disabled:
             for logger in {**current.loggers, **self.loggers}:

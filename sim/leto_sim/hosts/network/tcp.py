@@ -44,6 +44,7 @@ _TCP_DEFAULTS: Final = {  # Linux's, for the options that decide when a silent p
     "TCP_KEEPCNT": 9,
     "TCP_USER_TIMEOUT": 0,
 }
+_MACOS_NAMES: Final = {"TCP_KEEPIDLE": "TCP_KEEPALIVE"}
 
 
 class _State(Enum):
@@ -285,7 +286,8 @@ class TcpEndpoint(Endpoint):
         self._start_keepalive()
 
     def _tcp_option(self, name: str) -> int:
-        value = self.options.get((socket.IPPROTO_TCP, getattr(socket, name, -1)))
+        option = getattr(socket, name, getattr(socket, _MACOS_NAMES.get(name, name), -1))
+        value = self.options.get((socket.IPPROTO_TCP, option))
         return value if isinstance(value, int) else _TCP_DEFAULTS[name]
 
     def _start_keepalive(self) -> None:

@@ -3,10 +3,11 @@
 import errno
 import os
 import socket
-import stat
+import sys
 from collections import deque
-from typing import Any, Self
+from typing import Any, Final, Self
 
+from leto_sim.hosts.current import outside
 from leto_sim.hosts.errors import os_error
 from leto_sim.hosts.network.base import (
     BUFFER_BYTES,
@@ -19,6 +20,10 @@ from leto_sim.hosts.network.base import (
     SocketTable,
 )
 from leto_sim.hosts.network.udp import DatagramEndpoint
+from leto_sim.hosts.storage.real_files import make_socket_file
+
+BIND_EVENT: Final = "leto_sim.bind"
+"""The audit event that tells the host's disk of a socket's new file."""
 
 
 class _UnixEndpoint(Endpoint):
@@ -50,7 +55,9 @@ class _UnixEndpoint(Endpoint):
         if self.local:
             raise os_error(errno.EINVAL)
         if not is_abstract:
-            os.mknod(key, stat.S_IFSOCK | 0o777)
+            sys.audit(BIND_EVENT, key)
+            with outside():
+                make_socket_file(key)
         self._key, bindings[key] = key, self
         self.local = os.fsencode(address) if is_abstract else os.fsdecode(address)
 

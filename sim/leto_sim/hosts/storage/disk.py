@@ -12,7 +12,6 @@ import os
 import stat
 import time
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
 from enum import Enum
 from pathlib import Path
 from typing import Any, Final
@@ -22,11 +21,13 @@ from leto_sim.hosts.current import outside
 from leto_sim.hosts.errors import Killed, os_error
 from leto_sim.hosts.storage.inodes import Inode, InodeTable, Tree
 from leto_sim.hosts.storage.power_loss import Loss, PowerLoss
+from leto_sim.hosts.storage.real_files import find_status, read_file
 from leto_sim.hosts.storage.record_locks import RecordLocks
 from leto_sim.hosts.threads import BaseProcess, PointKind, WaitQueue, current_thread, wake_all
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, Scheduler
 
+TEMPORARY_DIRECTORY: Final = ".tmp"  # beside the hosts' directories
 _SYNC_MIN_US: Final = 200
 _SYNC_TAIL_US: Final = MS
 _DROP_PROBABILITY: Final = 0.5  # that a failed sync does not try its sectors again
@@ -84,8 +85,13 @@ class Disk:
         # The disk learns of each change before it happens, and completes its records later.
         self._new_paths: dict[str, int] = {}  # with the time of their creation
         self._unlinked: list[Inode] = []
+        self._move_targets: list[str] = []
         self._modified_ns: dict[Inode, int] = {}
         self._synced_elsewhere: dict[int, bytes] = {}  # temporary files, by their inode's number
+
+    def contains(self, path: str) -> bool:
+        """Return whether an absolute path is the disk's directory, or is below it."""
+        return f"{path}/".startswith(f"{self.path}/")
 
     # --- Operations of programs ---
 
@@ -125,27 +131,38 @@ class Disk:
             self._complete_records()
             undo: dict[Inode, dict[str, Inode | None]] = {}
             for path in paths:
-                with suppress(OSError):  # the call itself will fail
-                    parent, name = os.path.split(path)
-                    directory = self._inodes.at(os.path.realpath(parent))
-                    inode = self._inodes.at(path) if os.path.lexists(path) else None
-                    undo.setdefault(directory, {})[name] = inode
-                    if inode is None and call in {"open", "mkdir"}:
-                        self._new_paths[path] = self._clock.unix_us * 1000
-                    elif inode is not None:
-                        self._unlinked.append(inode)
+                parent, name = os.path.split(path)
+                directory, inode = self._inode_at(os.path.realpath(parent)), self._inode_at(path)
+                if directory is None:  # the call itself will fail
+                    continue
+                undo.setdefault(directory, {})[name] = inode
+                if inode is None and call in {"open", "mkdir"}:
+                    self._new_paths[path] = self._clock.unix_us * 1000
+                elif inode is not None:
+                    self._unlinked.append(inode)
             for directory, previous in undo.items():
                 directory.names_undo.append(previous)
                 self._modified_ns[directory] = self._clock.unix_us * 1000
+
+    def before_test_change(self, removed_directory: str | None) -> None:
+        """Prepare a change by the test, in which a deleted directory's number may be reused."""
+        with outside():
+            self._complete_records()
+            status = find_status(removed_directory) if removed_directory else None
+            if status is not None and (inode := self._find_inode(status, searches=False)):
+                self._unlinked.append(inode)
 
     def before_move(self, source: str, target: str) -> None:
         """Prepare a rename or link to this disk. A temporary file keeps what it has synced."""
         if source in self.openers:
             self.openers[target] = self.openers[source]
-        with outside(), suppress(OSError):
-            number = os.lstat(source).st_ino
-            if self._inodes.get(number) is None and os.path.isfile(source):  # noqa: PTH113
-                inode, synced = self._inodes.at(source), self._synced_elsewhere.pop(number, b"")
+        self._move_targets.append(target)
+        with outside():
+            status = find_status(source, follow_symlinks=False)
+            is_temporary = source.startswith(f"{self.path.parent}/")
+            if is_temporary and status is not None and self._is_unknown_file(status):
+                inode = self._inodes.at(source)
+                synced = self._synced_elsewhere.pop(status.st_ino, b"")
                 if inode.read().startswith(synced):  # or else the inode's number has been reused
                     inode.durable_content = bytearray(synced)
                 self._modified_ns[inode] = self._clock.unix_us * 1000
@@ -153,8 +170,9 @@ class Disk:
     def on_opened(self, path: str, opener: str) -> None:
         """Note that a file is opened for writing, and by whom. It may not exist yet."""
         self.openers[path] = opener
-        with outside(), suppress(OSError):
-            if self._inodes.get(os.stat(path).st_ino) is None:
+        with outside():
+            status = find_status(path)
+            if status is not None and self._is_unknown_file(status) and self.contains(path):
                 self._modified_ns[self._inodes.at(path)] = self._clock.unix_us * 1000
 
     def sync(self, file: int | str, extent: range | None = None) -> None:
@@ -167,9 +185,13 @@ class Disk:
         if thread is None or thread.process.has_ended:
             raise Killed
         with outside():
-            inode = self._find_inode(os.stat(file), searches=True)
+            status = os.stat(file)
+        if stat.S_ISFIFO(status.st_mode):
+            raise os_error(errno.EINVAL)
+        with outside():
+            inode = self._find_inode(status, searches=True)
             if inode is None:
-                self._sync_elsewhere(file)
+                self._sync_elsewhere(status)
                 return
         thread.process.reach(PointKind.EFFECT, "fsync")
         thread.wait(
@@ -177,11 +199,12 @@ class Disk:
             [self._stalled_threads],
             is_interruptible=False,
         )
-        with outside():
-            if self.state is DiskState.FAILING:
-                if not inode.is_directory and self._rng.random() < _DROP_PROBABILITY:
+        if self.state is DiskState.FAILING:
+            if not inode.is_directory and self._rng.random() < _DROP_PROBABILITY:
+                with outside():
                     inode.drop_unsynced_sectors()
-                raise _injected_error(thread.process, errno.EIO)
+            raise _injected_error(thread.process, errno.EIO)
+        with outside():
             commit = self._inodes.prepare_sync(inode, extent)
         duration_us = _SYNC_MIN_US + int(self._rng.expovariate(1 / _SYNC_TAIL_US))
         done_at_us = self._scheduler.now + duration_us + self.sync_delay_us
@@ -203,15 +226,13 @@ class Disk:
         if power_losses_at_start == self._power_loss_count:
             commit()
 
-    def _sync_elsewhere(self, file: int | str) -> None:
+    def _sync_elsewhere(self, status: os.stat_result) -> None:
         """Remember the content of a synced temporary file, which may be moved here later."""
-        status = os.stat(file)
         if stat.S_ISREG(status.st_mode) and status.st_nlink:
-            with suppress(OSError):
-                path = Path(f"/dev/fd/{file}" if isinstance(file, int) else file)
-                self._synced_elsewhere[status.st_ino] = path.read_bytes()
-        elif stat.S_ISFIFO(status.st_mode):
-            raise os_error(errno.EINVAL)
+            for directory, _, names in os.walk(self.path.with_name(TEMPORARY_DIRECTORY)):
+                for path in (f"{directory}/{name}" for name in names):
+                    if (found := find_status(path)) and os.path.samestat(found, status):
+                        self._synced_elsewhere[status.st_ino] = read_file(path)
 
     def _begin_change(
         self, file: int | str, call: str
@@ -221,9 +242,8 @@ class Disk:
         if thread is None or thread.process.has_ended:
             return None, None, 0
         with outside():
-            try:
-                status = os.stat(file)
-            except OSError:  # the call itself will fail
+            status = find_status(file)
+            if status is None:  # the call itself will fail
                 return None, None, 0
             is_file = stat.S_ISREG(status.st_mode)
             searches = self.state is not DiskState.HEALTHY
@@ -232,8 +252,8 @@ class Disk:
             began_us = self._scheduler.now
             thread.process.reach(PointKind.EFFECT, call)
             if self._scheduler.now != began_us:  # others may have written meanwhile
-                with outside(), suppress(OSError):
-                    status = os.stat(file)
+                with outside():
+                    status = find_status(file) or status
         return thread.process, inode, status.st_size
 
     def _record_change(self, inode: Inode, file_size: int, start: int, end: int) -> None:
@@ -248,22 +268,34 @@ class Disk:
         """
         if status.st_dev != self.device:
             return None
-        if self._inodes.get(status.st_ino) is None:
+        if self._inodes.get(status) is None or stat.S_ISDIR(status.st_mode):
             self._complete_records()
-        if searches and self._inodes.get(status.st_ino) is None:
+        if searches and self._inodes.get(status) is None:
             self._inodes.walk()
-        return self._inodes.get(status.st_ino)
+        return self._inodes.get(status)
+
+    def _inode_at(self, path: str) -> Inode | None:
+        """Return the inode of a path, or None if there is none on this disk."""
+        status = find_status(path, follow_symlinks=False)
+        is_here = status is not None and status.st_dev == self.device and self.contains(path)
+        return self._inodes.at(path) if is_here else None
+
+    def _is_unknown_file(self, status: os.stat_result) -> bool:
+        is_file = stat.S_ISREG(status.st_mode) and status.st_dev == self.device
+        return is_file and self._inodes.get(status) is None
 
     def _complete_records(self) -> None:
-        """Find the inodes of the files that were created, and close those that were deleted."""
+        """Find the inodes that were created or moved, and release those that were deleted."""
         for path, created_ns in self._new_paths.items():
-            with suppress(OSError):
-                self._modified_ns.setdefault(self._inodes.at(path), created_ns)
+            if inode := self._inode_at(path):
+                self._modified_ns.setdefault(inode, created_ns)
         self._new_paths.clear()
+        while self._move_targets:
+            self._inode_at(self._move_targets.pop())  # which notes the new path of a directory
         self._inodes.release_deleted(self._unlinked)
         self._unlinked.clear()
 
-    # --- File times ---
+    # --- The status of files ---
 
     def apply_times(self) -> None:
         """Set the times of the changed files to those of the host's clock, before anyone looks."""
@@ -271,13 +303,21 @@ class Disk:
             with outside():
                 self._complete_records()
                 for inode, time_ns in self._modified_ns.items():
-                    if inode.descriptor is not None:
-                        os.utime(inode.descriptor, ns=(time_ns, time_ns))
+                    self._inodes.set_time(inode, time_ns)
                 self._modified_ns.clear()
+
+    def hide_private_link(self, status: os.stat_result) -> os.stat_result:
+        """Return a file's status without the hard link that the disk itself has made."""
+        if not stat.S_ISREG(status.st_mode) or not self._is_known(status):
+            return status
+        pickled: Any = status.__reduce__()[1]
+        fields = list(pickled[0])
+        fields[stat.ST_NLINK] -= 1
+        return os.stat_result(fields, pickled[1])
 
     def hide_real_times(self, status: os.stat_result) -> os.stat_result:
         """Return a file's status without the times that the real kernel has set during the run."""
-        if status.st_dev != self.device or self._inodes.get(status.st_ino) is None:
+        if not self._is_known(status):
             return status
         pickled: Any = status.__reduce__()[1]
         fields, named, modified_ns = list(pickled[0]), pickled[1], status.st_mtime_ns
@@ -288,6 +328,10 @@ class Disk:
                 fields[position] = modified_ns // 10**9
                 named |= {name: modified_ns / 1e9, f"{name}_ns": modified_ns}
         return os.stat_result(fields, named)
+
+    def _is_known(self, status: os.stat_result) -> bool:
+        with outside():
+            return status.st_dev == self.device and self._inodes.get(status) is not None
 
     def _is_real_time(self, time_ns: int) -> bool:
         with outside():
@@ -308,8 +352,8 @@ class Disk:
         for inode in self._inodes.walk():
             if self._state_of(inode) != self._state_at_last_exit.get(inode):
                 self._inodes.prepare_sync(inode)()
-                descriptor = inode.descriptor
-                if descriptor is not None and self._is_real_time(os.stat(descriptor).st_mtime_ns):
+                status = self._inodes.status_of(inode)
+                if status is not None and self._is_real_time(status.st_mtime_ns):
                     self._modified_ns[inode] = self._clock.unix_us * 1000
         self.apply_times()
 
@@ -345,7 +389,7 @@ class Disk:
         self.find_unsimulated_files()
         tree: list[tuple[Path, Inode, bytes]] = []
         seen: set[Inode] = set()
-        pending = [(Path(), self._inodes.root)]
+        pending = [(Path(), self._inodes.at(str(self.path)))]
         for path, inode in pending:
             content = b""
             if inode.is_directory and inode in seen:
@@ -370,13 +414,11 @@ class Disk:
         for directory, _, names in os.walk(self.path):
             for path in () if "__pycache__" in directory else (f"{directory}/{n}" for n in names):
                 if path.removesuffix("-shm") not in self.openers:  # SQLite maps that file
-                    status = os.lstat(path)
-                    has_data = stat.S_ISREG(status.st_mode) and status.st_size
-                    if has_data and self._is_real_time(status.st_mtime_ns):
+                    status = find_status(path, follow_symlinks=False)
+                    if status is None or not stat.S_ISREG(status.st_mode):
+                        continue
+                    if status.st_size and self._is_real_time(status.st_mtime_ns):
                         self.unsimulated.add(path)
-
-    def close(self) -> None:
-        self._inodes.close()
 
     def _state_of(self, inode: Inode) -> object:
         """Return the current entries of a directory, or the current content of a file."""

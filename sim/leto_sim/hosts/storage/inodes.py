@@ -2,20 +2,29 @@
 
 Changes are kept as undo records. Undoing the latest few gives a state that existed at some time
 since the last sync, even if C code has made other changes that were not recorded.
+
+No file is kept open, because a disk can have more files than a process may open. Instead, each file
+has a *private link*: a hard link outside the host's directory. It leads to the file after a rename
+or a deletion, and keeps the inode's number from being reused. A directory cannot have such a link,
+so it is searched for when it has moved.
 """
 
+# ruff: noqa: PTH102, PTH108, PTH115, PTH119, PTH208 - `pathlib` is too slow for each system call
+
 import os
-import shutil
 import stat
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 import attrs
 
+from leto_sim.hosts.storage.real_files import full_access, make_socket_file, read_file, remove_tree
 from leto_sim.systems.servers.disk import SECTOR_BYTES
+
+ResultT = TypeVar("ResultT")
 
 _UNDO_RECORDS_MAX: Final = 16
 
@@ -33,17 +42,19 @@ class Inode:
     """A file, directory or special file, with the state that survives a power loss.
 
     Attributes:
-        descriptor: An open descriptor, which keeps the inode's number from being reused. It is None
-            for a symbolic link, a socket or a FIFO, and for a file that has been deleted.
-        content: The content while there is no descriptor; the target of a symbolic link.
+        path: The private link of a file, or where a directory was last seen. It is None for a
+            symbolic link, a socket or a FIFO, and after a deletion.
+        number: The number of the real inode, while there is a path.
+        content: The content while there is no path; the target of a symbolic link.
         opener: Who last opened the file for writing, such as `at store.py:12`.
         dropped_sectors: The content of each sector that a failed sync has given up writing.
     """
 
     mode: int
-    descriptor: int | None = None
+    path: str | None = None
+    number: int = 0
     content: bytes = b""
-    times_ns: tuple[int, int] = (0, 0)  # of access and modification, while there is no descriptor
+    times_ns: tuple[int, int] = (0, 0)  # of access and modification, while there is no path
     durable_content: bytearray = attrs.Factory(bytearray)
     durable_names: Mapping[str, "Inode"] = attrs.Factory(dict)
     syncs_in_progress: int = 0
@@ -60,20 +71,13 @@ class Inode:
 
     def read(self) -> bytes:
         """Return the current content, including writes that have not been synced."""
-        if self.descriptor is None:
-            return self.content
-        return os.pread(self.descriptor, os.fstat(self.descriptor).st_size, 0)
-
-    def close(self) -> None:
-        if self.descriptor is not None:
-            os.close(self.descriptor)
-            self.descriptor = None
+        return self.content if self.path is None else read_file(self.path)
 
     def before_change(self, size: int, start: int, end: int) -> None:
         """Record that the bytes from `start` to `end` of a file of `size` are about to change."""
         undo = self.content_undo
-        if start < size and self.descriptor is not None:
-            data = os.pread(self.descriptor, min(end, size) - start, start)
+        if start < size and self.path is not None:
+            data = read_file(self.path, start, min(end, size) - start)
             undo.append(_Overwritten(size, start, data))
         elif undo and undo[-1].data:  # one record serves a whole series of appends
             undo.append(_Overwritten(size, size, b""))
@@ -122,53 +126,80 @@ class InodeTable:
     """The inodes of a real directory tree. All methods must be called outside the simulation."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self._path, self._links = str(path), str(path.with_name(f".{path.name}.links"))
+        os.mkdir(self._links)
         self._by_number: dict[int, Inode] = {}  # by the number of the real inode
         self._special: dict[tuple[str, int, bytes], Inode] = {}  # by name, type and link target
-        self.root = self.at(str(path))
+        self._hidden_modes: Mapping[str, int] = {}  # see `_with_access`
+        self.root = Inode(stat.S_IFDIR)
+        self.at(self._path)
 
-    def get(self, number: int) -> Inode | None:
-        """Return the inode with this real number, if it is known."""
-        return self._by_number.get(number)
+    def get(self, status: os.stat_result) -> Inode | None:
+        """Return the inode of the real file that has this status, if it is known."""
+        inode = self._by_number.get(status.st_ino)
+        if inode is not None and inode.is_directory and not stat.S_ISDIR(status.st_mode):
+            self._release(inode)  # it was deleted, and its number has been reused
+            return None
+        return inode
 
-    def at(self, name: str, directory: int | None = None) -> Inode:
-        """Return the inode of a path, or of a name in an open directory; create it if it is new."""
-        status = os.stat(name, dir_fd=directory, follow_symlinks=False)
-        mode = status.st_mode
+    def at(self, path: str) -> Inode:
+        """Return the inode of an absolute path; create it if it is new."""
+        status = os.lstat(path)
+        mode = self._hidden_modes.get(path, status.st_mode)
         if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):
-            target = os.fsencode(os.readlink(name, dir_fd=directory) if stat.S_ISLNK(mode) else "")
-            key = Path(name).name, stat.S_IFMT(mode), target
-            return self._special.setdefault(key, Inode(mode, content=target))
-        if status.st_ino not in self._by_number:
-            descriptor = os.open(name, os.O_RDONLY, dir_fd=directory)
-            self._by_number[status.st_ino] = Inode(mode, descriptor)
-        inode = self._by_number[status.st_ino]
+            target = os.fsencode(os.readlink(path) if stat.S_ISLNK(mode) else "")
+            key = os.path.basename(path), stat.S_IFMT(mode), target
+            inode = self._special.setdefault(key, Inode(mode, content=target))
+        else:
+            inode = self.root if path == self._path else self.get(status) or Inode(mode)
+            if inode.path is None or inode.is_directory:
+                self._attach(inode, path, status.st_ino)
         inode.mode = mode
         return inode
 
     def list_directory(self, directory: Inode) -> Mapping[str, Inode]:
         """Return a directory's current entries, sorted by name; none if it has been deleted."""
-        descriptor = directory.descriptor
-        names = [] if descriptor is None else sorted(os.listdir(descriptor))  # noqa: PTH208
-        return {name: self.at(name, descriptor) for name in names}
+        path = self._locate(directory)
+        if path is None:
+            return {}
+        return self._with_access(
+            lambda: {name: self.at(f"{path}/{name}") for name in sorted(os.listdir(path))}
+        )
 
     def walk(self, directory: Inode | None = None) -> list[Inode]:
         """Return a directory, by default the root, and all that is below it."""
-        inodes = [directory or self.root]
+        inodes = [directory or self.at(self._path)]
         for inode in self.list_directory(inodes[0]).values():
             inodes += self.walk(inode) if inode.is_directory else [inode]
         return inodes
+
+    def status_of(self, inode: Inode) -> os.stat_result | None:
+        """Return the real status of a file or directory, or None if it is not at its `path`."""
+        if (path := inode.path) is None:
+            return None
+        try:
+            status = self._with_access(lambda: os.lstat(path))
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        return status if status.st_ino == inode.number else None
+
+    def set_time(self, inode: Inode, time_ns: int) -> None:
+        """Set the times of access and modification, unless the inode has been deleted."""
+        if (path := self._locate(inode)) is not None:
+            self._with_access(lambda: os.utime(path, ns=(time_ns, time_ns)))
 
     def prepare_sync(self, inode: Inode, extent: range | None = None) -> Callable[[], None]:
         """Read the current state of an inode, and return a function that makes that durable."""
         names: Mapping[str, Inode] = {}
         if inode.is_directory:
             names, content = self.list_directory(inode), bytearray()
-            self.release_deleted(inode.durable_names.values())
-        elif extent is None or inode.descriptor is None:
+            self.release_deleted(
+                [old for old in inode.durable_names.values() if not old.is_directory]
+            )
+        elif extent is None or inode.path is None:
             content, extent = inode.content_to_sync(), None
         else:
-            content = bytearray(os.pread(inode.descriptor, len(extent), extent.start))
+            content = bytearray(read_file(inode.path, extent.start, len(extent)))
 
         def commit() -> None:
             inode.content_undo.clear()
@@ -186,48 +217,70 @@ class InodeTable:
 
         An inode that appears in it again becomes a hard link.
         """
-        for inode in self._by_number.values():
-            _remember_times(inode)
-        shutil.rmtree(self._path)
-        self.release_deleted(list(self._by_number.values()))
+        for inode in list(self._by_number.values()):
+            self._release(inode)
+        remove_tree(self._path)
         first_paths: dict[Inode, Path] = {}
         for relative_path, inode, content in tree:
             path = self._path / relative_path
             if stat.S_ISLNK(inode.mode):
                 path.symlink_to(os.fsdecode(content))
             elif not stat.S_ISREG(inode.mode) and not inode.is_directory:
-                os.mknod(path, inode.mode)
+                make_socket_file(str(path)) if stat.S_ISSOCK(inode.mode) else os.mkfifo(path)
+                path.chmod(stat.S_IMODE(inode.mode))
             elif first_paths.setdefault(inode, path) != path:
                 path.hardlink_to(first_paths[inode])
             else:
                 path.mkdir() if inode.is_directory else path.write_bytes(content)
-                inode.descriptor, inode.content = os.open(path, os.O_RDONLY), b""
-                os.fchmod(inode.descriptor, stat.S_IMODE(inode.mode))
-                self._by_number[os.fstat(inode.descriptor).st_ino] = inode
-        for inode, path in first_paths.items():
+                self._attach(inode, str(path), path.stat().st_ino)
+        # A directory's mode may forbid access to its entries, so these come first.
+        for inode, path in reversed(first_paths.items()):
             inode.dropped_sectors.clear()
             os.utime(path, ns=inode.times_ns)
+            path.chmod(stat.S_IMODE(inode.mode))
 
     def release_deleted(self, inodes: Collection[Inode]) -> None:
-        """Close the inodes of deleted files, and keep their last content in memory.
-
-        A power loss may undo the deletion, and then needs that content.
-        """
+        """Release each file that has only its private link, and each directory that is gone."""
         for inode in inodes:
-            if inode.descriptor is not None and not (status := os.fstat(inode.descriptor)).st_nlink:
-                inode.content = b"" if inode.is_directory else inode.read()
-                if inode.times_ns == (0, 0):
-                    _remember_times(inode)
-                del self._by_number[status.st_ino]
-                inode.close()
+            status = self.status_of(inode)
+            if status is None or (not inode.is_directory and status.st_nlink == 1):
+                self._release(inode)
 
-    def close(self) -> None:
-        for inode in self._by_number.values():
-            inode.close()
-        self._by_number.clear()
+    def _attach(self, inode: Inode, path: str, number: int) -> None:
+        """Let `inode` stand for the real file or directory at `path`."""
+        if inode.path is not None:
+            del self._by_number[inode.number]
+        inode.path = path if inode.is_directory else f"{self._links}/{number}"
+        inode.number, inode.content, self._by_number[number] = number, b"", inode
+        if not inode.is_directory:
+            os.link(path, inode.path)
 
+    def _release(self, inode: Inode) -> None:
+        """Detach an inode from its real file. Keep its content, which a power loss may restore."""
+        if inode.path is None:
+            return
+        if status := self.status_of(inode):
+            inode.times_ns = status.st_atime_ns, status.st_mtime_ns
+        if not inode.is_directory:
+            inode.content = inode.read()
+            os.unlink(inode.path)
+        del self._by_number[inode.number]
+        inode.path = None
 
-def _remember_times(inode: Inode) -> None:
-    if inode.descriptor is not None:
-        status = os.fstat(inode.descriptor)
-        inode.times_ns = status.st_atime_ns, status.st_mtime_ns
+    def _locate(self, inode: Inode) -> str | None:
+        """Return a path that leads to the inode, or None if it has been deleted."""
+        if inode.is_directory and inode.path is not None and self.status_of(inode) is None:
+            self.walk()  # which updates the paths of all directories
+            self.release_deleted([inode])
+        return inode.path
+
+    def _with_access(self, operation: Callable[[], ResultT]) -> ResultT:
+        """Do an operation; repeat it with full access if a program's `chmod` has prevented it."""
+        try:
+            return operation()
+        except PermissionError:
+            try:
+                with full_access(self._path) as self._hidden_modes:
+                    return operation()
+            finally:
+                self._hidden_modes = {}
