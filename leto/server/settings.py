@@ -93,7 +93,9 @@ class Limits:
         reply_within_us: The deadline for replying to a request. The default is below redis-py's
             timeout of five seconds.
         overload_policy: Whether that deadline also holds while the node is busy with other work.
-        leader_wait_us: How long a request that needs a leader waits while there is none.
+        leader_wait_us: How long a request that needs a leader waits while there is none. With
+            `OverloadPolicy.WAIT`, it may exceed four seconds and `reply_within_us`. A node that
+            cannot serve then closes the connections of applications instead of sending errors.
         stop_within_us: How long a graceful shutdown waits for requests in flight.
         clients_max: The maximum number of clients (Redis's maxclients).
         clients_possible: The number of clients for which there are enough file descriptors.

@@ -162,7 +162,7 @@ def test_sizes_are_spelled_as_in_redis_configuration(size, size_bytes):
         ("-id x -writes all", "-writes 'all' is not one of refuse, moved, readonly, forward"),
         (
             "-id x -leader-wait 5s",
-            "-leader-wait '5s' is not a duration of at most 4s: use a value such as 500ms or 3s",
+            "-leader-wait '5s' is not a duration of at most 4s: use a value such as 500ms or 3s, or add -overload-policy wait",
         ),
         (
             "-id x -hand-back yes",

@@ -247,18 +247,23 @@ def _raft_config_from(flags: Mapping[str, str]) -> Config:
 def _limits_from(flags: Mapping[str, str]) -> Limits:
     """Parse the flags that limit clients, memory and disk use.
 
-    `-leader-wait` must not exceed the time within which every request gets a reply. With
-    `-maxmemory auto`, the server derives the limit from the available memory. The idle timeout is
-    rounded up to whole seconds.
+    With `-maxmemory auto`, the server derives the limit from the available memory. The idle timeout
+    is rounded up to whole seconds.
 
     Raises:
         WrongOption: A value is invalid.
     """
     leader_wait_us = parse_duration_us(flags["leader-wait"])
-    if leader_wait_us is None or leader_wait_us > Limits().reply_within_us:
+    overload_policy = _parse_choice(flags, "overload-policy", OverloadPolicy)
+    if leader_wait_us is None:
+        raise WrongOption(
+            f"-leader-wait {flags['leader-wait']!r} is not a duration: use a value such as 500ms"
+            " or 3s"
+        )
+    if leader_wait_us > Limits().reply_within_us and overload_policy is not OverloadPolicy.WAIT:
         raise WrongOption(
             f"-leader-wait {flags['leader-wait']!r} is not a duration of at most 4s: use a value"
-            " such as 500ms or 3s"
+            " such as 500ms or 3s, or add -overload-policy wait"
         )
     clients_max = flags["maxclients"].strip()
     if not _is_whole_number(clients_max) or not int(clients_max):
@@ -286,7 +291,7 @@ def _limits_from(flags: Mapping[str, str]) -> Limits:
         idle_client_s=-(-idle_us // 1_000_000),
         leader_wait_us=leader_wait_us,
         memory_max_bytes=memory_max_bytes,
-        overload_policy=_parse_choice(flags, "overload-policy", OverloadPolicy),
+        overload_policy=overload_policy,
     )
 
 

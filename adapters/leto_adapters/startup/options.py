@@ -99,7 +99,13 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
             " date for this long, such as 10s; 0: never",
             "0",
         ),
-        Flag("leader-wait", "how long a write waits while there is no leader, at most 4s", "3s"),
+        Flag(
+            "leader-wait",
+            "how long a write waits while there is no leader. More than 4s needs -overload-policy"
+            " wait, and then closes connections instead of sending errors, so a client may repeat"
+            " a write",
+            "3s",
+        ),
         Flag("master-name", "master name reported to Sentinel clients", "mymaster"),
     ),
     "Limits": (

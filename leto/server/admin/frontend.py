@@ -88,7 +88,7 @@ class AdminFrontend:
             process_usage=process_usage,
         )
         self.leader_commands = LeaderCommands(status, log, host.timers)
-        self.topology = Topology(status, host.timers)
+        self.topology = Topology(status, host.timers, log.availability.leader_wait_us)
         self._turn = host.turn
         self._health_monitor = HealthMonitor(status, host.timers)
         self._command_stats = clients.statistics.command_stats

@@ -30,8 +30,9 @@ def format_node_id(node_id: NodeId | None) -> bytes:
 class Topology:
     """The client-facing list of nodes, and the requests that are waiting for a leader."""
 
-    def __init__(self, status: ServerStatus, timers: Timers) -> None:
+    def __init__(self, status: ServerStatus, timers: Timers, leader_wait_us: Micros) -> None:
         self.status = status
+        self._leader_wait_us = leader_wait_us
         self._timers = timers
         self._leader_callbacks: list[Callable[[], None]] = []  # called when a leader is known
         self._published_leader: NodeId | None = None
@@ -141,7 +142,7 @@ class Topology:
                 self._leader_callbacks.remove(notify)
                 notify()
 
-        wait_us = min(self.status.settings.limits.leader_wait_us, wait_max_us)
+        wait_us = min(self._leader_wait_us, wait_max_us)
         self._leader_callbacks.append(notify)
         self._timers.call_in(wait_us, on_timeout)
 

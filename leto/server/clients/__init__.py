@@ -5,7 +5,8 @@ Reading order:
   and `backpressure`, with `read_ahead`. `client_modes` adapts "not leader" errors to the kind of
   client, and `reply_filter` implements CLIENT REPLY.
 - `client_table` owns all connections, and `dispatch` maps each command to its handler.
-  `client_memory` counts the memory that the clients use.
+  `client_memory` counts the memory that the clients use. While the node cannot serve,
+  `held_requests` lets their requests wait, and `outages` closes their connections.
 - `connection_commands` serves PING, HELLO, SELECT and similar commands. `client_command` serves
   CLIENT, using `client_info` and `client_filters`. `pubsub` handles subscriptions, and `auth`
   handles authentication and permissions. `acl_recheck` checks pending requests after a change.

@@ -30,6 +30,12 @@ class ClientMode(enum.Enum):
     SHARD = "shard"  # another node's proxy: see `leto.server.sharding.inbound`
 
 
+MODES_OF_NODES: Final = (ClientMode.NODE, ClientMode.SHARD)
+"""The clients that always get an error in place of a closed connection.
+
+Another node could otherwise not tell whether its write was applied.
+"""
+
 REDIRECTABLE_MODES: Final = (ClientMode.CLUSTER, ClientMode.NODE, ClientMode.SHARD)
 """The clients that get redirects, even from a node that forwards the requests of others."""
 

@@ -14,9 +14,11 @@ from leto.raft.types import Micros
 from leto.resp import RESP2, Reply, Request, encode_reply
 from leto.server.clients.backpressure import RequestBudget
 from leto.server.clients.client_memory import ClientMemory
-from leto.server.clients.client_modes import ClientMode
+from leto.server.clients.client_modes import MODES_OF_NODES, ClientMode
 from leto.server.clients.connections import ClientConnection, ConnectionOwner
 from leto.server.clients.dispatch import CommandDispatcher
+from leto.server.clients.held_requests import HeldRequests
+from leto.server.clients.outages import OutageMonitor
 from leto.server.clients.pubsub import PubSub
 from leto.server.clients.statistics import Statistics
 from leto.server.host.connection_table import Endpoint
@@ -35,9 +37,6 @@ _IDLE_CHECK_INTERVAL_US: Final = 1_000_000
 # The manual promises that a write enters the log within fifteen seconds of being sent, or never.
 _INPUT_LIFETIME_US: Final = 14_000_000
 _CLIENTS_ALWAYS_ACCEPTED: Final = 128  # regardless of memory, so that an operator can connect
-# After a closed connection, another node could not tell whether its write was applied. So a
-# stopping node rejects its requests instead.
-_MODES_OF_NODES: Final = (ClientMode.NODE, ClientMode.SHARD)
 _CLIENT_MODES: Final = {
     WriteMode.MOVED: ClientMode.CLUSTER,
     WriteMode.READONLY: ClientMode.SENTINEL,
@@ -71,6 +70,8 @@ class ClientTable(ConnectionOwner):
         self.assign_default_user = assign_default_user  # called for each new client
         self.memory = ClientMemory(runtime_config)
         self.budget = RequestBudget(self._limits, dispatcher.overload)
+        self.held_requests = HeldRequests(host.turn, dispatcher.availability, dispatcher.batches)
+        self.outages = OutageMonitor(host, dispatcher.availability, dispatcher.batches, connected)
         self.memory_rejection_count = 0  # requests, replies and clients dropped for lack of memory
         # The buffered bytes of each client, in the order in which the clients started buffering.
         self._buffered_bytes_by_client: dict[ClientConnection, int] = {}
@@ -130,7 +131,7 @@ class ClientTable(ConnectionOwner):
         """Finish the requests that have arrived, and ignore later ones, as the node is stopping."""
         self._is_draining = True
         for connection in self.connected.values():
-            if connection.client_mode not in _MODES_OF_NODES:
+            if connection.client_mode not in MODES_OF_NODES:
                 connection.drain_for_shutdown()
 
     def close_undrained(self) -> None:
@@ -185,6 +186,7 @@ class ClientTable(ConnectionOwner):
         connection = self.connected.get(connection_id)
         if connection is not None:
             connection.on_input_ended()
+            self.outages.close_if_client_has_left(connection)
 
     def flush(self) -> bool:
         """Flush every connection that has requested it, and return whether there was any."""

@@ -121,6 +121,7 @@ class ClientState:
         self.local_address = "" if accepted.is_unix_socket else accepted.local
         self.remote_address = accepted.remote
         self.closing = Closing.NO  # see `connections`
+        self.has_input_ended = False  # the client has closed its side, or the whole connection
         # Set by a graceful stop, which may close the connection instead of rejecting requests. A
         # client that is `closing` only for another reason must get all its replies.
         self.closes_for_shutdown = False

@@ -9,7 +9,8 @@ Invariants:
     2. The connection is never closed instead of replying, because a client would then retry a
        command such as INCR. It is closed only on request, on a protocol violation, when the client
        disconnects, when too many replies are unread, or when the node stops. A request that a
-       stopping node leaves without a reply has not been executed.
+       stopping node leaves without a reply has not been executed. The exception is an outage of a
+       node that is configured to close connections then: see `outages`.
     3. The memory per client is bounded: there are limits on the number and size of pending
        commands, and on the size of unread replies.
 """
@@ -34,6 +35,7 @@ from leto.server.clients.backpressure import Backpressure, RequestBudget
 from leto.server.clients.client_memory import ClientMemory, MemoryAccount
 from leto.server.clients.client_modes import error_for_client
 from leto.server.clients.connection_state import ClientState, Closing, Guard
+from leto.server.clients.held_requests import HeldRequests
 from leto.server.clients.reply_queue import ReplyQueue, ReplySource
 from leto.server.clients.statistics import Statistics
 from leto.server.host.connection_table import ConnectionTable, Endpoint
@@ -62,6 +64,7 @@ class ConnectionOwner(ReplySource, Protocol):
     statistics: Statistics
     memory: ClientMemory
     budget: RequestBudget
+    held_requests: HeldRequests
     flush_queue: list["ClientConnection"]  # connections to flush before the turn ends
 
     def serve(self, connection: "ClientConnection", requests: list[Request]) -> None:
@@ -148,6 +151,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         # The requests being served, if the parser still has their raw bytes.
         self._current_requests: list[Request] | None = None
         self._reported_buffer_bytes = 0  # 0 below `_ACCOUNTING_THRESHOLD_BYTES`
+        self._is_closed_for_outage = False  # the next flush removes the connection
         self._has_yielded_turn = False
         self._work_since_yield = 0
         self.has_spent_cpu_allowance = False  # requests must wait for the next turn
@@ -245,6 +249,7 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
     def on_input_ended(self) -> None:
         """Handle a half-close: close once the received requests have their replies."""
+        self.has_input_ended = True
         self._start_closing(Closing.INPUT_ENDED)
 
     def on_closed(self, reason: str) -> None:  # noqa: ARG002 - disconnects are not logged
@@ -259,6 +264,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             and self._backpressure.allowance() <= 0 < capacity
         ):
             self._serve_requests(capacity)
+        if self._owner.held_requests.is_holding:
+            self._cancel_requests()
         self.drop_pending()
         self._owner.remove(self)
 
@@ -315,8 +322,31 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         return self._owner.try_proxy(self, pending, replies)
 
     def translate_error(self, error: ErrorReply, request: Request) -> ErrorReply:
-        """Translate a "not leader" error into the form that this kind of client understands."""
+        """Translate an error for this kind of client, or close the connection in its place."""
+        self.close_if_outage(request, error)
         return error_for_client(self.client_mode, error, request)
+
+    def holds(self, request: Request) -> bool:
+        """Return whether this request waits during an outage, and never gets its errors."""
+        return self._owner.held_requests.holds(self, request)
+
+    def close_if_outage(self, request: Request, reply: Reply) -> None:
+        """Close the connection if a node's reply to a held request says that it cannot serve."""
+        if isinstance(reply, ErrorReply) and errors.is_outage(reply) and self.holds(request):
+            self.close_for_outage(reply.message)
+
+    def close_for_outage(self, reason: str) -> None:
+        """Close the socket now, and cancel the unanswered requests.
+
+        The caller may be in the middle of serving this client, so its state stays until the next
+        flush. Replies can still be queued, but are not sent.
+        """
+        if not self._is_closed_for_outage:
+            self._is_closed_for_outage = True
+            self._owner.held_requests.log_closing(self, reason)
+            self._connection_table.close(self.id)
+            self.close_after_replies()
+            self._cancel_requests()
 
     def reject(self, request: Request, rejection: ErrorReply) -> None:
         """Reply to a request with an error, translated for this kind of client."""
@@ -483,6 +513,12 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
     # --- internals ---
 
+    def _cancel_requests(self) -> None:
+        """Keep the unanswered requests out of the log, unless they have been sent already."""
+        if self.pending:
+            self.replies.cancel_unresolved()
+            self._owner.held_requests.on_requests_cancelled()
+
     def _process_requests(self) -> None:
         """Serve the next requests, as many as the pipeline limit and the budget allow.
 
@@ -517,7 +553,9 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         if requests:
             self.last_command = requests[-1][:2]
             self._owner.serve(self, requests)
-            if self._backpressure.input_since:
+            if self._is_closed_for_outage:
+                self._cancel_requests()  # those that followed the rejected one
+            elif self._backpressure.input_since:
                 self._owner.limit_late_writes(self, self._backpressure.input_since)
         self._current_requests = None
         if (
@@ -570,6 +608,8 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         there once all received requests are served. If the client has half-closed (INPUT_ENDED)
         while a command such as BLPOP blocks, the pending replies are dropped instead.
         """
+        if self._is_closed_for_outage:
+            return True
         if self.closing is Closing.NODE_STOPPING:
             if self.replies.is_head_blocked and self.blocked is not None:
                 self.blocked.end_for_shutdown()

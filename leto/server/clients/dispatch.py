@@ -47,6 +47,7 @@ class CommandDispatcher:
         self.statistics = statistics
         self.overload = log.overload
         self.batches = log.batches
+        self.availability = log.availability
         self._reads = log.reads
         self._admission = log.admission
         self.handlers: Final[dict[str, CommandHandler]] = dict(pubsub.handlers)

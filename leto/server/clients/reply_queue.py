@@ -226,6 +226,12 @@ class ReplyQueue:
         self.unbatched_reads.clear()
         self.partly_sent = None
 
+    def cancel_unresolved(self) -> None:
+        """Cancel the requests that have no reply yet. Unlike `drop_all`, this removes no item."""
+        for item in self.items:
+            if isinstance(item, PendingReply) and item.encoded_reply is None:
+                item.cancel()
+
     def drop_from_error(self, error: ErrorReply) -> bool:
         """Discard the replies from the first one that is `error`; return whether there was one."""
         encoded_error, kept_count = encode_reply(error, RESP2), 0

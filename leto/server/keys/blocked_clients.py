@@ -19,7 +19,8 @@ found it empty. It then delays that many of its own next attempts, so that those
 Invariants:
     1. Every blocked client gets exactly one reply: an element; null on timeout; or an error if this
        node no longer accepts writes, or the key has moved to another shard. If an attempt's outcome
-       remains undecided, the reply is UNKNOWN. A stopping node closes the connection instead.
+       remains undecided, the reply is UNKNOWN. A stopping node closes the connection instead, and
+       so does one that holds requests.
     2. If an attempt pops an element for a client that has disconnected, `put_back` returns it.
     3. No wake-up is lost. A client is passed over only for attempts that are in flight. Each of
        those finds the key empty, or changes it, or is followed by a new offer.
@@ -46,6 +47,7 @@ from leto.server.host.timers import Timer, Timers
 from leto.server.keys.put_back import Pop, PutBack
 from leto.server.keys.stream_readers import StreamReaders
 from leto.server.log.applier import Applier
+from leto.server.log.availability import Availability
 from leto.server.log.batches import FAR_FUTURE_US, WriteBatcher
 from leto.server.log.errors import (
     DISK_FULL,
@@ -70,6 +72,7 @@ _XREAD_QUEUE: Final = (Stream.type_name, None)
 _FAIRNESS_DELAY_US: Final = 20_000  # a follower may apply a push 10 ms after the leader
 _FAIRNESS_DELAYS_MAX: Final = 8
 _FAIRNESS_KEYS_MAX: Final = 1_000
+_HELD_POLL_US: Final = 100_000
 
 _QueueId: TypeAlias = tuple[Simple, bytes | None]
 """The type of value and the consumer group of the clients that compete for the same elements."""
@@ -213,6 +216,7 @@ class BlockedClients:
     _shard_manager: ShardManager
     _applier: Applier
     _overload: OverloadControl
+    _availability: Availability
     stream_readers: StreamReaders = attrs.field(init=False)
     _put_back: PutBack = attrs.field(init=False)
     # The blocked clients in arrival order, by database index and key, and then by queue.
@@ -361,7 +365,9 @@ class BlockedClients:
         are checked after a read barrier. `fallback_reply` is what the client gets if that finds
         nothing. The timer is set again, in case the barrier or the last attempt never finishes.
         """
-        if blocked.fallback_reply is not None and self._overload.extends_deadlines:
+        if blocked.fallback_reply is not None and (
+            self._overload.extends_deadlines or self._must_wait_for_leader(blocked)
+        ):
             blocked.timeout_timer.set_in(self.attempt_timeout_us)
             return
         if blocked.is_attempt_pending or blocked.fallback_reply is not None:
@@ -371,9 +377,17 @@ class BlockedClients:
         blocked.timeout_timer.set_in(self.attempt_timeout_us)
         self._after_read_barrier(partial(self._time_out_unless_ready, blocked))
 
+    def _must_wait_for_leader(self, blocked: BlockedClient) -> bool:
+        """Return whether a client is held beyond its timeout, because null might be wrong now."""
+        return self._availability.is_holding and blocked.is_held()
+
     def _time_out_unless_ready(self, blocked: BlockedClient) -> None:
         """Finish a client's timeout: try a last pop if a key may have an element, or reply null."""
         if blocked.is_attempt_pending or blocked.encoded_reply is not None:
+            return
+        if self._must_wait_for_leader(blocked):
+            retry = partial(self._time_out_unless_ready, blocked)
+            self.timers.call_in(_HELD_POLL_US, partial(self._after_read_barrier, retry))
             return
         data = self._machine.data
         for key in blocked.command.keys:
@@ -416,6 +430,7 @@ class BlockedClients:
     def reply_and_unblock(self, blocked: BlockedClient, reply: Reply) -> None:
         """Remove a client from all queues, and send it the reply."""
         self.remove(blocked)
+        blocked.client.close_if_outage(blocked.requests[0], reply)
         blocked.resolve([reply])
 
     def remove(self, blocked: BlockedClient) -> None:

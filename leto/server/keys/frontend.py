@@ -99,6 +99,7 @@ class KeyValueFrontend(AdminFrontend):
             shard_manager,
             log.applier,
             log.overload,
+            log.availability,
         )
         self._runtime_config = runtime_config = RuntimeConfig.from_limits(limits)
         pubsub = PubSub(machine.meter.count_work_towards_pause)
@@ -194,6 +195,8 @@ class KeyValueFrontend(AdminFrontend):
         """Create the parts that need a booted member, and start loading the ACL users."""
         host, log, restored = self._host, self._log, opened.restored
         self._health_monitor.start()
+        log.availability.on_boot()
+        self.clients.outages.start()
         self._lazy_free = LazyFree(host, log, self._machine, member)
         self._consistency_check = ConsistencyCheck(host, log, self._machine, member, self.status)
         self._shard_manager.on_boot(member, restored.entries)

@@ -109,7 +109,10 @@ class LeaderProxy:
         def on_response(reply: Reply) -> None:
             connection.served_by_leader_in_turn = self._turn.number
             # This node has not applied the split, so it cannot proxy to the new shard.
-            pending.reply(_SHARD_UNKNOWN if self._proxy.should_proxy(connection, reply) else reply)
+            reply = _SHARD_UNKNOWN if self._proxy.should_proxy(connection, reply) else reply
+            if not has_script(request):  # a script can return any error
+                connection.close_if_outage(request, reply)
+            pending.reply(reply)
 
         unsent_error = errors.NOT_PROPOSED if is_write else errors.READ_TIMED_OUT
         pending = PendingAdminReply(connection, request, self._turn.now, unsent_error)

@@ -295,6 +295,8 @@ class Router(CommandDispatcher):
         the next EXEC fail.
         """
         command = find_command(request[0])
+        if command is None or command.name != "forwarded":  # whose envelope may be malformed
+            connection.close_if_outage(request, error)
         if command is not None:
             self.statistics.rejected_calls[command.name] += 1
             if command.name == "watch" and len(request) > 1:

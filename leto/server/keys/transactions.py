@@ -60,6 +60,7 @@ _WATCHED_KEY_BYTES: Final = 240  # the memory of a watched key, apart from its n
 # The commands that the node serves itself all run in one turn. This allows one largest CONFIG GET.
 _PATTERN_WORK_MAX: Final = 8_000_000
 
+_EXEC: Final = (b"EXEC",)
 _NESTED_MULTI: Final = ErrorReply("ERR MULTI calls can not be nested")
 _EXEC_WITHOUT_MULTI: Final = ErrorReply("ERR EXEC without MULTI")
 _DISCARD_WITHOUT_MULTI: Final = ErrorReply("ERR DISCARD without MULTI")
@@ -195,6 +196,7 @@ class Transactions:
         if outcome is None:
             self._submitter.submit_read(connection, watch_request, store_tokens, is_exclusive=True)
         elif isinstance(outcome, ErrorReply):
+            connection.close_if_outage(request, outcome)
             connection.reply(outcome)
         else:
             self._proxy.submit(connection, watch_request)
@@ -337,6 +339,7 @@ class Transactions:
         if outcome is None:
             return False
         if isinstance(outcome, ErrorReply):
+            connection.close_if_outage(_EXEC, outcome)
             connection.reply(outcome)
         else:
             arguments = encode_transaction(plan.watched, plan.requests)

@@ -10,7 +10,8 @@ Suggested reading order:
   `peer_clocks` and `leader_clock`.
 - Failures and metrics: `admission` (rejects requests that cannot be served now), `preconditions`
   (what must still hold when they are proposed) with `precondition_checker`, `errors` (the error
-  replies), `deadlines` (timeouts) and `latency_histogram`.
+  replies), `deadlines` (timeouts), `availability` (whether the node can serve at all) and
+  `latency_histogram`.
 - Flow control: `window` limits the slow writes in a batch, and `slow_reads` the slow reads.
   `overload` decides how long a request may wait, and `request_kinds` tells requests apart.
 - Upgrades: `upgrade` decides when the command level is raised, and `compat` supports old peers.

@@ -271,6 +271,7 @@ class WriteBatcher:
         self._turn = turn
         self._limits = limits
         self.open_batch = Batch()
+        self.has_cancelled_writes = False  # if so, `drop_abandoned` must precede `seal`
         self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
         # The hooks of the batches that a restore has failed, by batch id.
         self._late_reply_hooks: dict[int, dict[int, LateReplyHook]] = {}
@@ -562,6 +563,14 @@ class WriteBatcher:
         """Remove the writes that no client awaits from the open batch, so they are never sent."""
         self._rebuild_open_batch(_accept_all, self.open_batch)
 
+    def cancel_disconnected_writes(self) -> None:
+        """Make sure that the writes of disconnected clients are not sent, or not sent again."""
+        for batch in (*self._in_flight.values(), self.open_batch):
+            for pending in batch.pending_replies:
+                if pending.encoded_reply == b"":
+                    pending.cancel()
+                    self.has_cancelled_writes = True
+
     def reject(self, batch: Batch, error: ErrorReply) -> None:
         """Reject all writes of an in-flight batch that will never be committed."""
         self.requeue(batch, lambda _pending: error)
@@ -590,6 +599,7 @@ class WriteBatcher:
         timed out by now. Reads that no longer precede a write go back to their connections.
         """
         self.open_batch = rebuilt = Batch()
+        self.has_cancelled_writes = False
         cutoff = self._abandon_cutoff
         for batch in batches:
             for pending, body in zip(batch.pending_replies, batch.bodies, strict=True):
@@ -603,6 +613,8 @@ class WriteBatcher:
                     rebuilt.append(pending, body)
             check = _accept_all
         self._unbatch_trailing_reads()
+        if self.has_cancelled_writes:  # a rejection has closed a connection with earlier writes
+            self.drop_abandoned()
 
     def _unbatch_trailing_reads(self) -> None:
         """Return the reads in the open batch to their connections if no write follows them.
@@ -634,10 +646,10 @@ class WriteBatcher:
     # --- unknown outcomes ----------------------------------------------------------------
 
     def time_out_in_flight(self, cutoff: int) -> None:
-        """Time out the in-flight requests that arrived by `cutoff`. Their outcome is unknown."""
+        """Time out the in-flight requests that arrived by `cutoff`, unless they are held."""
         for batch in self._in_flight.values():
             for pending in batch.pending_replies:
-                if pending.received_at <= cutoff:
+                if pending.received_at <= cutoff and not pending.is_held():
                     pending.reject(pending.timeout_error)
 
     def on_install_progress(self) -> None:

@@ -4,7 +4,8 @@ Clients such as redis-py give up after five seconds, and would then never learn 
 applied. All requests have the same timeout, so one FIFO queue and one timer are enough. A
 request that has not been sent to the log by then never will be, and its error says so. `overload`
 decides when a busy node rejects requests a little earlier, or lets them wait longer. The time in
-which a read waits for its own client to read earlier replies does not count.
+which a read waits for its own client to read earlier replies does not count. A request that is
+held (see `availability`) has `-leader-wait` as its timeout.
 
 Invariant: the queue holds at most as many completed replies as pending ones, plus
 `COMPLETED_KEPT_MAX`. One slow client therefore cannot keep the replies of all others in memory.
@@ -17,6 +18,7 @@ from leto.resp import ErrorReply
 from leto.server.host.timers import Timer, Timers
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
+from leto.server.log.availability import Availability
 from leto.server.log.batches import WriteBatcher
 from leto.server.log.overload import StartLimit
 from leto.server.log.pending import (
@@ -43,6 +45,7 @@ class ReplyDeadlines:
         reply_timeout_us: Micros,
         batches: WriteBatcher,
         admission: AdmissionControl,
+        availability: Availability,
     ) -> None:
         self._reply_timeout_us = reply_timeout_us
         self._timer = Timer(timers, lambda: self._time_out_overdue(timers.now))
@@ -54,6 +57,10 @@ class ReplyDeadlines:
         # Overdue reads that have been waiting for their own clients. They have left `_pending`.
         self._unread: list[PendingRead] = []
         self._unread_timer = Timer(timers, self._time_out_unread)
+        self._availability = availability
+        # The held requests that have passed the reply deadline. They have left `_pending`, too.
+        self._held: dict[PendingReply, None] = {}
+        self._held_timer = Timer(timers, self._time_out_held)
         # Entries before `_head_index` are None, and some later ones are already completed. A deque
         # would be simpler, but a list is six times as fast in compiled code.
         self._pending: list[PendingReply | None] = []
@@ -130,6 +137,8 @@ class ReplyDeadlines:
         def check(write: PendingWrite) -> ErrorReply | None:
             if write.received_at > cutoff or connection not in (None, write.connection):
                 return None
+            if write.is_held():
+                return None
             return self._give_up_on(write, self._overload.start_limit) or errors.NOT_PROPOSED
 
         self._batches.reject_unsent_if(check)
@@ -146,6 +155,10 @@ class ReplyDeadlines:
 
     def _time_out(self, pending: PendingReply) -> None:
         """Reply with the request's timeout error. A read that has only had to wait says so."""
+        if pending.is_held():
+            self._held[pending] = None
+            self._held_timer.set_if_earlier(self._timers.now + self._poll_interval_us // 4)
+            return
         error = None
         if isinstance(pending, PendingRead):
             if pending.waiting_since > max(
@@ -154,9 +167,25 @@ class ReplyDeadlines:
                 self._unread.append(pending)
                 self._unread_timer.set_if_earlier(self._timers.now + self._poll_interval_us // 4)
                 return
-            if self._overload.has_leader():
+            if pending.is_local and not self._availability.may_read_locally():
+                error = errors.LOADING
+            elif self._overload.has_leader():
                 error = self._give_up_on(pending, self._overload.start_limit)
         pending.reject(error or pending.timeout_error)
+
+    def _time_out_held(self) -> None:
+        """Reject the requests that have been held for too long, which closes their connections."""
+        cutoff = self._overload.timeout_cutoff(self._availability.outage_after_us)
+        for pending in self._held:
+            since = (
+                pending.waiting_since if isinstance(pending, PendingRead) else pending.received_at
+            )
+            if since <= cutoff:
+                pending.reject(pending.timeout_error)
+                self._batches.has_cancelled_writes = True
+        self._held = dict.fromkeys(filter(PendingReply.is_unresolved, self._held))
+        if self._held:
+            self._held_timer.set_in(self._poll_interval_us // 4)
 
     def _time_out_unread(self) -> None:
         """Time out the reads that are overdue although their clients have read again."""
@@ -258,3 +287,4 @@ class ReplyDeadlines:
                 "a pending request has a timer"
             )
         assert not self._unread or self._unread_timer.deadline is not None, "so has an overdue read"
+        assert not self._held or self._held_timer.deadline is not None, "so has a held request"

@@ -92,6 +92,15 @@ def is_retriable(error: ErrorReply) -> bool:
     )
 
 
+def is_outage(error: ErrorReply) -> bool:
+    """Return whether an error of a node, not of a script, means that it cannot serve just now.
+
+    A script that is too slow would fail again. A stopping node has its own way to close clients.
+    """
+    is_transient = error.message.startswith(("CLUSTERDOWN ", "UNKNOWN ", "LOADING ", "BUSY "))
+    return is_transient and error not in (SCRIPT_TOO_SLOW, STOPPING)
+
+
 def is_out_of_space(reply: Reply) -> bool:
     """Return whether a write was not applied because memory or a disk is full."""
     return isinstance(reply, ErrorReply) and reply.message.startswith(

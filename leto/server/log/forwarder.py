@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from leto.server.host.links import Links
     from leto.server.log.batches import Batch
     from leto.server.log.log import ReplicatedLog
+    from leto.server.log.pending import PendingWrite
     from leto.server.world import ConnectionId
     from leto.steps import Steps
 
@@ -52,7 +53,7 @@ class Forwarder:
         """Set up forwarding over `links` to the leader that the Raft `status` names."""
         self._turn = host.turn
         self._disk_space = host.disk_space
-        self._leader_wait_us = host.settings.limits.leader_wait_us
+        self._leader_wait_us = log.availability.leader_wait_us
         self._reply_timeout_us = host.settings.limits.reply_within_us
         self._batches = log.batches
         self._log_clock = log.log_clock
@@ -85,6 +86,8 @@ class Forwarder:
         replaced, the batch is resent or withdrawn.
         """
         batches, status = self._batches, self._status
+        if batches.has_cancelled_writes:
+            batches.drop_abandoned()
         if not (batches.open_batch.command_count or batches.has_in_flight):
             return
         leader = status.leader
@@ -180,7 +183,12 @@ class Forwarder:
     def _wait_for_leader(self) -> None:
         """Fail the writes that have waited too long for a leader, and poll again for the rest."""
         now, batches = self._turn.now, self._batches
-        batches.reject_unsent(errors.NO_LEADER, self._overload.timeout_cutoff(self._leader_wait_us))
+        cutoff = self._overload.timeout_cutoff(self._leader_wait_us)
+
+        def check(write: PendingWrite) -> ErrorReply | None:
+            return errors.NO_LEADER if write.received_at <= cutoff and not write.is_held() else None
+
+        batches.reject_unsent_if(check)
         batches.time_out_in_flight(self._overload.timeout_cutoff(self._reply_timeout_us))
         if batches.open_batch.command_count or batches.has_in_flight:
             self._retry_timer.set_if_earlier(now + _LEADER_POLL_US)

@@ -9,6 +9,7 @@ import attrs
 from leto.raft.events import ReadPolicy
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.applier import Applier, ReplyObserver
+from leto.server.log.availability import Availability
 from leto.server.log.batches import WriteBatcher
 from leto.server.log.deadlines import ReplyDeadlines
 from leto.server.log.latency_histogram import LatencyHistogram
@@ -44,6 +45,7 @@ class ReplicatedLog:
     slow_reads: SlowReadLimiter
     deadlines: ReplyDeadlines
     admission: AdmissionControl
+    availability: Availability
     overload: OverloadControl
     upgrade: Upgrade
     preconditions: PreconditionChecker
@@ -80,9 +82,10 @@ class ReplicatedLog:
         admission = AdmissionControl(
             turn, machine, batches, overload, forwards_writes=forwards_writes
         )
+        availability = Availability(turn, limits, admission, batches)
         upgrade = Upgrade(machine, batches, admission)
         slow_reads = SlowReadLimiter(turn, timers, host.background, overload)
-        deadlines = ReplyDeadlines(timers, limits.reply_within_us, batches, admission)
+        deadlines = ReplyDeadlines(timers, limits.reply_within_us, batches, admission, availability)
         return cls(
             machine=machine,
             batches=batches,
@@ -92,11 +95,12 @@ class ReplicatedLog:
             commit_latency=LatencyHistogram(),
             log_clock=log_clock,
             reads=ReadBatcher(
-                turn, timers, machine, log_clock, host.background, policy, slow_reads
+                turn, timers, machine, log_clock, host.background, policy, slow_reads, availability
             ),
             slow_reads=slow_reads,
             deadlines=deadlines,
             admission=admission,
+            availability=availability,
             overload=overload,
             upgrade=upgrade,
             preconditions=PreconditionChecker(turn, admission, upgrade),

@@ -454,6 +454,8 @@ class LocalMember(LinkListener):
             if not (is_leading or self._admission.forwards_writes):
                 # Writes requeued after a loss of leadership cannot be forwarded.
                 batches.reject_unsent(self._admission.not_leader_error())
+        if not self._log.availability.has_caught_up:
+            self._log.availability.update_caught_up()
         self._log.reads.retry_waiting_reads()
         self._listener.on_applied(entries)
         for entry in entries:

@@ -60,6 +60,7 @@ def report_reply(on_reply: Callable[[Reply], None], reply: Reply) -> Reply:
 
 
 _SHORT_REPLY_BYTES: Final = 1024  # such a reply is always sent
+_CANCELLED: Final = encode_reply(errors.UNKNOWN, RESP2)  # the reply that no client receives
 
 
 class Requester(typing.Protocol):
@@ -84,7 +85,11 @@ class Client(typing.Protocol):
     """The hooks for features that only client connections have: ACL, caching and redirects."""
 
     def translate_error(self, error: ErrorReply, request: Request) -> ErrorReply:
-        """Convert an error into the variant that this client understands."""
+        """Convert an error into what this client understands, which may be a closed connection."""
+        ...
+
+    def holds(self, request: Request) -> bool:
+        """Return whether this request waits during an outage; see `availability`."""
         ...
 
     def last_unread_at(self) -> Micros:
@@ -217,6 +222,16 @@ class PendingReply:
     def may_block(self) -> bool:
         """True if the request may block indefinitely, so that it has no reply deadline."""
         return False
+
+    @property
+    def waits_for_log(self) -> bool:
+        """True if the requests cannot be answered unless this node has a working leader."""
+        return self.encoded_reply is None
+
+    def is_held(self) -> bool:
+        """Return whether the requests may wait for `-leader-wait`, beyond the reply deadline."""
+        client = self.connection.as_client()
+        return client is not None and bool(self.requests) and client.holds(self.requests[0])
 
     def is_abandoned(self, cutoff: Micros) -> bool:
         """Return whether the requests must no longer be sent to the log.
@@ -363,7 +378,13 @@ class PendingReply:
 
     def drop(self) -> None:
         """Discard the reply, because the client is no longer waiting for it."""
-        self.encoded_reply = b""
+        if self.encoded_reply is not _CANCELLED:
+            self.encoded_reply = b""
+
+    def cancel(self) -> None:
+        """Discard the reply, and abandon the requests at once, however young they are."""
+        self.drop()
+        self.encoded_reply = _CANCELLED
 
 
 class PendingWrite(PendingReply):
@@ -470,6 +491,11 @@ class PendingRead(PendingReply):
         return self.encoded_reply is not None
 
     @property
+    def waits_for_log(self) -> bool:
+        """True if the reads still need a barrier."""
+        return self.encoded_reply is None and not (self.is_ready or self.is_result_fixed)
+
+    @property
     def waiting_since(self) -> Micros:
         """Since when the reads have waited for the node, and not for their own client to read."""
         client = self.connection.as_client()
@@ -534,6 +560,11 @@ class PendingAdminReply(PendingReply):
     ) -> None:
         super().__init__(connection, [request], received_at)
         self.timeout_error = timeout_error
+
+    @property
+    def waits_for_log(self) -> bool:
+        """False, because the command has its own way to the leader, if it needs one."""
+        return False
 
     def reply(self, reply: Reply) -> None:
         """Resolve the single request with `reply`."""

@@ -200,6 +200,8 @@ class Proposer:
             if self._step_timer.deadline is None:  # the pause after the last step is over
                 self._run_build_step()
             return
+        if self._batches.has_cancelled_writes:
+            self._batches.drop_abandoned()
         if not (
             self._batches.open_batch.command_count
             or self._forwarded_queue

@@ -14,6 +14,7 @@ Invariants:
        (§6.4.1).
     4. If the ACL has changed since a read arrived, its permissions are checked again when it runs,
        so it never returns data that its user may no longer see.
+    5. A local read waits while the state is blank or half replayed; see `availability`.
 """
 
 from collections.abc import Callable
@@ -28,6 +29,7 @@ from leto.server.host.background import BackgroundJobs
 from leto.server.host.links import Links
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
+from leto.server.log.availability import Availability
 from leto.server.log.batch_linger import READS, BatchLinger
 from leto.server.log.log_clock import LogClock
 from leto.server.log.machine import Execute, LoggedMachine
@@ -55,6 +57,7 @@ class ReadBatcher:
         background: BackgroundJobs,
         policy: ReadPolicy,
         slow_reads: SlowReadLimiter,
+        availability: Availability,
     ) -> None:
         """Start with no queued reads. `policy` selects ReadIndex or leader leases."""
         self.is_suspended = False  # true while the state machine is partly updated
@@ -63,6 +66,8 @@ class ReadBatcher:
         self._read, self._read_stale = machine.begin_read, machine.begin_stale_read
         self._background_jobs = background
         self._slow_reads = slow_reads
+        self._availability = availability
+        self._catch_up_timer = Timer(timers, self.retry_waiting_reads)
         self._log_clock = log_clock
         self._stale_reads_until: Micros = 0  # stale reads are expected until then
         self._links: Links | None = None  # None until the node has booted
@@ -177,6 +182,12 @@ class ReadBatcher:
         ):
             self._waiting_for_log_time.append(pending)
             return False
+        if pending.is_local and not (
+            self._availability.has_caught_up or self._availability.may_read_locally()
+        ):
+            self._waiting_for_log_time.append(pending)
+            self._catch_up_timer.set_if_earlier(self._turn.now + RETRY_US)
+            return False
         if self._slow_reads.is_limiting and not self._slow_reads.try_start(pending):
             return False
         read = self._read
@@ -240,7 +251,7 @@ class ReadBatcher:
             self.retry_waiting_reads()
 
     def retry_waiting_reads(self) -> None:
-        """Retry the reads that were waiting for the log time to advance.
+        """Retry the reads that were waiting for the log time or the state machine to advance.
 
         Flushing a connection runs its next reads again.
         """

@@ -47,9 +47,10 @@ class BlockingCall(ShardCall):
         has_client: Callable[[], bool],
         push_back: Callable[[bytes], None],
     ) -> None:
-        super().__init__(pool, [request], on_replies, db_index=db_index, protocol=protocol)
+        super().__init__(
+            pool, [request], on_replies, db_index=db_index, protocol=protocol, is_wanted=has_client
+        )
         self._timeout_us = timeout_us
-        self._has_client = has_client
         self._push_back = push_back
         self._fallback_reply: bytes | None = None  # set by `interrupt`
         self._unblock_deadline: Micros | None = None  # set once CLIENT UNBLOCK has been sent
@@ -123,6 +124,8 @@ class BlockingCall(ShardCall):
         route = self._routes.find(in_flight.requests[0].slot)
         if self._has_waited and route is not None and route.node != in_flight.route.node:
             self._begin_unblocking(in_flight)
+        if self._is_held:
+            self._close_client_unless_waiting()
 
     def _on_response(self, in_flight: InFlight, response: list[bytes] | ConnectionFailure) -> None:
         """Handle the response to the blocking command.
@@ -130,10 +133,10 @@ class BlockingCall(ShardCall):
         If this node has ended the wait with CLIENT UNBLOCK, the resulting error is replaced by a
         retriable one, so that the base class calls `_retry_or_fail`.
         """
-        if isinstance(response, list) and not (self._has_client() or response[0][:1] == b"-"):
+        if isinstance(response, list) and not (self._is_wanted() or response[0][:1] == b"-"):
             self._request_undo(in_flight.connection, response[0])
         if self._has_waited:  # the time for retries starts only now
-            self._deadline = self._turn.now + self._routes.retry_timeout_us
+            self._deadline = self._turn.now + self._retry_for_us
         was_unblocking = self._unblock_deadline is not None
         self._has_waited, self._unblock_deadline = False, None
         if was_unblocking:

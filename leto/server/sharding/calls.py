@@ -12,6 +12,8 @@ Invariants:
        or a rejected attempt has already used up the watches, EXEC replies null.
 
 With `overload-policy wait`, a client's call has no deadline while its shard reports being busy.
+A call that is held (see `leto.server.log.availability`) is retried for `-leader-wait`, and closes
+its client's connection if it fails.
 """
 
 from collections.abc import Callable, Sequence
@@ -131,7 +133,10 @@ class ShardCall:
         self._on_replies = on_replies
         self._db_index = db_index
         self._protocol: Protocol = protocol
-        self._deadline = self._turn.now + routes.retry_timeout_us if deadline is None else deadline
+        self._started_at = self._turn.now
+        self._is_held = pool.client is not None and pool.client.holds(requests[0].commands[-1])
+        self._retry_for_us = routes.hold_timeout_us if self._is_held else routes.retry_timeout_us
+        self._deadline = self._turn.now + self._retry_for_us if deadline is None else deadline
         self._is_wanted = is_wanted
         self._replies: list[bytes] = []  # the final replies to the first requests
         self._in_flight: InFlight | None = None
@@ -145,12 +150,14 @@ class ShardCall:
         They fail at once if the shard is known to be down. A transaction replies null without being
         sent if its keys are no longer watched on the connection.
         """
+        if self._is_held:
+            self._close_client_unless_waiting()
         if not self._is_wanted():
             self._timer.close()
             return
         remaining = self._requests[len(self._replies) :]
         first_request = remaining[0]
-        if outage := self._routes.outage_reason_of(first_request.slot):
+        if not self._is_held and (outage := self._routes.outage_reason_of(first_request.slot)):
             self._complete([_encode_unreachable_error(unsent.slot, outage) for unsent in remaining])
             return
         route = self._routes.find(first_request.slot)
@@ -175,6 +182,31 @@ class ShardCall:
             commands += request.commands
         self._timer.set(self._next_check_at())
         connection.send_requests(commands, partial(self._on_response, self._in_flight))
+
+    def _close_client_unless_waiting(self) -> None:
+        """Close a held call's connection if its shard has an outage, or its client has given up."""
+        client, slot = self._pool.client, self._requests[len(self._replies)].slot
+        if client is None or not self._is_wanted():
+            return
+        # A client may half-close right after its requests, so allow the time for a redirect.
+        is_delayed = (
+            self._retry_us > _RETRY_MIN_US and self._turn.now > self._started_at + _RETRY_MAX_US
+        )
+        if (is_delayed and client.has_input_ended) or self._routes.has_outage(slot):
+            client.close_for_outage(f"the shard of slot {slot} has no reachable leader")
+
+    def _close_client_after_failure(self, replies: list[bytes]) -> None:
+        """Close the connection of a held call if a reply says that a shard cannot serve."""
+        client = self._pool.client
+        for reply in replies:
+            if client is not None and reply.startswith(b"-") and self._is_wanted():
+                client.close_if_outage(self._requests[0].commands[-1], parse_reply(reply))
+
+    def _store_replies(self, replies: list[bytes]) -> None:
+        """Store the final replies to the next requests."""
+        self._replies += map(_strip_script_error_prefix, replies)
+        if self._is_held:
+            self._close_client_after_failure(replies)  # the prefix exempts the errors of scripts
 
     def _has_valid_watches(self, request: ProxyRequest, connection: ShardConnection) -> bool:
         """Return whether all keys that a transaction depends on are watched on this connection.
@@ -206,6 +238,8 @@ class ShardCall:
 
     def _next_check_at(self) -> Micros:
         """Return the time at which to call `_check_in_flight`."""
+        if self._is_held:  # a node that works replies within the usual time
+            return min(self._deadline, self._turn.now + self._routes.retry_timeout_us)
         return self._deadline
 
     def _on_timer(self) -> None:
@@ -276,7 +310,7 @@ class ShardCall:
         if final_count == len(replies):
             self._complete(replies)
         else:
-            self._replies += map(_strip_script_error_prefix, replies[:final_count])
+            self._store_replies(replies[:final_count])
             error = replies[final_count]
             margin_us = self._overload_margin_us(in_flight) if error == _OVERLOADED else 0
             self._retry_or_fail(error, margin_us)
@@ -320,7 +354,7 @@ class ShardCall:
 
     def _complete(self, replies: list[bytes]) -> None:
         """Store the final replies to the next requests; then send the rest, or finish the call."""
-        self._replies += map(_strip_script_error_prefix, replies)
+        self._store_replies(replies)
         if len(self._replies) < len(self._requests):
             self._timer.set_in(0)
         else:

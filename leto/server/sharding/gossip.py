@@ -100,7 +100,7 @@ class RemoteShard:
         # The node that last failed, and when.
         self.last_failure: tuple[ShardNode, Micros] | None = None
         self.foreign_nodes = ForeignNodes(host, identity)
-        self._leader_seen_at = host.turn.now  # the last report that named a leader
+        self.leader_seen_at = host.turn.now  # the last report that named a leader
         self._denied_at = host.turn.now  # the last answer that has set `needs_login`
         self._failure_count = 0  # failed requests since the last report
         self._host = host
@@ -123,7 +123,7 @@ class RemoteShard:
 
         A shard that rejects the login may well serve its own clients, so it does not count as down.
         """
-        has_no_leader = self._host.turn.now - self._leader_seen_at > _SILENCE_TIMEOUT_US
+        has_no_leader = self._host.turn.now - self.leader_seen_at > _SILENCE_TIMEOUT_US
         return has_no_leader and not self.is_locked_out
 
     @property
@@ -232,7 +232,7 @@ class RemoteShard:
         if self.connected_at is None:
             self.connected_at = now
         if report.leader_id:
-            self._leader_seen_at = now
+            self.leader_seen_at = now
         if report.is_busy:
             self.busy_at = now
             self._gossip.overload.on_other_shard_busy()

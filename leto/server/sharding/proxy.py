@@ -93,6 +93,11 @@ class PendingProxied(PendingBlocked):
         self._log = log
         self._start: Callable[[PendingProxied], None] = start
 
+    @property
+    def waits_for_log(self) -> bool:
+        """False, because other shards can answer while this node's own shard is down."""
+        return False
+
     def on_head_of_queue(self) -> None:
         """Start proxying, unless the node is stopping."""
         if self._log.admission.is_closed:
@@ -105,6 +110,8 @@ class PendingProxied(PendingBlocked):
 
     def reject(self, error: ErrorReply) -> None:
         """Reply with an error, normally at the deadline. Reads get a timeout, not UNKNOWN."""
+        if self.encoded_reply is None:
+            self.client.close_if_outage(self.requests[0], error)
         read_error = errors.READ_TIMED_OUT if error is errors.UNKNOWN else error
         replies = [read_error if is_read else error for is_read in self._are_reads]
         self.finish([encode_reply(reply, self.protocol) for reply in replies])
@@ -221,7 +228,7 @@ class ShardProxy:
     def __init__(
         self, host: Host, log: ReplicatedLog, machine: KeyValueMachine, gossip: ShardGossip
     ) -> None:
-        self.routes = Routes(host, log.admission, gossip)
+        self.routes = Routes(host, log.admission, log.availability, gossip)
         # For the node's own writes, which may be applied at any time.
         self.own_pool = ConnectionPool(self.routes, None, has_deadlines=False)
         self.inbound = InboundProxyConnections(host, log, machine)
@@ -551,6 +558,8 @@ class ShardProxy:
         ]
         while final_replies and is_moved_away[len(final_replies) - 1]:
             final_replies.pop()
+        if any(is_moved_away[: len(final_replies)]):
+            client.close_if_outage(pending.requests[0], OVERTAKEN)
         self._reroute(client, pending, final_replies)
         return True
 
@@ -564,6 +573,7 @@ class ShardProxy:
         """
         moved_requests = pending.requests[len(final_replies) :]
         if not moved_requests or self._is_overtaken(client, pending):
+            client.close_if_outage(pending.requests[0], OVERTAKEN)
             overtaken = encode_reply(OVERTAKEN, pending.protocol)
             pending.resolve_encoded(final_replies + [overtaken] * len(moved_requests))
             return

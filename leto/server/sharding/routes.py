@@ -20,6 +20,7 @@ from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
 from leto.server.log import errors
 from leto.server.log.admission import AdmissionControl
+from leto.server.log.availability import Availability
 from leto.server.sharding.connection import CLIENT_ID, RAFT_PROXY, ShardConnection
 from leto.server.sharding.gossip import ShardGossip
 from leto.server.sharding.remote_deadline import RAFT_DEADLINE
@@ -39,11 +40,18 @@ class Route:
 class Routes:
     """The choice of a node for each slot, also for the slots of this node's own shard."""
 
-    def __init__(self, host: Host, admission: AdmissionControl, gossip: ShardGossip) -> None:
+    def __init__(
+        self,
+        host: Host,
+        admission: AdmissionControl,
+        availability: Availability,
+        gossip: ShardGossip,
+    ) -> None:
         self.host = host
         self.gossip = gossip
         # Slightly shorter than the reply deadline, whose error cannot promise "not applied".
         self.retry_timeout_us = host.settings.limits.reply_within_us * 39 // 40
+        self.hold_timeout_us = availability.outage_after_us * 39 // 40  # for requests that are held
         self._admission = admission
 
     def find(self, slot: int) -> Route | None:
@@ -73,6 +81,14 @@ class Routes:
             return "" if shard.shard_id == shard_map.own_shard_id else "none of its nodes is known"
         is_overdue = self.host.turn.now - remote.last_seen_at > self.retry_timeout_us
         return remote.last_error if is_overdue else ""
+
+    def has_outage(self, slot: int) -> bool:
+        """Return whether the shard of a slot has named no leader for as long as calls are held."""
+        route = self.find(slot)
+        remote = None if route is None else self.gossip.remote_shards.get(route.shard.shard_id)
+        return (
+            remote is not None and self.host.turn.now - remote.leader_seen_at > self.hold_timeout_us
+        )
 
     def may_wait_for(self, slot: int) -> bool:
         """Return whether requests have no deadline now, because the shard of a slot is busy.

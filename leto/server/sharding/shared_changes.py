@@ -290,6 +290,8 @@ class SharedChanges:
         self._sync.run(plan, on_result)
 
     def _finish(self, pending: PendingProxied, reply_hook: ReplyHook, reply: Reply) -> None:
+        if pending.requests[0][0].upper() == b"SCRIPT":  # the other changes are an operator's
+            pending.client.close_if_outage(pending.requests[0], reply)
         pending.finish([encode_reply(reply_hook(reply), pending.protocol)])
 
     def _spread_local_changes(self, reply: Reply) -> Plan[Reply]:

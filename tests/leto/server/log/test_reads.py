@@ -90,7 +90,10 @@ def read_again_and_again(until_leave):
     log_clock = LogClock(turn, timers, machine, Limits())
     background = BackgroundJobs(timers)
     slow_reads = SlowReadLimiter(turn, timers, background, OverloadControl(turn, timers, Limits()))
-    reads = ReadBatcher(turn, timers, machine, log_clock, background, ReadPolicy.INDEX, slow_reads)
+    availability = None  # only local reads need it
+    reads = ReadBatcher(
+        turn, timers, machine, log_clock, background, ReadPolicy.INDEX, slow_reads, availability
+    )
     comes_at = {
         InternalRequester(): 1,
         InternalRequester(): 3,
@@ -135,6 +138,7 @@ def test_a_local_read_needs_no_other_node(world, by):
         machines[2].kill()
         machines[2].settings = attrs.evolve(machines[2].settings, reads=ReadMode.LOCAL)
         machines[2].start()
+        world.run(3_000)  # it waits this long for a leader
     client = world.client(machines[2])
     if by == "connection":
         assert OK == client.execute("READONLY")

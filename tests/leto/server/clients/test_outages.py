@@ -1,0 +1,197 @@
+"""With the recommended settings, a node that cannot serve behaves like a Redis that is down."""
+
+import pytest
+
+from leto.resp import OK, ErrorReply
+from leto.server import Limits, OverloadPolicy, WriteMode
+from leto.server.log import errors
+from leto.server.world import InputEnded
+
+RECOMMENDED = Limits(overload_policy=OverloadPolicy.WAIT, leader_wait_us=6_000_000)
+WAITING = (
+    ["INCR a"],
+    ["GET b"],
+    ["WATCH b"],
+    ["EVAL return(redis.call('INCR','c')) 0"],
+    ["MULTI", "INCR d", "EXEC"],
+    ["BLPOP none 1"],
+)
+LISTENING = (
+    ["SUBSCRIBE news"],
+    ["PSUBSCRIBE n*"],
+    ["BLPOP jobs 0"],
+    ["XREAD BLOCK 0 STREAMS events $"],
+    ["HELLO 3", "CLIENT TRACKING ON", "GET b"],
+)
+
+
+def start(world, limits=RECOMMENDED):
+    return world.cluster(3, writes=WriteMode.FORWARD, standalone=True, limits=limits)
+
+
+def connect(world, machine, *pipelines):
+    """Send each pipeline on a new connection, and return the clients."""
+    clients = [world.client(machine) for _ in pipelines]
+    for client, pipeline in zip(clients, pipelines, strict=True):
+        client.send(*pipeline)
+    return clients
+
+
+def errors_of(clients):
+    return [reply for each in clients for reply in each.received() if isinstance(reply, ErrorReply)]
+
+
+def cut_off(world, machine):
+    machine.cut_off()
+    world.run_until(lambda: machine.raft.leader is None)
+
+
+def heal(world, machine):
+    machine.unreachable = machine.loses_all = False
+    machine.release_disk()
+    world.run(3_000)
+
+
+@pytest.mark.parametrize("position", [0, 1], ids=["leader", "follower"])
+@pytest.mark.parametrize("fault", ["loses_all", "holds_disk"])
+def test_a_node_that_cannot_serve_closes_its_applications_without_an_error(world, position, fault):
+    machine = start(world)[position]
+    clients = connect(world, machine, *LISTENING)
+    world.run(100)
+
+    setattr(machine, fault, True)
+    clients += connect(world, machine, *WAITING)
+    world.run(5_000)
+    closed_early = [client for client in clients if client.is_closed]
+    world.run(3_000)
+
+    assert [] == closed_early
+    assert [True] * len(clients) == [client.is_closed for client in clients]
+    assert [] == errors_of(clients)
+    assert 1 == len(machine.messages("closing connections that cannot be served"))
+
+
+def test_requests_outlast_a_wait_that_is_shorter_than_the_setting(world):
+    leader, machine, _ = start(world)
+    cut_off(world, machine)
+    clients = connect(world, machine, *WAITING, ["BLPOP jobs 1"])
+    world.client(leader).execute("RPUSH jobs job")
+
+    world.run(4_200)
+    heal(world, machine)
+
+    expected = [1, None, OK, 1, (1,), None, (b"jobs", b"job")]
+    assert expected == [client.received()[-1] for client in clients]
+
+
+def test_clients_that_arrive_during_an_outage_are_closed_promptly(world):
+    machine = start(world)[1]
+    cut_off(world, machine)
+    world.run(7_000)
+
+    clients = connect(world, machine, *WAITING, *LISTENING, ["BLPOP jobs 0.01"])
+    world.run(300)
+    are_closed = [client.is_closed for client in clients]
+    heal(world, machine)
+
+    assert all(are_closed)
+    assert 0 == world.client(machine).execute("DBSIZE")
+
+
+def test_operators_sentinel_clients_and_stale_readers_stay(world):
+    machine = start(world)[1]
+    cut_off(world, machine)
+    world.run(7_000)
+
+    clients = connect(
+        world,
+        machine,
+        ["SUBSCRIBE +switch-master +sdown"],
+        ["READONLY", "GET a"],
+        ["RAFT BACKUP BEGIN LOCAL"],
+        ["CONFIG GET maxmemory"],
+        ["CONFIG SET maxmemory 1gb"],
+        ["ACL SETUSER shop"],
+    )
+    world.run(3_200)
+    rejections = errors_of(clients)
+    world.run(7_000)
+
+    assert [errors.NO_LEADER] * 2 == rejections
+    assert not any(client.is_closed for client in clients)
+
+
+@pytest.mark.parametrize("ending", ["reset", "half-close"])
+@pytest.mark.parametrize("after_ms", [0, 500], ids=["leader still known", "no leader"])
+def test_the_held_write_of_a_client_that_has_left_is_dropped(world, ending, after_ms):
+    machine = start(world)[1]
+    machine.loses_all = True
+    world.run(after_ms)
+    _, client = connect(world, machine, ["SET ahead 1"], ["INCR a"])
+
+    if ending == "reset":
+        client.disconnect()
+    else:
+        machine.tell(InputEnded(client.connection))
+    world.run(700)
+    machine.cut_off()
+    heal(world, machine)
+
+    assert (b"1", None) == world.client(machine).execute("MGET ahead a")
+
+
+def test_a_job_that_was_popped_for_a_closed_connection_is_put_back(world):
+    leader, *followers = start(world)
+    world.client(leader).execute("RPUSH jobs job")
+    for follower in followers:
+        follower.kill()
+    (worker,) = connect(world, leader, ["BRPOP jobs 1"])
+    world.run_until(lambda: worker.is_closed)
+
+    followers[0].start()
+    world.run(3_000)
+
+    assert [] == worker.received()
+    assert (b"job",) == world.client(leader).execute("LRANGE jobs 0 -1")
+
+
+def test_a_script_that_is_lost_with_its_leader_closes_the_connection_and_ends_its_pipeline(world):
+    leader, machine, _ = start(world)
+    leader.loses_all = True
+
+    (client,) = connect(world, machine, ["EVAL return(redis.call('INCR','a')) 0", "INCR b"])
+    world.run(2_000)
+
+    assert ([], True) == (client.received(), client.is_closed)
+    assert 0 == world.client(machine).execute("DBSIZE")
+
+
+def test_an_error_that_a_script_returns_reaches_its_client(world):
+    client = world.client(start(world)[1])
+
+    reply = client.execute(r"EVAL return{err='CLUSTERDOWN\32mine'} 0")
+
+    assert ErrorReply("CLUSTERDOWN mine") == reply
+
+
+@pytest.mark.parametrize(
+    "limits, policy",
+    [(Limits(), "reject"), (Limits(), "wait"), (RECOMMENDED, "reject")],
+    ids=["default", "only wait", "wait turned off"],
+)
+def test_other_settings_give_errors_and_close_nothing(world, limits, policy):
+    machine = start(world, limits)[1]
+    world.client(machine).execute(f"CONFIG SET overload-policy {policy}")
+    clients = connect(world, machine, *LISTENING)
+    cut_off(world, machine)
+
+    clients += connect(world, machine, ["INCR a"], ["GET a"])
+    world.run(3_100)
+    after_three_seconds = errors_of(clients)
+    world.run(1_000)
+    after_four_seconds = errors_of(clients)
+    world.run(11_000)
+
+    assert [errors.NO_LEADER] == after_three_seconds
+    assert [errors.READ_TIMED_OUT] == after_four_seconds
+    assert not any(client.is_closed for client in clients)
