@@ -268,6 +268,8 @@ class ServerLoop(LogListener):
         storage, limits = member.storage, self.settings.limits
         if storage.is_taking_snapshot or as_machine_files(self._log.machine) is not None:
             return False  # a machine on disk does not apply its entries again
+        if not self._program.is_replay_verified:
+            return False  # the snapshot would keep the previous version from getting its data back
         chunk_count = storage.next_snapshot_bytes // limits.snapshot_chunk_bytes
         return self._log.overload.claim_snapshot(chunk_count * limits.snapshot_chunk_interval_us)
 

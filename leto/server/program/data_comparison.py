@@ -59,7 +59,12 @@ class _Round:
 
 
 class DataComparison:
-    """This node's part in the comparisons."""
+    """This node's part in the comparisons.
+
+    Attributes:
+        has_confirmed_data: Whether a comparison since the start has found no sign that this node's
+            data differs from its past or from that of the other nodes.
+    """
 
     def __init__(
         self,
@@ -69,6 +74,7 @@ class DataComparison:
         log_access: LogAccess,
         machine: ReplicatedMachine,
     ) -> None:
+        self.has_confirmed_data = False
         self._host = host
         self._status = status
         self._cluster_view = cluster_view
@@ -212,6 +218,9 @@ class DataComparison:
         self._machine.result_checksum.is_withheld = all(current.rewritten.values())
         previous, result = self._status.last_check_result, self._result_of(current)
         self._status.last_check_result = result
+        own_id = self._cluster_view.identity.node_id
+        if self._host.settings.name in current.digests and result.has_majority:
+            self.has_confirmed_data |= result.find_diverged_node(own_id) is None
         if result.diverged_nodes and str(result) != str(previous):
             self._host.turn.log_error(
                 "nodes have different data", result=str(result), remedy=result.remedy

@@ -57,6 +57,14 @@ class ObjectTasks:
         self._comparison.preview(_requests_in(reversed(entries), DIGESTS))
         self._host.timers.call_in(_POLL_INTERVAL_US, self._poll)
 
+    @property
+    def is_data_verified(self) -> bool:
+        """True once a comparison has confirmed this node's data, or if the level allows none."""
+        return (
+            self._comparison.has_confirmed_data
+            or self._machine.command_level < DESCRIBED_TYPES_LEVEL
+        )
+
     def _member_names(self) -> list[str]:
         return [member.name for member in self._member.cluster_view.raft.configuration.members]
 

@@ -100,6 +100,18 @@ class Program:
         return status.is_ready and not lacks_initial_snapshot
 
     @property
+    def is_replay_verified(self) -> bool:
+        """False while a new version of the program may have replayed the log to other data."""
+        if self._checksum is None:
+            return True
+        cluster_view = self._status.cluster_view
+        if cluster_view is None or not cluster_view.has_replayed_log:
+            return False
+        if self._checksum.has_unresolved_mismatch:
+            return False
+        return self._object_tasks is None or self._object_tasks.is_data_verified
+
+    @property
     def leader_address(self) -> str | None:
         """The leader's client address, or None if no leader is known."""
         return self._status.leader_address

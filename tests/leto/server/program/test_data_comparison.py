@@ -3,7 +3,7 @@
 import pytest
 
 from leto.server.program.replicated_machine import ReplicatedMachine
-from leto.server.world import Port
+from leto.server.world import DiskSpaceMeasured, Port
 from tests.support.program_edits import EDITS
 
 from .hosts import cluster, load
@@ -106,3 +106,23 @@ def test_a_comparison_that_is_refused_adds_nothing_to_the_log(world):
 
     assert reply.message.startswith("ERR comparing data needs")
     assert last_entry == computer.raft.last_log
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_a_slow_replay_causes_a_snapshot_only_of_unchanged_data(world, monkeypatch, is_edited):
+    old, new = EDITS["command: change the body"]
+    [host] = cluster(world, old.source, 1)
+    host.run(*old.calls)
+    world.run(3_000)
+    before, snapshot = host.view(old.view), host.computer.raft.snapshot
+    monkeypatch.setattr("leto.server.log.overload._SLOW_WORK_MIN_US", 0)  # every log is slow
+
+    host.restart((new if is_edited else old).source)
+    for _ in range(30):
+        host.computer.tell(DiskSpaceMeasured(1 << 40))
+        world.run(100)
+
+    assert is_edited == (snapshot == host.computer.raft.snapshot)
+    host.restart(old.source)
+    assert before == host.view(old.view)
