@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from leto.replicated import Machine, command
-from leto_sim import MachineBroken, check_machine
+from leto_sim import Invariant, MachineBroken, check_machine
 from leto_sim.api.machine_check.other_processes import FactoryLocation
 from leto_sim.api.machine_check.trial import DETERMINISTIC
 from tests.support.machines import Adder
@@ -125,3 +125,32 @@ def test_a_class_that_other_processes_cannot_load_is_reported(monkeypatch):
         report = check_machine(Till2, seeds=(), examples=1)
 
     assert "cannot load" in report.skipped[0]
+
+
+@pytest.mark.parametrize(
+    "lease_ms", [1_000, pytest.param(7 * 86_400_000, marks=pytest.mark.thorough)]
+)
+def test_time_advances_far_enough_for_a_lease_to_expire(lease_ms):
+    class Leases(Machine):
+        until_ms: int = 0
+        holders: list[str]
+
+        @command
+        def take(self, worker: str) -> None:
+            if self.until_ms <= self.now_ms:
+                self.holders.append(worker)  # the bug: an expired holder stays
+                self.until_ms = self.now_ms + lease_ms
+
+    class Corrected(Leases):
+        @command
+        def take(self, worker: str) -> None:
+            if self.until_ms <= self.now_ms:
+                self.holders, self.until_ms = [worker], self.now_ms + lease_ms
+
+    def has_one_holder(cluster):
+        assert all(len(node.machine.holders) <= 1 for node in cluster.running)
+
+    with pytest.raises(MachineBroken, match="one holder"):
+        check_machine(Leases, examples=3, invariants=[Invariant("one holder", has_one_holder)])
+    with pytest.raises(MachineBroken, match="holders"):
+        check_machine(Corrected, earlier=Leases, examples=20, seeds=())

@@ -4,4 +4,5 @@
 other hash seeds, `long_lists` draws and shrinks long lists, and `classes` adapts classes with
 `@command` methods. `upgrades` tests two versions of a class together, `mixed_versions` puts both
 into a cluster, and `schema_examples` stands in for a version of which there is only a backup.
+`log_time` advances the time that commands see.
 """

@@ -111,7 +111,8 @@ def check_machine(
 
     The same commands must give the same results and the same content: on every instance, after a
     restore from a snapshot at any point, in processes with other hash seeds, and on every node of a
-    simulated cluster with faults.
+    simulated cluster with faults. The `now_ms` of a `Machine` advances before each call, by a
+    seeded step of up to a month.
 
     Args:
         machine: A factory, such as the class. Its objects either have `apply`, `snapshot` and
@@ -160,19 +161,18 @@ def check_machine(
                 skipped_in_upgrade = check_backup(Path(earlier), class_factory, earlier_commands)
             elif calls := _check_upgrade(class_factory, earlier, earlier_commands, examples):
                 call_text = f"{machine_name}, earlier=..."
-                for seed in seeds:  # each with a new factory, so that it can be repeated alone
-                    mixed = alternating_versions(earlier, class_factory)
-                    _check_in_clusters(mixed, mixed_name, call_text, calls, [seed], events, level)
+                mixed = partial(alternating_versions, earlier, class_factory)
+                _check_in_clusters(mixed, mixed_name, call_text, calls, seeds, events, level)
         except RuleBroken as broken:
             message = broken.finding.render(mixed_name)
             raise MachineBroken(message, finding=broken.finding) from None
     if commands is None and class_factory is not None:
         commands = call_strategy(class_factory)
     assert commands is not None, "missing commands were generated or rejected above"
-    machine = as_bytes_factory(machine)
+    factory_for = partial(as_bytes_factory, machine)
     strategy = _as_strategy(commands)
     tried_lists, skipped = _check_without_cluster(
-        machine, machine_name, strategy, examples, watches=watches_calls
+        factory_for(0), machine_name, strategy, examples, watches=watches_calls
     )
     # Each snapshot (one per command, plus the first) is restored into a new and a used machine.
     simulated["snapshots_restored"] += sum(2 * (len(commands) + 1) for commands in tried_lists)
@@ -181,7 +181,7 @@ def check_machine(
         commands = _unique_commands([[simplest], *tried_lists])
     call_text = f"{machine_name}, ..."
     runs = _check_in_clusters(
-        machine, machine_name, call_text, commands, seeds, events, level, invariants
+        factory_for, machine_name, call_text, commands, seeds, events, level, invariants
     )
     return MachineReport(
         lists=len(tried_lists),
@@ -267,7 +267,7 @@ def _unique_commands(lists: Iterable[Sequence[CommandT]]) -> Sequence[CommandT]:
 
 
 def _check_in_clusters(
-    factory: Factory,
+    factory_for: Callable[[int], Factory],
     name: str,
     call_text: str,
     commands: Sequence[bytes] | Callable[[Random], bytes],
@@ -284,7 +284,7 @@ def _check_in_clusters(
     runs: list[RunResult] = []
     for seed in seeds:
         run = simulate(
-            factory,
+            factory_for(seed),
             level=level,
             seed=seed,
             nodes=_NODES[seed % len(_NODES)],

@@ -12,7 +12,8 @@ from hypothesis.strategies import SearchStrategy
 
 from leto.machine import StateMachine
 from leto.replicated import CommandTable, Machine, NotPlain
-from leto_sim.workloads.classes import AnyFactory, as_state_machine, public_commands
+from leto_sim.api.machine_check.log_time import TimedAdapter
+from leto_sim.workloads.classes import AnyFactory, public_commands
 
 Factory: TypeAlias = Callable[[], StateMachine]
 ClassFactory: TypeAlias = Callable[[], Machine]
@@ -24,12 +25,16 @@ _SMALL_DOMAINS: Final[Mapping[object, SearchStrategy[object]]] = {
 }
 
 
-def as_bytes_factory(factory: AnyFactory) -> Factory:
-    """Return a factory of `StateMachine`s, which wraps any `Machine` in an adapter."""
+def as_bytes_factory(factory: AnyFactory, seed: int = 0) -> Factory:
+    """Return a factory of `StateMachine`s, which wraps any `Machine` in an adapter.
+
+    `seed` decides how the time of a `Machine` advances.
+    """
 
     @wraps(factory)  # so that a subprocess can import it by name
     def make() -> StateMachine:
-        return as_state_machine(factory())
+        machine = factory()
+        return TimedAdapter(machine, seed) if isinstance(machine, Machine) else machine
 
     return make
 

@@ -20,6 +20,7 @@ import attrs
 from leto.machine import StateMachine
 from leto.replicated import BytesAdapter
 from leto.replicated.machine import walk_fields
+from leto.replicated.state import encode_lines, freeze
 from leto_sim.aliases import property_title, released_property_name
 from leto_sim.checkers.state_machine import content_method_of, format_bytes, has_digest
 
@@ -194,9 +195,10 @@ class MachineTrial:
         machine, restored = (cast("BytesAdapter", self._new_state_machine()) for _ in range(2))
         for position, command in enumerate(self._commands, 1):
             lines, late_lines = list(machine.snapshot_lines()), machine.snapshot_lines()
+            field_lines = _field_lines(machine)
             has_failed = machine.commands.is_failure(machine.apply(command))
             before, after = expected[position - 1].snapshot, expected[position].snapshot
-            if has_failed and before != after:
+            if has_failed and _field_lines(machine) != field_lines:
                 restored.restore(before)  # a rollback may reorder a large dict
                 if _field_values(restored) != _field_values(machine):
                     description = (
@@ -313,6 +315,10 @@ class MachineTrial:
         return RuleBroken(
             Finding(rule=rule, what=description, commands=commands, sides=tuple(sides))
         )
+
+
+def _field_lines(adapter: BytesAdapter) -> list[bytes]:
+    return list(encode_lines(freeze(adapter.machine)))
 
 
 def _field_values(adapter: BytesAdapter) -> list[object]:

@@ -25,13 +25,13 @@ from leto.server.program.replicated_machine import VERSION, ReplicatedMachine
 from leto.server.program.session_machine import NAMED, ProgramTooOld
 from leto.steps import Incremental, run_to_end
 from leto_sim.api.machine_check.classes import ClassFactory
+from leto_sim.api.machine_check.log_time import LogTime
 from leto_sim.api.machine_check.schema_examples import example_arguments
 from leto_sim.api.machine_check.trial import DETERMINISTIC, Finding, RuleBroken
 
 READS_OTHER_VERSION: Final = "each version reads what the other has stored"
 
 _OLD, _NEW = "the earlier version", "the new version"
-_STAMP_MS: Final = 1_700_000_000_000
 _CHUNK_BYTES: Final = 1 << 20
 _BACKUP_MAGIC: Final = b"leto-backup 1 "
 
@@ -56,6 +56,7 @@ class UpgradeTrial:
         self._spares = {name: ReplicatedMachine(factory()) for name, factory in factories.items()}
         self.losses: dict[str, None] = {}
         self._logged_calls: list[bytes] = []
+        self._log_time = LogTime(0)
 
     def run(self, calls: Iterable[VersionedCall]) -> None:
         """Start a cluster on the earlier version, replace one host, and make the calls."""
@@ -76,6 +77,7 @@ class UpgradeTrial:
         if call.is_new and caller.deployment.find_rejection(Call(name, 1, body, body)):
             return  # it uses something new, so it is refused until the deploy has finished
         self._logged_calls.append(call.body)
+        self._log_time.advance(call.body)
         old, new = self._apply((NAMED, b"%d" % len(self._logged_calls), body))
         commands = self._nodes[_OLD if call.is_new else _NEW].commands
         translator = commands.schemas.translator(caller.commands.schemas.own.id)
@@ -89,7 +91,7 @@ class UpgradeTrial:
         replies = []
         for name, node in self._nodes.items():
             try:
-                reply = run_to_end(node.begin(request, _STAMP_MS + len(self._logged_calls)))
+                reply = run_to_end(node.begin(request, self._log_time.now_ms))
             except ProgramTooOld as error:
                 raise self._error(
                     READS_OTHER_VERSION, f"{name} cannot apply the log: {error.__cause__ or error}"

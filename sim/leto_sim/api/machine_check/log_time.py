@@ -1,0 +1,67 @@
+"""The log's time in `check_machine`, which advances before each call by a seeded step.
+
+Most steps are small, so that a lease is still held at the next call. Some are large, so that leases
+and deadlines of any usual length expire.
+"""
+
+from collections.abc import Iterable
+from hashlib import blake2b
+from itertools import chain
+from typing import Final
+
+from leto.replicated import Machine
+from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.machine import context_of
+from leto_sim.workloads.classes import ClassAdapter
+
+_START_MS: Final = 1_700_000_000_000
+_SECOND, _MINUTE, _HOUR, _DAY = 1_000, 60_000, 3_600_000, 86_400_000
+# Round numbers, so that a call sometimes arrives exactly at a deadline.
+_STEPS_MS: Final = (
+    *(0, 0, 0, 1, 1, 10, 100, 500),
+    *(_SECOND, _SECOND, 5 * _SECOND, 10 * _SECOND, 30 * _SECOND, _MINUTE, 5 * _MINUTE),
+    *(_HOUR, _DAY, 31 * _DAY),
+)
+
+
+class LogTime:
+    """A time that depends only on a seed and on the calls so far, so that all nodes agree on it."""
+
+    def __init__(self, seed: int) -> None:
+        self.now_ms = _START_MS
+        self.seed = seed
+
+    def advance(self, call: bytes) -> int:
+        """Take the step before `call`, and return the new time."""
+        self.seed = int.from_bytes(blake2b(b"%d %b" % (self.seed, call), digest_size=6).digest())
+        self.now_ms += _STEPS_MS[self.seed % len(_STEPS_MS)]
+        return self.now_ms
+
+
+class TimedAdapter(ClassAdapter):
+    """The adapter of a class whose `now_ms` advances. The last line of a snapshot has the time."""
+
+    def __init__(self, machine: Machine, seed: int) -> None:
+        super().__init__(machine)
+        self._log_time = LogTime(seed)
+        context_of(machine).now_ms = self._log_time.now_ms
+
+    def apply(self, command: bytes) -> bytes:
+        context_of(self.machine).now_ms = self._log_time.advance(command)
+        return super().apply(command)
+
+    def snapshot_lines(self) -> Iterable[bytes]:
+        time_line = to_bytes(["now_ms", self._log_time.now_ms, self._log_time.seed])
+        return chain(self._field_lines(), [time_line])
+
+    def restore_lines(self, lines: Iterable[bytes]) -> None:
+        *field_lines, time_line = lines
+        _, self._log_time.now_ms, self._log_time.seed = from_bytes(time_line)
+        context_of(self.machine).now_ms = self._log_time.now_ms
+        self._restore_fields(field_lines)
+
+    def _field_lines(self) -> Iterable[bytes]:
+        return super().snapshot_lines()
+
+    def _restore_fields(self, lines: Iterable[bytes]) -> None:
+        super().restore_lines(lines)
