@@ -5,12 +5,13 @@ threads of its own, and is repeated while Leto shrinks its faults. Hypothesis ha
 interface for that, so this module is the only one that uses its internals for `@world.test`.
 """
 
+import sys
 import threading
-import time
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from random import Random
+from traceback import walk_stack
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -19,6 +20,7 @@ from hypothesis.errors import HypothesisException
 from hypothesis.internal.conjecture.data import ConjectureData
 
 from leto_sim.hosts.fakes.fake import call_real
+from leto_sim.hosts.frames import package_of
 from leto_sim.hosts.process import current_process
 
 _SEED_BYTES: Final = 3  # Hypothesis draws bytes evenly, but repeats small integers
@@ -33,6 +35,20 @@ def allow_fixtures(test: Callable[..., object]) -> None:
     vars(test)["_hypothesis_internal_use_settings"] = settings(
         given, suppress_health_check=[*given.suppress_health_check, *checks]
     )
+
+
+def _remove_deadline() -> None:
+    """Give `deadline=None` to the run of `@given` that is calling.
+
+    `@settings` cannot do that, because Hypothesis would then reject the user's own `@settings`.
+    """
+    for frame, _ in walk_stack(sys._getframe()):  # noqa: SLF001 - documented
+        if package_of(frame) == "hypothesis":
+            runner: Any = frame.f_locals.get("self")
+            if isinstance(getattr(runner, "settings", None), settings):
+                if runner.settings.deadline is not None:
+                    runner.settings = settings(runner.settings, deadline=None)
+                return
 
 
 class _SharedWithTest(threading.local):
@@ -66,7 +82,8 @@ class Example:
     @contextmanager
     def simulating(self) -> Generator[None]:
         """Let the test's threads use the example within the block, which has no deadline."""
-        began_s, draw = time.perf_counter(), self._data.draw
+        _remove_deadline()
+        draw = self._data.draw
         variables = control._current_build_context, reporting.reporter, _settings.default_variable  # noqa: SLF001
         with ExitStack() as stack:
             for variable in variables:  # each keeps its value in a `threading.local`
@@ -75,8 +92,6 @@ class Example:
             # Hypothesis reads the clock and fills caches, which must not affect the run.
             stack.enter_context(patch.object(self._data, "draw", partial(call_real, draw)))
             yield
-        # Hypothesis subtracts these times before it checks the deadline.
-        self._data._stateful_run_times["execute:simulation"] += time.perf_counter() - began_s  # noqa: SLF001
 
     def run(self, seed: int, simulate: Callable[[], BaseException | None]) -> BaseException | None:
         """Call `simulate`, and return its error. Each run of a seed draws the same values."""

@@ -14,7 +14,9 @@ from pathlib import Path
 import pytest
 
 FOLDER = Path(__file__).parent
-PAGE = FOLDER.parents[2] / "docs" / "reference" / "simulated-hosts.md"
+ROOT = FOLDER.parents[2]
+PIP_INSTALL = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
+PAGE = ROOT / "docs" / "reference" / "simulated-hosts.md"
 
 pytestmark = pytest.mark.xdist_group("packages")
 
@@ -26,8 +28,7 @@ def names_in(module):
 def install(module, directory):
     """Install the packages of a module; return a function that runs pytest and gives its output."""
     target = directory / "site-packages"  # by this name, Leto knows that they are installed
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target", target]
-    subprocess.run([*pip, "-r", FOLDER / f"{module}.txt"], check=True)
+    subprocess.run([*PIP_INSTALL, target, "-r", FOLDER / f"{module}.txt"], check=True)
     shutil.copy(FOLDER / f"{module}.py", directory)
     environment = os.environ | {"PYTHONPATH": str(target), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 
@@ -58,6 +59,25 @@ def run_known_bug(tmp_path_factory):
 @pytest.fixture(scope="module")
 def run_broken_class(tmp_path_factory):
     return install("broken_classes", tmp_path_factory.mktemp("broken_classes"))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("version", ["oldest", "newest"])
+def test_each_supported_hypothesis_works(version, tmp_path):
+    lower_bound = re.search(r"hypothesis>=([\d.]+)", (ROOT / "pyproject.toml").read_text())[1]
+    requirement = f"hypothesis=={lower_bound}" if version == "oldest" else "hypothesis"
+    target = tmp_path / "site-packages"
+    subprocess.run([*PIP_INSTALL, target, requirement], check=True)
+    tests = ["programs/test_with_pytest.py", "class_check/test_check.py"]
+
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", *(f"tests/leto_sim/{test}" for test in tests)],
+        cwd=ROOT,
+        env=os.environ | {"PYTHONPATH": str(target)},
+        check=False,
+    )
+
+    assert 0 == done.returncode
 
 
 def test_the_manual_lists_the_packages_that_have_a_trial():

@@ -51,7 +51,7 @@ print(*sys.modules)"""
 def test_each_example_is_one_run_with_its_own_seed_and_no_deadline(request):
     seeds = []
 
-    @settings(few, deadline=50)
+    @settings(few, deadline=0.001)
     @given(st.integers())
     @world.test(hosts=1)
     def test(w, number):
