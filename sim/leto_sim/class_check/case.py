@@ -17,7 +17,15 @@ from typing import Any, Final, TypeAlias
 import attrs
 
 from leto_sim.class_check.calls import Call
-from leto_sim.hosts import Deadlock, Host, HostWorld, OutsideTheWorld, Stuck, TookTooLong
+from leto_sim.hosts import (
+    Deadlock,
+    Host,
+    HostWorld,
+    OutsideTheWorld,
+    SimulatorError,
+    Stuck,
+    TookTooLong,
+)
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.frames import describe_line, describe_location, is_internal, package_of
 from leto_sim.hosts.isolation.marshalling import is_user_module, pack_each, unpack_each
@@ -236,7 +244,7 @@ def outcome_or_failure(run: Callable[[], Outcome]) -> Outcome:
     """Return the outcome of an interrupted run, which may be a deadlock or a thread's error."""
     try:
         return run()
-    except (OutsideTheWorld, Stuck):
+    except (OutsideTheWorld, SimulatorError, Stuck):
         raise
     except TookTooLong as error:
         text = "deadlocks" if isinstance(error, Deadlock) else "hangs"

@@ -17,6 +17,7 @@ from leto_sim.class_check.case import STATE, Case, Outcome, Subject, Violation
 from leto_sim.class_check.crashes import find_crash_bug
 from leto_sim.class_check.races import find_race
 from leto_sim.hosts import SimulationWarning
+from leto_sim.hosts.aborts import deferring_signals
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.process import current_process
 from leto_sim.hosts.world import package_names
@@ -116,7 +117,7 @@ def check_class(
     )
     given = _list_calls(calls)
     check = _Check(subject, given, _name_pairs(accept, given), examples)
-    with install_fakes():
+    with deferring_signals(), install_fakes():
         for kind in kinds:
             check.repeat_failure(kind)
         counts = {kind: check.search(kind) for kind in kinds}

@@ -11,7 +11,7 @@ The modules, from the top down. Each imports only those that follow it.
     - A process: `process`, with `signals`, `network`, `storage` and `isolation`.
     - Interrupting a thread: `selection`, `stalls`, `crash_points`, `points`, `tracing`, `locks`
       and `hangs`.
-    - Scheduling: `threads`, `unwinding` and `dispatcher`.
+    - Scheduling: `threads`, `unwinding`, `dispatcher` and `aborts`.
     - Basics: `clock`, `current`, `errors`, `failures` and `frames`.
 """
 
@@ -20,6 +20,7 @@ from leto_sim.hosts.errors import (
     NotLinearizable,
     OutsideTheWorld,
     SimulationWarning,
+    SimulatorError,
     Stuck,
     TookTooLong,
 )
@@ -37,6 +38,7 @@ __all__ = [
     "NotLinearizable",
     "OutsideTheWorld",
     "SimulationWarning",
+    "SimulatorError",
     "Stuck",
     "TookTooLong",
 ]

@@ -11,11 +11,18 @@ stops, and meanwhile watches for a thread that never gives up control.
 import ctypes
 import sys
 import time
-from _thread import LockType, allocate_lock
+from _thread import LockType, allocate_lock, get_ident
+from contextlib import suppress
 from threading import Thread
 from traceback import format_stack, walk_stack
 from typing import TYPE_CHECKING, Final, Protocol
 
+from leto_sim.hosts.aborts import (
+    is_simulator_error,
+    raise_if_interrupted,
+    report_simulator_error,
+    simulator_step,
+)
 from leto_sim.hosts.current import set_current_thread
 from leto_sim.hosts.errors import Killed, Stuck
 from leto_sim.world.time import Scheduler
@@ -88,6 +95,9 @@ class Dispatcher:
         """Let `thread` run after the current event."""
         self._next_thread = thread
 
+    def stop(self) -> None:
+        self.is_stopped = True
+
     def fail(self, error: BaseException) -> None:
         """Stop the run with `error`, unless it has already stopped."""
         if not self.is_stopped:
@@ -106,11 +116,12 @@ class Dispatcher:
         """Put the modules and settings of `process` into effect, or the test's for None."""
         if process is not self._active_process:
             previous, self._active_process = self._active_process, None
-            if previous is not None:
-                previous.swap_out()
-            if process is not None:
-                process.swap_in()
-            self._active_process = process
+            with simulator_step("switching between processes"):
+                if previous is not None:
+                    previous.swap_out()
+                self._active_process = process  # so that a failed `swap_in` is undone too
+                if process is not None:
+                    process.swap_in()
 
     # --- In a simulated thread ---
 
@@ -170,6 +181,7 @@ class Dispatcher:
             cpu_before_s = time.process_time()
             if self._watchdog_resume_lock.acquire(timeout=_WATCH_INTERVAL_S):
                 return
+            raise_if_interrupted()
             cpu_used_s = time.process_time() - cpu_before_s
             if last_event_count != self._event_count:
                 last_event_count, blocked_s, busy_s = self._event_count, 0.0, 0.0
@@ -203,9 +215,11 @@ class Dispatcher:
         running, self._running_thread = self._running_thread, None
         if running is not None:
             running.is_done = True
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(
-                ctypes.c_ulong(running.real_thread.ident or 0), ctypes.py_object(Killed)
-            )
+            _raise_killed_in(running.real_thread.ident or 0)
+            # Until some thread has received such an exception, Python 3.11 loops for ever in each
+            # traced function. The abandoned thread may never run again, so receive one here.
+            with suppress(Killed):
+                _raise_killed_in(get_ident())
 
     # --- In any thread ---
 
@@ -222,6 +236,8 @@ class Dispatcher:
                     self.activate_process(chosen.process)
                     return chosen
         except BaseException as error:  # noqa: BLE001 - it must not surface in a program's code
+            if is_simulator_error(error):
+                report_simulator_error(error, "running an event")
             self.fail(error)
         return None
 
@@ -232,3 +248,7 @@ class Dispatcher:
         else:
             self._running_thread = thread
             thread.resume_lock.release()
+
+
+def _raise_killed_in(thread_id: int) -> None:
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), ctypes.py_object(Killed))

@@ -26,6 +26,10 @@ class Stuck(AssertionError):
     """A thread blocks on something that is not simulated, or computes without ever waiting."""
 
 
+class SimulatorError(Exception):
+    """The simulator itself has failed, so the run has no verdict. `__cause__` has the reason."""
+
+
 class SimulationWarning(UserWarning):
     """A test has passed, but for a reason that makes the result less trustworthy."""
 

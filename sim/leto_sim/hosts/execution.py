@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Final
 
+from leto_sim.hosts.aborts import simulator_step
 from leto_sim.hosts.fakes import install_fakes, seeded_random
 from leto_sim.hosts.fakes.unhandled import report_unraisable_errors
 from leto_sim.hosts.isolation.marshalling import is_user_module
@@ -55,14 +56,18 @@ class Execution:
                     on_failure(error)
                     raise
                 finally:
-                    self._kernel.packages.finish()
-                    try:
-                        on_stopped()
-                    finally:
-                        tear_down(self._kernel)
+                    self._clean_up(on_stopped)
         finally:
             if gc_was_enabled:
                 gc.enable()
+
+    def _clean_up(self, on_stopped: Callable[[], None]) -> None:
+        with simulator_step("cleaning up after the run"):
+            try:
+                self._kernel.packages.finish()
+                on_stopped()
+            finally:
+                tear_down(self._kernel)
 
     def _run(self, test: Callable[[], object]) -> object:
         """Run the test as a simulated process; return its result or raise the first error."""

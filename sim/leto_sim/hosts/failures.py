@@ -39,6 +39,14 @@ BUG_TYPES: Final = (
 """The errors of wrong code or damaged data. A program does not raise them to report a bad disk."""
 
 
+def describe_error(error: BaseException) -> str:
+    """Return the type and message of a program's exception, even if its `__str__` is broken."""
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:  # noqa: BLE001 - the program's code
+        return type(error).__name__
+
+
 def is_assertion(error: BaseException | None) -> bool:
     """Return whether `error` comes from `assert` or `pytest.fail`, or is a group with such."""
     if isinstance(error, BaseExceptionGroup):
@@ -57,7 +65,9 @@ def is_caused_by_disk_error(error: BaseException | None, since_disk_error_us: Mi
     the error in one thread and shut down in another, which leaves no such trace. So an exit that
     follows shortly afterwards counts too, unless its exception is typical of a bug.
     """
-    if any(text in str(cause) for cause in causes_of(error) for text in _DISK_ERROR_TEXTS):
+    if any(
+        text in describe_error(cause) for cause in causes_of(error) for text in _DISK_ERROR_TEXTS
+    ):
         return True
     return since_disk_error_us <= _SHUTDOWN_US and not _is_typical_of_a_bug(error)
 

@@ -36,12 +36,22 @@ def program_frame(innermost: FrameType) -> FrameType:
     return frame or innermost
 
 
+def line_of(frame: FrameType) -> int:
+    """Return a frame's current line, or the previous one at an instruction that has none."""
+    if frame.f_lineno:
+        return frame.f_lineno
+    earlier = [
+        line for start, _, line in frame.f_code.co_lines() if line and start <= frame.f_lasti
+    ]
+    return earlier[-1] if earlier else frame.f_code.co_firstlineno
+
+
 def describe_location(frame: FrameType) -> str:
     """Return the file and line of a frame, such as `store.py:12`."""
-    return f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}"  # noqa: PTH119 - faster
+    return f"{os.path.basename(frame.f_code.co_filename)}:{line_of(frame)}"  # noqa: PTH119 - faster
 
 
 def describe_line(frame: FrameType) -> str:
     """Return the location, the function and the source text of a frame's current line."""
-    text = linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip()
+    text = linecache.getline(frame.f_code.co_filename, line_of(frame)).strip()
     return f"{describe_location(frame)} in {frame.f_code.co_name}{': ' * bool(text)}{text}"

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from leto.raft.types import Micros
+from leto_sim.hosts.aborts import simulator_step
 from leto_sim.hosts.clock import HostClock
 from leto_sim.hosts.crash_points import CrashPoints
 from leto_sim.hosts.current import outside
@@ -209,7 +210,7 @@ class Host:
         disk, program = self._require_disk(), self._main
         if self.is_running:
             raise ValueError(f"{self.name} is still running a program")
-        with outside():
+        with outside(), simulator_step("saving a host's files"):
             disk.sync_test_changes()
             files = disk.read_tree()
         crash = self.cut_power if cut_power else self.kill
@@ -217,7 +218,7 @@ class Host:
         for number in count():
             self.kill()  # a program that the body of the loop has left running
             journal.forget(self.name, first_entry)  # or a report would show every earlier crash
-            with outside():
+            with outside(), simulator_step("restoring a host's files"):
                 disk.restore(files)
             self._record(f"has its original files, for crash point {number + 1}")
             reached: list[str] = []
@@ -246,7 +247,7 @@ class Host:
         Args:
             seed: Decides what is lost. By default, that follows from the seed of the run.
         """
-        with injecting_fault():
+        with injecting_fault(), simulator_step("cutting the power"):
             was_running, losses = self.is_running, None
             for process in self.processes:
                 process.end(loses_power=True)
@@ -327,8 +328,8 @@ class Host:
 
     def erase_disk(self) -> None:
         """Kill the processes and delete all files, as if the disk had been replaced."""
-        with injecting_fault():
-            disk = self._require_disk()
+        disk = self._require_disk()
+        with injecting_fault(), simulator_step("erasing a disk"):
             self.kill()
             disk.erase()
             self._world.raft.on_disk_erased(self.name)

@@ -16,10 +16,13 @@ from typing import Final
 
 import attrs
 
+from leto_sim.hosts.aborts import simulator_step
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.frames import describe_location, is_internal, package_of
 from leto_sim.hosts.threads import PointKind, SimulatedThread
 
+# The simulator runs on the program's stack here, which the program may have exhausted.
+AT_POINT: Final = simulator_step("interrupting a thread", RecursionError)
 SEND: Final = "send"
 _RECENT_SENDS: Final = 16
 _COMPILABLE_PACKAGES: Final = ("leto.", "leto_adapters.network.", "leto_adapters.runtime.")

@@ -21,6 +21,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 import attrs
 
 from leto.raft.types import Micros
+from leto_sim.hosts.aborts import simulator_step
 from leto_sim.hosts.clock import HostClock
 from leto_sim.hosts.current import CURRENT, outside
 from leto_sim.hosts.dispatcher import Dispatcher
@@ -31,7 +32,7 @@ from leto_sim.hosts.isolation.packages import PackageWatch
 from leto_sim.hosts.locks import RealLocks
 from leto_sim.hosts.network.base import Network, SocketTable
 from leto_sim.hosts.network.polling import Descriptors
-from leto_sim.hosts.points import Point, Points
+from leto_sim.hosts.points import AT_POINT, Point, Points
 from leto_sim.hosts.signals import Signals
 from leto_sim.hosts.stalls import Stalls
 from leto_sim.hosts.storage.disk import Disk
@@ -231,7 +232,7 @@ class Process(BaseProcess):
                 clear_frames(cause.__traceback__)
         if self.has_ended:
             return
-        with outside():
+        with outside(), simulator_step("ending a process"):
             self.report_unread_errors()
             self.has_ended = True
             self.sockets.close_all()
@@ -290,7 +291,7 @@ class Process(BaseProcess):
             self._reported_error = None
         elif not self.has_ended:
             self._reported_error = None if is_handled else error
-            with outside():
+            with outside(), simulator_step("recording a program's error"):
                 self.kernel.on_program_error(self.name, error, is_handled)
 
     # --- For threads, sockets and files ---
@@ -314,10 +315,12 @@ class Process(BaseProcess):
             return
         point = Point(kind, name, thread, frame or sys._getframe(1), peer)  # noqa: SLF001
         if points is not None:
-            points.on_point(point)
+            with AT_POINT:
+                points.on_point(point)
         if thread.process is self and not thread.is_done:  # a socket may be another process's
             if may_stall:
-                self._stalls.on_point(point)
+                with AT_POINT:
+                    self._stalls.on_point(point)
             if self.signals.pending:
                 self.signals.on_point(point)
 
@@ -350,13 +353,16 @@ class Process(BaseProcess):
 
     def swap_out(self) -> None:
         """Save the process's working directory, and restore the test's directory and modules."""
-        if self.disk is not None:
-            self.disk.apply_times()
-            if not self.has_ended:
-                self._directory = Path.cwd()
-            os.chdir(self.kernel.test_directory)
-        if self.modules is not None:
-            self.modules.__exit__()
+        try:
+            if self.disk is not None:
+                self.disk.apply_times()
+                if not self.has_ended:
+                    self._directory = Path.cwd()
+        finally:
+            if self.disk is not None:
+                os.chdir(self.kernel.test_directory)
+            if self.modules is not None:
+                self.modules.__exit__()
 
 
 def current_process() -> Process | None:

@@ -36,7 +36,7 @@ from leto_sim.hosts.threads import (
     current_thread,
     wake_all,
 )
-from leto_sim.hosts.tracing import LineTracer
+from leto_sim.hosts.tracing import TRACING, LineTracer
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
@@ -229,7 +229,8 @@ class Stalls:
         """Observe the lines that the calling thread executes, if its process can stall there."""
         budget = self._budgets.get(process.pid)
         if self._line_share and budget is not None and budget.has_threads:
-            self.tracer.watch_current_thread()
+            with TRACING:
+                self.tracer.watch_current_thread()
 
     def is_watching(self, thread: SimulatedThread, kind: PointKind, name: str) -> bool:
         """Return whether a thread may stall at a point. This is quick, unlike `on_point`."""

@@ -5,9 +5,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Protocol
 
+from leto_sim.hosts.aborts import simulator_step
 from leto_sim.hosts.clock import HostClock
 from leto_sim.hosts.current import outside
-from leto_sim.hosts.failures import is_assertion, is_caused_by_disk_error
+from leto_sim.hosts.failures import describe_error, is_assertion, is_caused_by_disk_error
 from leto_sim.hosts.isolation.marshalling import Packed
 from leto_sim.hosts.isolation.modules import IsolatedModules
 from leto_sim.hosts.journal import HostJournal
@@ -117,7 +118,7 @@ class HostProcess:
 
     def kill(self) -> None:
         """Kill the process, which releases its file locks. What it has written to files stays."""
-        with injecting_fault():
+        with injecting_fault(), simulator_step("killing a process"):
             if process := self.end(loses_power=False):
                 self._release_files(process)
                 self._record("is killed")
@@ -143,7 +144,7 @@ class HostProcess:
         is_startable = self.should_run and not self.is_running
         if self.program is None or not is_startable or kernel.dispatcher.is_stopped:
             return
-        with outside():
+        with outside(), simulator_step("starting a process"):
             modules = IsolatedModules()
             if host.disk is not None and not host.is_running:
                 host.disk.sync_test_changes()
@@ -197,7 +198,7 @@ class HostProcess:
         assert process is not None, "only a running process exits"
         self.result, self.error, self._was_killed = result, error, False
         self._release_files(process)
-        self._record("exits" if error is None else f"exits with {type(error).__name__}: {error}")
+        self._record("exits" if error is None else f"exits with {describe_error(error)}")
         wake_all(self._waiters)
         if error is not None and is_assertion(error):
             process.dispatcher.fail(error)

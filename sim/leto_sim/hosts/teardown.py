@@ -10,6 +10,7 @@ import gc
 import logging
 import os
 import sys
+import threading
 import warnings
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
@@ -17,8 +18,9 @@ from io import StringIO
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Final
 
+from leto_sim.hosts.aborts import Interrupted, simulator_step
 from leto_sim.hosts.current import set_current_thread
-from leto_sim.hosts.errors import OutsideTheWorld, Stuck
+from leto_sim.hosts.errors import OutsideTheWorld, SimulatorError, Stuck
 from leto_sim.hosts.hangs import describe_threads
 from leto_sim.hosts.process import Kernel, Process
 from leto_sim.hosts.threads import SimulatedThread
@@ -31,21 +33,38 @@ _CLOSE_ATTEMPTS_MAX: Final = 10
 
 
 def tear_down(kernel: Kernel) -> None:
-    """End all processes of a run that has stopped, and free what they hold."""
-    kernel.dispatcher.is_stopped = True
+    """End all processes of a run that has stopped, and free what they hold.
+
+    Raises:
+        Stuck: The run has passed, but a task blocks for real when it is closed.
+    """
+    kernel.dispatcher.stop()
+    earlier_failure = kernel.dispatcher.failure
     for process in kernel.processes:
         if process.has_ended and process.modules is not None:
             process.modules.stop_mirroring()
         process.has_ended = process.is_unwinding = True
     with _silence():
         for process in kernel.processes:
-            kernel.dispatcher.activate_process(process)
-            logging.disable()  # each process has its own logging settings
-            _unwind(process)
-        kernel.dispatcher.activate_process(None)
+            with _step():
+                kernel.dispatcher.activate_process(process)
+                logging.disable()  # each process has its own logging settings
+                _unwind(process)
+        with _step():
+            kernel.dispatcher.activate_process(None)
         kernel.scheduler.queue.clear()
-        kernel.real_locks.release_after_run()
+        with _step():
+            kernel.real_locks.release_after_run()
         _collect_garbage(kernel)
+    if earlier_failure is None and kernel.dispatcher.failure is not None:
+        raise kernel.dispatcher.failure
+
+
+@contextmanager
+def _step() -> Generator[None]:
+    """Wrap a step whose error fails the run, but must not prevent the following steps."""
+    with suppress(SimulatorError, Interrupted), simulator_step("cleaning up after the run"):
+        yield
 
 
 def _unwind(process: Process) -> None:
@@ -58,17 +77,15 @@ def _unwind(process: Process) -> None:
     leaks_tasks = process.is_killed and process.disk is None
     # A thread at a crash point comes first, because it may hold the C lock of a buffered file.
     _unwind_threads([thread for thread in process.threads if thread.is_at_point])
-    with _run_as(process):
-        for loop in process.loops:
-            _close_tasks(loop, leak=leaks_tasks)
+    _close_all_tasks(process, leak=leaks_tasks)
     _unwind_threads(process.threads)
     if parked := [thread for thread in process.threads if thread.is_parked]:
         headline = "a thread catches every exception, so each run leaves it behind, blocked:"
         process.kernel.notices["parked"] = "\n".join([headline, *describe_threads(parked[:1])])
+    if not leaks_tasks:  # a task that was running may have suspended itself again
+        _close_all_tasks(process, leak=False)
     with _run_as(process):
         for loop in process.loops:
-            if not leaks_tasks:  # a task that was running may have suspended itself again
-                _close_tasks(loop, leak=False)
             _close_loop(loop)
     if leaks_tasks and process.modules is not None:
         process.modules.clear_modules()
@@ -77,8 +94,49 @@ def _unwind(process: Process) -> None:
 def _unwind_threads(threads: Sequence[SimulatedThread]) -> None:
     for thread in threads:
         if not thread.is_done and not thread.is_parked:
-            with suppress(Stuck):
+            with suppress(Stuck, Interrupted):
                 thread.process.dispatcher.run_thread(thread)
+
+
+def _close_all_tasks(process: Process, *, leak: bool) -> None:
+    tasks = (task for loop in process.loops for task in asyncio.all_tasks(loop))
+    if not any(getattr(task.get_coro(), "cr_frame", True) for task in tasks):
+        return
+    dispatcher = process.dispatcher
+    with _run_as(process):
+        set_current_thread(None)
+        try:
+            dispatcher.run_thread(_TaskCloser(process, leak=leak))
+        except Stuck as error:
+            error.add_note("This happened after the run, while Leto closed the remaining tasks.")
+            dispatcher.failure = dispatcher.failure or error
+        except Interrupted:
+            pass
+
+
+class _TaskCloser:
+    """A thread that closes a process's tasks, so that the watchdog notices if one blocks."""
+
+    def __init__(self, process: Process, *, leak: bool) -> None:
+        self.process, self.is_done, self.resume_lock = process, False, threading.Lock()
+        self._leak = leak
+        self.resume_lock.acquire()
+        self.real_thread = threading.Thread(target=self._run, daemon=True)
+        self.real_thread.start()
+
+    def wake(self) -> None:
+        """Do nothing, because this thread never waits."""
+
+    def _run(self) -> None:
+        self.resume_lock.acquire()
+        set_current_thread(self.process.threads[0])
+        try:
+            with _step():
+                for loop in self.process.loops:
+                    _close_tasks(loop, leak=self._leak)
+        finally:
+            self.is_done = True
+            self.process.dispatcher.return_control(self)
 
 
 def _close_tasks(loop: asyncio.AbstractEventLoop, *, leak: bool) -> None:
@@ -87,7 +145,6 @@ def _close_tasks(loop: asyncio.AbstractEventLoop, *, leak: bool) -> None:
     A task that stays open is leaked on purpose, so that garbage collection never runs its `finally`
     blocks.
     """
-    callers_loop = asyncio._get_running_loop()  # noqa: SLF001 - the test may be async
     asyncio._set_running_loop(loop)  # noqa: SLF001 - a `finally` block may try to await
     try:
         for task in sorted(asyncio.all_tasks(loop), key=hash):
@@ -101,7 +158,7 @@ def _close_tasks(loop: asyncio.AbstractEventLoop, *, leak: bool) -> None:
             if getattr(coroutine, "cr_suspended", False) or leak:
                 ctypes.pythonapi.Py_IncRef(ctypes.py_object(task))
     finally:
-        asyncio._set_running_loop(callers_loop)  # noqa: SLF001
+        asyncio._set_running_loop(None)  # noqa: SLF001
 
 
 def _close_loop(loop: asyncio.BaseEventLoop) -> None:

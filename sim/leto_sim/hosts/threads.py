@@ -9,7 +9,7 @@ import asyncio
 import threading
 from _thread import allocate_lock, get_ident
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import Enum
 from math import ceil
 from random import Random
@@ -17,10 +17,11 @@ from types import FrameType
 from typing import Final, NoReturn, TypeAlias
 
 from leto.raft.types import Micros
+from leto_sim.hosts.aborts import simulator_step
 from leto_sim.hosts.clock import HostClock
 from leto_sim.hosts.current import CURRENT, outside, set_current_thread
 from leto_sim.hosts.dispatcher import Dispatcher, acquire_real_lock
-from leto_sim.hosts.errors import Killed, OutsideTheWorld
+from leto_sim.hosts.errors import Killed, OutsideTheWorld, SimulatorError
 from leto_sim.hosts.unwinding import Unwinding
 from leto_sim.world.time import MS, SECOND, Scheduler
 
@@ -159,7 +160,7 @@ class SimulatedThread:
         self._current_wait_id = 0  # lets a wake-up for an earlier wait be ignored
         self._is_wakeup_scheduled = False
         self._poll_count, self._unwinding = 0, Unwinding()
-        with outside():
+        with outside(), simulator_step("starting a thread", RecursionError):
             self.resume_lock = allocate_lock()
             acquire_real_lock(self.resume_lock)
             self._start_real_thread()
@@ -343,7 +344,8 @@ class SimulatedThread:
         except SystemExit:
             pass
         except BaseException as error:  # noqa: BLE001 - the process decides what it means
-            self.process.on_thread_error(error)
+            with suppress(SimulatorError):  # it has already failed the run
+                self.process.on_thread_error(error)
         finally:
             self.is_done = True
             wake_all(self.joiners)

@@ -6,6 +6,10 @@ from traceback import walk_stack
 from types import CodeType, FrameType
 from typing import Any, Final
 
+from leto_sim.hosts.aborts import simulator_step
+
+# A tracer runs on the program's stack, which the program may have exhausted.
+TRACING: Final = simulator_step("tracing a thread", RecursionError)
 _MONITORING: Final[Any] = getattr(sys, "monitoring", None)  # new in Python 3.12
 _TOOL_IDS: Final = (4, 3)  # those that Python has not assigned to a kind of tool
 
@@ -57,7 +61,9 @@ class LineTracer:
         code = frame.f_code
         lines = self._lines.get(id(code))
         if lines is None:
-            if (selected := self._select(frame)) is None:
+            with TRACING:
+                selected = self._select(frame)
+            if selected is None:
                 self._ignored_modules.add(frame.f_globals.get("__name__"))
             lines = self._lines[id(code)] = selected or ()
             self._codes.append(code)
@@ -81,7 +87,8 @@ class LineTracer:
         frame = sys._getframe(1)  # noqa: SLF001 - documented
         if line not in self._lines_of(frame):
             return _MONITORING.DISABLE
-        self._on_line(frame)
+        with TRACING:
+            self._on_line(frame)
         return None
 
     # --- With `sys.settrace`, on Python 3.11 ---
@@ -95,7 +102,8 @@ class LineTracer:
 
         def on_event(frame: FrameType, event: str, _argument: object) -> None:
             if event == "line" and frame.f_lineno in lines:
-                self._on_line(frame)
+                with TRACING:
+                    self._on_line(frame)
 
         return on_event
 

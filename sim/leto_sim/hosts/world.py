@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from leto.raft.types import Micros
 from leto_sim.faults import AnyFault
+from leto_sim.hosts.aborts import abortable_run
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.dispatcher import Dispatcher
 from leto_sim.hosts.errors import ErrorTypes, SimulationWarning, TookTooLong
 from leto_sim.hosts.execution import TEST, TEST_ADDRESS, Execution
-from leto_sim.hosts.failures import BUG_TYPES, is_assertion
+from leto_sim.hosts.failures import BUG_TYPES, describe_error, is_assertion
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.fakes.machine import default_to_utc, raise_open_file_limit
 from leto_sim.hosts.fakes.sqlite import simulate_sqlite
@@ -310,6 +311,7 @@ class HostWorld:
 
         Raises:
             Exception: The error of the test, of a program, or of a check.
+            SimulatorError: The simulator itself has failed.
             RuntimeError: The world has already run.
         """
         result = self.simulate(test)
@@ -329,7 +331,7 @@ class HostWorld:
         self._has_run = True
         # In a checkout, Leto asks git for its version, once. A simulated program could not.
         import_module("leto_adapters.version").running_version()
-        with ExitStack() as stack:
+        with abortable_run(self.kernel.dispatcher.stop), ExitStack() as stack:
             stack.enter_context(default_to_utc())
             stack.enter_context(raise_open_file_limit())
             stack.enter_context(install_fakes())
@@ -424,7 +426,7 @@ class HostWorld:
 
     def _on_program_error(self, host: str, error: BaseException, is_handled: bool) -> None:  # noqa: FBT001
         """Record an exception that a program has survived; fail on an unhandled assertion."""
-        description = f"{type(error).__name__}: {error}".partition("\n")[0]
+        description = describe_error(error).partition("\n")[0]
         self.journal.errors[type(error).__name__] += 1
         verb = "logs" if is_handled else "does not handle"
         self.journal.record(host, f"{verb} {description}", is_minor=True)

@@ -11,7 +11,7 @@ import shlex
 import sys
 import warnings
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -19,7 +19,8 @@ from urllib.parse import quote
 
 import attrs
 
-from leto_sim.hosts import HostWorld, OutsideTheWorld, SimulationWarning, Stuck
+from leto_sim.hosts import HostWorld, OutsideTheWorld, SimulationWarning, SimulatorError, Stuck
+from leto_sim.hosts.aborts import deferring_signals
 from leto_sim.hosts.execution import TEST
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.report import Totals, describe_cautions
@@ -122,7 +123,10 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
             if numbers is None or outcome.case.number in numbers:
                 self._count(outcome)
 
-        with install_fakes() if self.is_repeatable else nullcontext():
+        with ExitStack() as stack:
+            if self.is_repeatable:
+                stack.enter_context(deferring_signals())
+                stack.enter_context(install_fakes())
             if failed := find_failure(self, trials, on_passed):
                 raise self._report(failed)
         if selection.faults is not None:  # the user has chosen the faults, perhaps none
@@ -213,7 +217,11 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
         with nullcontext() if shows_output else suppress_output():
             run = partial(capture_failure, partial(simulate, self._main))
             error = self._example.run(trial.seed, run) if self._example else run()
-        return Outcome(trial, world, error)
+        outcome = Outcome(trial, world, error)
+        if isinstance(error, SimulatorError):  # no other run may excuse it, or take its place
+            error.add_note("\n".join(format_commands(**self.commands(outcome))))
+            raise error
+        return outcome
 
     def _run_with_private_packages(self, trial: Trial) -> _Outcome:
         """Run a trial, and again whenever it shows that another package should be private."""

@@ -117,15 +117,21 @@ def _acquire_real_lock(process: Process, _real: Function, *arguments: Any, **opt
     return process.kernel.real_locks.acquire(*arguments, **options)
 
 
+def _restore_real_lock(
+    _process: Process, _real: Function, lock: Any, state: tuple[int, int]
+) -> None:
+    """Implement `_acquire_restore`, with which a condition takes a real `RLock` back."""
+    for _ in range(state[0]):
+        lock.acquire()
+
+
 def _wait_on_condition(
     _process: Process, real: Function, condition: Any, *arguments: Any, **options: Any
 ) -> Any:
-    """Implement `Condition.wait`, which would take a real `RLock` back with a method of C."""
+    """Implement `Condition.wait`, which has stored the original method of its real `RLock`."""
     lock = vars(condition)["_lock"]
     if type(lock) is _REAL_LOCK_TYPES[1]:
-        vars(condition)["_acquire_restore"] = lambda state: [
-            lock.acquire() for _ in range(state[0])
-        ]
+        vars(condition)["_acquire_restore"] = lock._acquire_restore  # type: ignore[attr-defined]  # noqa: SLF001
     return real(condition, *arguments, **options)
 
 
@@ -203,6 +209,7 @@ METHODS: Final = [
         for cls in _REAL_LOCK_TYPES
         for name in ("acquire", "__enter__")
     ),
+    fake_method(_thread.RLock, "_acquire_restore", _restore_real_lock),
     (threading.Condition, "acquire", _CONDITION_ACQUIRE),
     fake_method(threading.Condition, "wait", _wait_on_condition),
     fake_method(queue.SimpleQueue, "get", _get_from_real_queue),
