@@ -13,10 +13,10 @@ from leto.kv.commands.table import Command, help_or_error
 from leto.kv.errors import CommandError
 from leto.kv.generic.dumps import decode_library_dump, dump_libraries
 from leto.kv.generic.glob import filter_and_charge
-from leto.kv.lua import FunctionInfo, Sandbox, check_name
+from leto.kv.lua import Sandbox, check_name
 from leto.kv.lua.engines import ScriptMode
 from leto.kv.lua.interpreter import Invocation
-from leto.kv.lua.sandbox import LIBRARY_CHUNK_NAME, Functions, strip_shebang
+from leto.kv.lua.sandbox import LIBRARY_CHUNK_NAME, Functions, StoredFunction, strip_shebang
 from leto.kv.lua.script_cache import SourceCache
 from leto.kv.lua.scripts import (
     Execute,
@@ -94,25 +94,22 @@ class Libraries:
         `execute` runs the commands that it calls. `stamp_ms` is its current time and its random
         seed.
         """
-        function_entry = self._find_function(arguments[1])
-        if function_entry is None:
+        function = self._find_function(arguments[1])
+        if function is None:
             return _NO_FUNCTION
         key_count = read_key_count(arguments, _BAD_KEY_COUNT)
-        function_name, function, source = function_entry
-        may_write = b"no-writes" not in function.flags
+        may_write = b"no-writes" not in function.info.flags
         if may_write and (command.name == "fcall_ro" or mode is ScriptMode.READ):
             return _WRITE_FLAG_IN_READ_ONLY_CALL
-        execute = executor_for_script_flags(self._databases, execute, function.flags)
+        execute = executor_for_script_flags(self._databases, execute, function.info.flags)
         context = ScriptContext(
             self._databases, db_index, stamp_ms, execute, mode, may_write=may_write
         )
-        compiled = self._sandbox.compile(
-            strip_shebang(source), LIBRARY_CHUNK_NAME, is_limited=False
-        )
+        compiled = self._sandbox.compile(function.code, LIBRARY_CHUNK_NAME, is_limited=False)
         assert not isinstance(compiled, ErrorReply), "only valid libraries are stored"
         invocation = Invocation(
             compiled=compiled,
-            name=function_name,
+            name=function.name,
             is_function=True,
             seed=stamp_ms,
             key_count=key_count,
@@ -122,17 +119,20 @@ class Libraries:
 
     def is_read_only(self, arguments: Request) -> bool:
         """Return whether the function that an FCALL request names has the `no-writes` flag."""
-        function_entry = self._find_function(arguments[1])
-        return function_entry is not None and b"no-writes" in function_entry[1].flags
+        function = self._find_function(arguments[1])
+        return function is not None and b"no-writes" in function.info.flags
 
-    def _find_function(self, requested_name: bytes) -> tuple[bytes, FunctionInfo, bytes] | None:
-        """Look up a function, ignoring case; return its name, metadata and library source."""
-        sources, lower_name = self._sources.get_all(), requested_name.lower()
-        for library_name, functions in self._sandbox.functions_by_library(sources).items():
-            for function_name, function in functions.items():
-                if function_name.lower() == lower_name:
-                    return function_name, function, sources[library_name]
-        return None
+    def _find_function(self, name: bytes) -> StoredFunction | None:
+        """Look up a function, ignoring case.
+
+        The sandbox's index may be from another version of the data. But no two libraries share a
+        function's name, so an entry is right as long as its own library is unchanged.
+        """
+        function = self._sandbox.find_function(name)
+        if function is not None and self._sources.get(function.library_name) == function.source:
+            return function
+        self._sandbox.functions_by_library(self._sources.get_all())
+        return self._sandbox.find_function(name)
 
     def counts(self) -> dict[str, int]:
         """Return the numbers of functions and libraries, keyed by their INFO field names."""

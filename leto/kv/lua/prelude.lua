@@ -639,4 +639,32 @@ if add_guards then
   end
 end
 
+-- FCALL runs a library's code again, which registers exactly what FUNCTION LOAD has validated. Python
+-- is then needed only for unusual forms, such as a number as the name.
+if add_guards then
+  local loading_redis, rawget = proxy_targets[load_globals.redis], rawget
+  local register_with_checks = loading_redis.register_function
+  local run_new_library, run_stored_function = run_library, run_function
+
+  local function register_validated(...)
+    local name, body = ...
+    if type(name) == 'table' then name, body = rawget(name, 'function_name'), rawget(name, 'callback') end
+    if type(name) == 'string' and body and library_meta.__index == load_globals then
+      callbacks[name] = body
+    else
+      register_with_checks(...)
+    end
+  end
+
+  function run_library(code)
+    loading_redis.register_function = register_with_checks
+    return run_new_library(code)
+  end
+
+  function run_function(...)
+    loading_redis.register_function = register_validated
+    return run_stored_function(...)
+  end
+end
+
 return prepare, run_script, run_library, run_function, resume_script

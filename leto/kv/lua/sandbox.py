@@ -10,6 +10,8 @@ usual engine, Lua 5.1, are reused.
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
+import attrs
+
 from leto.kv.lua import lupa_loader
 from leto.kv.lua.compiler import (
     BytecodeCache,
@@ -53,6 +55,17 @@ Functions: TypeAlias = Mapping[bytes, FunctionInfo]
 """The functions of one library, by name."""
 
 
+@attrs.frozen
+class StoredFunction:
+    """A function of a stored library. `code` is the library's `source` without its first line."""
+
+    name: bytes
+    info: FunctionInfo
+    library_name: bytes
+    source: bytes
+    code: bytes
+
+
 class _PausedScript:
     """The owner of a paused script's interpreter, which closes it if the script is abandoned.
 
@@ -87,6 +100,7 @@ class Sandbox:
         self._bytecode = BytecodeCache()
         # The source and the functions of each stored library, by the library's name.
         self._libraries: dict[bytes, tuple[bytes, Functions]] = {}
+        self._function_index: dict[bytes, StoredFunction] = {}  # the same, by lower-case name
         self._idle_interpreter: Interpreter | None = None
         if lupa_loader.HAS_LUA:
             lupa_loader.load_lupa()  # import now, to keep the latency of the first script low
@@ -232,8 +246,14 @@ class Sandbox:
             libraries[library_name] = source, functions
         if interpreter is not None:
             interpreter.close()
+        if libraries != self._libraries:
+            self._function_index = _index_functions(libraries)
         self._libraries = libraries
         return {library_name: library[1] for library_name, library in libraries.items()}
+
+    def find_function(self, name: bytes) -> StoredFunction | None:
+        """Look up a function, ignoring case, as of the last call of `functions_by_library`."""
+        return self._function_index.get(name.lower())
 
     def _now_us(self) -> int:
         """Return the microseconds since the node's current turn began, or 0 without a clock."""
@@ -285,6 +305,18 @@ class Sandbox:
             interpreter.close()
         else:
             self._idle_interpreter = interpreter
+
+
+def _index_functions(
+    libraries: Mapping[bytes, tuple[bytes, Functions]],
+) -> dict[bytes, StoredFunction]:
+    """Map each lower-case name to the first function that has it."""
+    index: dict[bytes, StoredFunction] = {}
+    for library_name, (source, functions) in libraries.items():
+        code = strip_shebang(source)
+        for name, info in functions.items():
+            index.setdefault(name.lower(), StoredFunction(name, info, library_name, source, code))
+    return index
 
 
 def strip_shebang(source: bytes) -> bytes:
