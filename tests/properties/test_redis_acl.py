@@ -15,7 +15,7 @@ RULES = """on on off nopass >p >q resetpass ~* ~a* %R~b* %W~b* %RW~c allkeys res
     resetchannels allchannels +@read +@write -@string +get -get +set -set +client|id -client|id +client
     +select|0 +nosuch ~x|y %~a reset -@dangerous (+get|~z*) (~b*|+set) clearselectors #abc !abc +eval_ro"""
 REQUESTS = """AUTH u p;AUTH u q;AUTH u p;AUTH q;AUTH default x;HELLO 3 AUTH u p;HELLO 3;RESET;PING;SELECT 0;ACL CAT;
-    ACL WHOAMI;ACL DELUSER u;ACL DELUSER nosuch;ACL DELUSER default;ACL USERS;ACL SAVE;ACL GENPASS 0;ACL CAT x;
+    ACL WHOAMI;ACL DELUSER u;ACL DELUSER nosuch;ACL DELUSER default;ACL USERS;ACL GENPASS 0;ACL CAT x;
     ACL DRYRUN u GET a;ACL DRYRUN u SET b 1;ACL DRYRUN u PUBLISH a x;ACL DRYRUN u NOSUCH;ACL DRYRUN n GET a;
     GET a;GET b;GET z1;SET a 1;SET b 2;SET b 3 GET;MGET a b c;COPY a b;EXISTS b;INCR b;DEL c;ZUNIONSTORE a 1 b;
     PUBLISH ch1 x;PUBLISH a x;CLIENT GETNAME;DBSIZE;SORT a BY nosort;SORT a GET x;XREAD STREAMS b 0;

@@ -39,7 +39,7 @@ from leto.server.clients.connection_state import (
     Guard,
     SubscriptionKind,
 )
-from leto.server.log.errors import LOADING, LOADING_AWAITS_REPAIR, LOADING_DISK_FULL
+from leto.server.log.errors import LOADING, LOADING_AWAITS_REPAIR, LOADING_DISK_FULL, USERS_CHANGED
 from leto.server.log.pending import PendingAdminReply, PendingBlocked, PendingReply, PendingWrite
 
 if TYPE_CHECKING:
@@ -369,6 +369,7 @@ class AccessControl:
     def _close_client(self, connection: ClientConnection) -> None:
         """Close a connection; if it has an ACL change pending, send the replies first."""
         if any(map(_is_acl_write, connection.pending)):
+            connection.set_guard(_guard_logged_out, needs_auth=False)
             connection.close_after_replies()
         else:
             connection.close_now()
@@ -444,6 +445,11 @@ def _guard_unauthenticated(command: Command | ErrorReply, request: Request) -> C
     if isinstance(command, ErrorReply) or "no_auth" in command.flags:
         return command, request
     return (command if _is_raft_prove(request) else _NO_AUTH), request
+
+
+def _guard_logged_out(_command: Command | ErrorReply, request: Request) -> CheckedRequest:
+    """Reject the unsent requests of a client that is being closed because its user has changed."""
+    return USERS_CHANGED, request
 
 
 def _guard_protected_mode(command: Command | ErrorReply, request: Request) -> CheckedRequest:

@@ -43,9 +43,8 @@ _PATTERN_RULE_PREFIXES: Final = (b"~", b"%", b"&")  # rules that contain a key o
 _RETRY_US: Final = 100_000
 _DEFAULT_LOG_COUNT: Final = 10
 _NO_ACL_FILE: Final = ErrorReply(
-    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via"
-    " the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration"
-    " file set) in order to store users in the Redis configuration."
+    "ERR This Redis instance is not configured to use an ACL file. Leto needs none: each change of"
+    " a user is already durable on a majority of the nodes when it is acknowledged."
 )
 _INVALID_BIT_COUNT: Final = ErrorReply(
     "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up"
@@ -54,7 +53,7 @@ _INVALID_BIT_COUNT: Final = ErrorReply(
 
 
 class AclCommands:
-    """The handler of ACL, and of other changes to the default user's password."""
+    """The handler of ACL, which also stores the first password of a new cluster."""
 
     def __init__(
         self,
@@ -122,11 +121,6 @@ class AclCommands:
             case _:
                 connection.reply(self._read_only_reply(connection, request))
 
-    def set_password(self, connection: ClientConnection, password: bytes) -> None:
-        """Serve CONFIG SET requirepass: set the default user's password, or remove it if empty."""
-        rule = b">" + password if password else b"nopass"
-        self._set_user(connection, DEFAULT_USER, hash_passwords_in_rules([b"resetpass", rule]))
-
     def _set_user(
         self, connection: ClientConnection, name: bytes, rules: Request, prefix: Request = ()
     ) -> None:
@@ -169,6 +163,7 @@ class AclCommands:
             connection,
             request,
             unchanged,
+            sent_commands=[(b"ACL", *change)],
             level=needed_level,
             force_forward=bool(prefix),
             is_exclusive=True,
@@ -263,6 +258,12 @@ class AclCommands:
                 b"timestamp-last-updated": updated_ms,
             }
         )
+
+
+def password_command(password: bytes) -> Request:
+    """Build the control command that sets the default user's password, or removes it if empty."""
+    rules = hash_passwords_in_rules([b"resetpass", b">" + password if password else b"nopass"])
+    return control_command(CHANGE_USERS, b"SETUSER", DEFAULT_USER, *rules)
 
 
 def _count_rules(rules: Iterable[bytes]) -> int:

@@ -3,11 +3,11 @@
 These changes are replicated through the log, so that all nodes use them, including nodes that join
 later. `leto.server.admin.config_command` changes the settings of a single node.
 
-Invariant: an acknowledged change of `notify-keyspace-events`, `maxmemory` or a parameter of
-eviction survives a restart. If the change cannot be written to the log, it is rejected.
+Invariant: only the log changes `notify-keyspace-events`, `maxmemory`, `overload-policy` or a
+parameter of eviction. If the change cannot be written to the log, the whole command is rejected.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import attrs
@@ -15,7 +15,7 @@ import attrs
 from leto.control_commands import control_command
 from leto.kv import CHANGE_SETTINGS, KeyValueMachine
 from leto.kv.eviction import EVICTION_DEFAULTS
-from leto.levels import EVICTION_LEVEL, SETTINGS_LEVEL
+from leto.levels import CONTROL_COMMANDS_LEVEL, EVICTION_LEVEL, SETTINGS_LEVEL
 from leto.resp import OK, ErrorReply, Reply, Request
 from leto.server.admin.config_command import config_reply
 from leto.server.admin.parameters import TUNING_DEFAULTS, ConfigChanges, parse_config_changes
@@ -23,7 +23,7 @@ from leto.server.admin.status import ServerStatus
 from leto.server.clients.connection_state import CheckedRequest
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timers
-from leto.server.keys.acl_command import AclCommands
+from leto.server.keys.acl_command import password_command
 from leto.server.keys.admission import is_config_set
 from leto.server.keys.submission import Submitter
 from leto.server.log.admission import AdmissionControl
@@ -32,6 +32,7 @@ from leto.server.log.upgrade import Upgrade
 from leto.server.sharding.shared_changes import SharedChanges
 
 _REQUIREPASS: Final = b"requirepass"
+_ANY_CONFIG_SET: Final = (b"CONFIG", b"SET", b"", b"")  # ACL rules do not look at its arguments
 _NOT_OVERRIDABLE: Final = ErrorReply(
     "ERR only parameters of the cluster can be overridden: use CONFIG SET for those of a node, and"
     " ACL SETUSER for a password"
@@ -48,7 +49,6 @@ class ClusterConfig:
     _admission: AdmissionControl
     _upgrade: Upgrade
     _submitter: Submitter
-    _acl: AclCommands
     _shared_changes: SharedChanges
     # The value of each cluster-wide parameter while the cluster stores none.
     _startup_values: dict[bytes, bytes] = attrs.field(init=False)
@@ -65,9 +65,9 @@ class ClusterConfig:
 
     def on_settings_changed(self) -> None:
         """Schedule applying the replicated settings, which have changed in the state machine."""
-        self._timers.call_in(0, self._apply_stored_settings)  # not while an entry is being applied
+        self._timers.call_in(0, self.apply_stored_settings)  # not while an entry is being applied
 
-    def _apply_stored_settings(self) -> None:
+    def apply_stored_settings(self) -> None:
         """Apply every replicated setting to this node's runtime configuration.
 
         A setting that is no longer stored, as after an override, returns to its value at startup.
@@ -76,23 +76,7 @@ class ClusterConfig:
         settings = {name: startup[name] for name in self._stored_names if name in startup} | stored
         self._stored_names = list(stored)
         self._status.store_status.on_config_change()  # a removed parameter of eviction has no value to apply
-        self._apply_settings(settings.items())
-
-    def restore_stored_values(self, changes: ConfigChanges) -> None:
-        """Apply the stored values of the cluster-wide parameters that `changes` has just set.
-
-        A change to all shards completes long after its log entry, so a later entry may have
-        replaced its values.
-        """
-        stored = self._machine.settings
-        self._apply_settings(
-            (name, stored[name])
-            for name, value in changes.cluster_wide.items()
-            if stored.get(name, value) != value
-        )
-
-    def _apply_settings(self, settings: Iterable[tuple[bytes, bytes]]) -> None:
-        for setting in settings:
+        for setting in settings.items():
             changes = parse_config_changes(self._status, setting)
             if not isinstance(changes, ErrorReply):  # skip settings from a later release
                 changes.apply(self._status)
@@ -135,7 +119,7 @@ class ClusterConfig:
     def _serve_config_set(self, connection: ClientConnection, args: Request) -> None:
         """Serve CONFIG SET: replicate cluster-wide settings, and apply the others locally.
 
-        `requirepass` is split off and becomes an ACL change, whose result is then the reply.
+        `requirepass` is split off and becomes an ACL change in the same log entry.
         """
         pairs = list(zip(args[::2], args[1::2], strict=False))
         passwords = [value for name, value in pairs if name.lower() == _REQUIREPASS]
@@ -164,6 +148,7 @@ class ClusterConfig:
                 connection,
                 _to_control_command(changes, prefix),
                 unchanged,
+                sent_commands=[_ANY_CONFIG_SET],
                 level=_required_level(changes),
                 force_forward=True,
                 is_exclusive=True,
@@ -187,9 +172,7 @@ class ClusterConfig:
         def apply_on_success(reply: Reply) -> Reply:
             if isinstance(reply, ErrorReply) and (changes.must_persist or passwords):
                 return reply
-            changes.apply(self._status)
-            if not isinstance(reply, ErrorReply):
-                self.restore_stored_values(changes)
+            self._apply_after_log(changes, is_replicated=not isinstance(reply, ErrorReply))
             return OK
 
         self._shared_changes.submit(connection, (b"CONFIG", b"SET", *settings), apply_on_success)
@@ -207,29 +190,39 @@ class ClusterConfig:
         if rejection is not None and changes.must_persist:
             connection.reply(rejection)
             return
-        should_replicate = bool(changes.cluster_wide) and rejection is None
-        control_request = _to_control_command(changes)
+        logged = [password_command(password) for password in passwords if len(passwords) == 1]
+        has_password, level = bool(logged), CONTROL_COMMANDS_LEVEL
+        is_replicated = bool(changes.cluster_wide) and rejection is None
+        if is_replicated:
+            logged.append(_to_control_command(changes))
+            level = _required_level(changes)
 
         def apply_on_success(reply: Reply) -> Reply:
             if not isinstance(reply, ErrorReply):
-                changes.apply(self._status)
+                self._apply_after_log(changes, is_replicated=is_replicated)
             return reply
 
-        if len(passwords) == 1:
-            changes.apply(self._status)
-            if should_replicate:
-                self._submitter.submit_internal_write(control_request, _required_level(changes))
-            self._acl.set_password(connection, passwords[0])
-        elif should_replicate:
-            self._submitter.submit_write(
-                connection,
-                control_request,
-                apply_on_success,
-                level=_required_level(changes),
-                force_forward=True,
-            )
-        else:
+        if not logged:
             connection.reply(apply_on_success(OK))
+            return
+        self._submitter.submit_write(
+            connection,
+            logged[0],
+            apply_on_success,
+            sent_commands=[_ANY_CONFIG_SET],
+            level=level,
+            force_forward=not has_password,
+            is_exclusive=has_password,
+            followed_by=logged[1:],
+        )
+
+    def _apply_after_log(self, changes: ConfigChanges, *, is_replicated: bool) -> None:
+        """Apply this node's part of a successful CONFIG SET, and take the rest from the log."""
+        if is_replicated:
+            changes.without_cluster_wide().apply(self._status)
+            self.apply_stored_settings()  # now, because the client's next command depends on them
+        else:
+            changes.apply(self._status)
 
     def _check_can_replicate(self, changes: ConfigChanges) -> ErrorReply | None:
         """Return the error if a settings change cannot be written to the log now, or else None.

@@ -141,7 +141,6 @@ class KeyValueFrontend(AdminFrontend):
             log.admission,
             log.upgrade,
             submitter,
-            self._acl,
             shard_manager.shared_changes,
         )
         router.handlers.update(

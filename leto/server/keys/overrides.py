@@ -55,7 +55,12 @@ class Overrides:
             connection.reply(OK)
         elif is_reset:
             self._submitter.submit_write(
-                connection, shared_command(RESET), unchanged, force_forward=True, is_exclusive=True
+                connection,
+                shared_command(RESET),
+                unchanged,
+                sent_commands=[request],
+                force_forward=True,
+                is_exclusive=True,
             )
         elif change[0].upper() == b"ACL":
             self._acl.serve_acl(connection, change, prefix)

@@ -45,6 +45,7 @@ from leto.server.keys.leader_proxy import LeaderProxy
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import (
+    PendingCompoundWrite,
     PendingRead,
     PendingTransaction,
     PendingWrite,
@@ -96,6 +97,7 @@ class Submitter:
         request: Request,
         reply_hook: ReplyHook,
         *,
+        sent_commands: list[Request],
         is_tracked: bool = False,
         is_exclusive: bool = False,
     ) -> None:
@@ -105,6 +107,7 @@ class Submitter:
             connection: The client that gets the reply.
             request: The request for the state machine.
             reply_hook: Converts the result, or a rejection, into the client's reply.
+            sent_commands: The commands for which the client needs permission.
             is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
             is_exclusive: Whether the client's later requests must wait for the reply.
         """
@@ -115,6 +118,7 @@ class Submitter:
         is_local = self._skips_read_barrier(connection)
         read = PendingRead(connection, [request], self._turn.now, is_local=is_local)
         read.reply_hook, read.is_tracked = reply_hook, is_tracked
+        read.sent_commands = sent_commands
         self._enqueue_read(connection, read)
         if is_exclusive:
             connection.replies.make_exclusive(read)
@@ -125,11 +129,13 @@ class Submitter:
         request: Request,
         reply_hook: ReplyHook,
         *,
+        sent_commands: list[Request],
         level: int = CONTROL_COMMANDS_LEVEL,
         force_forward: bool = False,
         is_tracked: bool = False,
         is_exclusive: bool = False,
         inner_requests: Sequence[Request] = (),
+        followed_by: Sequence[Request] = (),
     ) -> None:
         """Submit an internal log command that the server has built from a client's, such as EXEC.
 
@@ -140,11 +146,13 @@ class Submitter:
             connection: The client that gets the reply.
             request: The request for the log. Its name follows an envelope of two words.
             reply_hook: Converts the result, or a rejection, into the client's reply.
+            sent_commands: The commands for which the client needs permission.
             level: The command level that this write needs.
             force_forward: Forward the write to the leader even if this node normally redirects.
             is_tracked: Whether CLIENT TRACKING must record the keys that the request reads.
             is_exclusive: Whether the client's later requests must wait for the reply.
             inner_requests: The commands of a transaction.
+            followed_by: Further control commands, which are applied together with `request`.
         """
         admission = self._admission
         is_transaction = request[2] == TRANSACTION
@@ -154,18 +162,22 @@ class Submitter:
             if force_forward
             else self._check_write(connection)
         ) or self._upgrade.check(level, command_name, force_forward=force_forward)
-        body = encode_long_requests([request])
+        requests = [request, *followed_by]
+        body = encode_long_requests(requests)
         if rejection is None and len(body) > self._write_bytes_max:
             rejection = errors.too_large(len(body), self._write_bytes_max)
         if rejection is not None:
             connection.reply(reply_hook(connection.translate_error(rejection, request)))
             return
-        write = (
-            PendingTransaction(connection, [request], self._turn.now)
-            if is_transaction
-            else PendingWrite(connection, [request], self._turn.now)
-        )
+        write: PendingWrite
+        if is_transaction:
+            write = PendingTransaction(connection, requests, self._turn.now)
+        elif followed_by:
+            write = PendingCompoundWrite(connection, requests, self._turn.now)
+        else:
+            write = PendingWrite(connection, requests, self._turn.now)
         write.reply_hook, write.is_tracked = reply_hook, is_tracked
+        write.sent_commands = sent_commands
         if self._machine.command_level < COMMAND_LEVEL:
             # This node may have taken the log for empty when it built or queued the commands.
             queued_levels = map(required_level_with_envelope, inner_requests)
@@ -209,11 +221,12 @@ class Submitter:
             self._meter.has_paged_strings and returns_string(command)
         )
 
-    def submit_internal_write(self, request: Request, level: int = CONTROL_COMMANDS_LEVEL) -> None:
+    def submit_internal_write(self, request: Request) -> None:
         """Propose a write on the node's own behalf, or drop it if writes are not accepted now.
 
-        It is also dropped if the log cannot reach the command level `level`.
+        It is also dropped if the log cannot reach the level of control commands.
         """
+        level = CONTROL_COMMANDS_LEVEL
         if self._admission.check_write() is None and self._upgrade.can_reach(level):
             self._batches.submit([request], may_grow=True, preconditions=only_level(level))
 
@@ -344,7 +357,11 @@ class Submitter:
             connection.tracking is not None and connection.tracking.consume_tracking_decision()
         )
         self.submit_read(
-            connection, read_only_request, _translate_to_readonly, is_tracked=is_tracked
+            connection,
+            read_only_request,
+            _translate_to_readonly,
+            sent_commands=[request],
+            is_tracked=is_tracked,
         )
         return True
 

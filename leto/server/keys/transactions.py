@@ -96,6 +96,11 @@ class ExecPlan:
         return len(self.requests) < len(self.commands)
 
     @property
+    def allowed_commands(self) -> list[Request]:
+        """The commands that the ACL has allowed, including EXEC."""
+        return [sent for command, sent in self.commands if isinstance(command, Command)] + [_EXEC]
+
+    @property
     def is_large(self) -> bool:
         """True if the transaction has so many arguments that it is encoded incrementally."""
         return len(self.watched) + sum(map(len, self.requests)) > ELEMENTS_AT_ONCE
@@ -194,7 +199,9 @@ class Transactions:
             connection, [(db_index, key) for key in keys], ()
         )
         if outcome is None:
-            self._submitter.submit_read(connection, watch_request, store_tokens, is_exclusive=True)
+            self._submitter.submit_read(
+                connection, watch_request, store_tokens, sent_commands=[request], is_exclusive=True
+            )
         elif isinstance(outcome, ErrorReply):
             connection.close_if_outage(request, outcome)
             connection.reply(outcome)
@@ -281,8 +288,7 @@ class Transactions:
         """Run the local commands of a change to all shards, without undoing a later CONFIG SET."""
         merged = self._merge_local_replies(connection, plan, reply)
         if isinstance(merged, tuple):
-            for changes in self._cluster_config.cluster_wide_changes_in(plan.commands):
-                self._cluster_config.restore_stored_values(changes)
+            self._cluster_config.apply_stored_settings()
         return merged
 
     def _plan_exec(
@@ -407,6 +413,7 @@ class Transactions:
                 connection,
                 request,
                 reply_hook,
+                sent_commands=plan.allowed_commands,
                 force_forward=not plan.writes_keys,  # any node accepts CONFIG SET
                 is_tracked=is_tracked,
                 is_exclusive=is_exclusive,
@@ -414,7 +421,12 @@ class Transactions:
             )
         else:
             self._submitter.submit_read(
-                connection, request, reply_hook, is_tracked=is_tracked, is_exclusive=is_exclusive
+                connection,
+                request,
+                reply_hook,
+                sent_commands=plan.allowed_commands,
+                is_tracked=is_tracked,
+                is_exclusive=is_exclusive,
             )
 
     def _merge_local_replies(

@@ -45,6 +45,7 @@ from leto.server.log.entries import encode_ticket
 from leto.server.log.pending import (
     InternalRequester,
     LateReplyHook,
+    PendingCompoundWrite,
     PendingRead,
     PendingReply,
     PendingWrite,
@@ -93,7 +94,7 @@ def _is_urgent(pending: PendingReply) -> bool:
 
 def _is_clients_write(pending: PendingReply) -> bool:
     """Return whether these are a waiting client's writes, which need not share an entry."""
-    is_write = isinstance(pending, PendingWrite)
+    is_write = isinstance(pending, PendingWrite) and not isinstance(pending, PendingCompoundWrite)
     return is_write and pending.encoded_reply is None and pending.connection.as_client() is not None
 
 

@@ -6,7 +6,7 @@ rejection or the four-second timeout. Later outcomes are ignored. These objects 
 every request, so the classes use `__slots__` and plain attributes.
 
 Invariants:
-    1. A resolved `PendingReply` holds one reply per request, in order.
+    1. A resolved `PendingReply` holds one reply per command of its client, in order.
     2. `reply_hook` is called only for the first result, even if an error replaces it later.
 """
 
@@ -200,6 +200,7 @@ class PendingReply:
             waits.
         reply_hook: Is called with each reply or error, and returns what the client gets. It is set
             when the server has derived the requests from the client's own.
+        sent_commands: The client's own commands in that case, for checking its permissions again.
         is_tracked: True if the keys that are read must be tracked for client-side caching.
         null_count: The number of null replies.
         timeout_error: The reply to send if the deadline passes.
@@ -216,6 +217,7 @@ class PendingReply:
         "received_at",
         "reply_hook",
         "requests",
+        "sent_commands",
     )
 
     @property
@@ -253,6 +255,7 @@ class PendingReply:
         self.protocol: Protocol = connection.protocol
         self.encoded_reply: bytes | ChunkedReply | None = None
         self.reply_hook: ReplyHook | None = None
+        self.sent_commands: list[Request] | None = None
         self.is_tracked = False
         self.null_count = 0
 
@@ -436,6 +439,19 @@ class PendingTransaction(PendingWrite):
     """A pending reply to EXEC. The replies before it, such as QUEUED, are sent together with it."""
 
     __slots__ = ()
+
+
+class PendingCompoundWrite(PendingWrite):
+    """A pending reply to one command that needs several requests, which share a log entry."""
+
+    __slots__ = ()
+
+    def resolve(self, replies: Sequence[Reply]) -> None:
+        """Store a single reply: the first error, or else the last reply."""
+        if self.encoded_reply is None:
+            reply = next((each for each in replies if isinstance(each, ErrorReply)), replies[-1])
+            reply_hook, self.reply_hook = self.reply_hook or unchanged, None
+            self.resolve_encoded([encode_reply(reply_hook(reply), self.protocol)])
 
 
 class PendingRead(PendingReply):

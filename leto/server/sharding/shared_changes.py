@@ -208,7 +208,7 @@ class SharedChanges:
                 check = self._sync.fetch_copy(slot_of_log_request(request))
                 self._sync.run(check, partial(self._proxy_if_tracked, pending, request, on_reply))
             else:
-                self._submit_to_own_log(client, request, on_reply)
+                self._submit_to_own_log(pending, on_reply)
 
         self._proxy.suspend_for(client, [request], start, are_reads=[False])
 
@@ -226,12 +226,22 @@ class SharedChanges:
             on_reply(copy if isinstance(copy, ErrorReply) else NEEDS_UPGRADE)
 
     def _submit_to_own_log(
-        self, client: ClientConnection, request: Request, on_reply: Callable[[Reply], None]
+        self, pending: PendingProxied, on_reply: Callable[[Reply], None]
     ) -> None:
         """Submit a client's write, but pass its reply to `on_reply` instead of sending it."""
         log, bytes_max = self._log, self._host.settings.limits.write_bytes_max
+        client, request, guard = pending.client, pending.requests[0], pending.client.guard
+
+        def retry_unless_own_user_changed() -> None:
+            if client.guard is guard and pending.is_unresolved():
+                self._submit_to_own_log(pending, on_reply)
+            else:
+                on_reply(errors.USERS_CHANGED)
 
         def on_result(reply: Reply) -> None:
+            if reply is errors.USERS_CHANGED:
+                self._host.timers.call_in(0, retry_unless_own_user_changed)
+                return
             if self._proxy.should_proxy(client, reply):  # the shard has split meanwhile
                 reply = errors.SLOTS_CHANGED
             elif isinstance(reply, ErrorReply):
