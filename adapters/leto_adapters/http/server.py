@@ -40,10 +40,11 @@ REQUESTS_MAX: Final = 32  # concurrent requests
 _STOP_POLL_S: Final = 0.1  # `close` blocks the event loop for up to this long
 
 _PACKAGE_FILES: Final = files("leto_adapters.http")
+# They are read now, because a deploy may delete the installation while the node runs.
 _STATIC_FILES: Final = {
-    "/": ("page.html", "text/html; charset=utf-8"),
-    "/page.css": ("page.css", "text/css; charset=utf-8"),
-    "/page.js": ("page.js", "text/javascript; charset=utf-8"),
+    "/": ((_PACKAGE_FILES / "page.html").read_bytes(), "text/html; charset=utf-8"),
+    "/page.css": ((_PACKAGE_FILES / "page.css").read_bytes(), "text/css; charset=utf-8"),
+    "/page.js": ((_PACKAGE_FILES / "page.js").read_bytes(), "text/javascript; charset=utf-8"),
 }
 _TEXT: Final = "text/plain; charset=utf-8"
 _JSON: Final = "application/json"
@@ -173,8 +174,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Serve a static file, or a response from the node's event loop (503 if it is stalled)."""
         path = self.path.partition("?")[0]
         if path in _STATIC_FILES:
-            name, content_type = _STATIC_FILES[path]
-            response = _Response(_PACKAGE_FILES.joinpath(name).read_bytes(), content_type)
+            response = _Response(*_STATIC_FILES[path])
         else:
             try:
                 response = self.server.respond(path)

@@ -43,7 +43,10 @@ for query in ("", "?name=staff", ""):
 """
 TESTS = """
 from django.contrib.auth.models import Group
+from django.core.asgi import get_asgi_application
 from django.test import TestCase
+
+get_asgi_application()
 
 class First(TestCase):
     def test_it(self):
@@ -102,11 +105,28 @@ def test_the_test_runner_starts_no_node(run, tmp_path, test_settings):
     assert (0, False) == (result.returncode, (tmp_path / "data").exists())
 
 
-def test_a_web_server_starts_the_node_before_the_first_request(run):
+def test_the_test_runner_needs_no_module_that_windows_lacks(run):
+    result = run(
+        "-c",
+        "import sys; sys.modules.update(fcntl=None, resource=None, pwd=None)\n"
+        "from django.core.management import execute_from_command_line\n"
+        "execute_from_command_line(['manage.py', 'test'])",
+        OPTIONS={"address": "127.0.0.1:1", "secret_file": "absent", "priority": 2},
+    )
+
+    assert "Ran 2 tests" in result.stderr
+    assert 0 == result.returncode
+
+
+@pytest.mark.parametrize("before", ["", "import django; django.setup()"])
+def test_a_web_server_starts_the_node_before_the_first_request(run, before):
     result = run(
         "-c",
         "import os, time; from django.core.wsgi import get_wsgi_application\n"
+        f"{before}\n"
+        "assert not os.path.exists('data')\n"
         "get_wsgi_application()\n"
+        "assert os.path.exists('data')\n"
         "while not os.path.exists('data/connections'): time.sleep(0.02)",
     )
 

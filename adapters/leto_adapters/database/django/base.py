@@ -7,14 +7,19 @@ Django's own backend in three ways:
 - The reads of a request share one read barrier, except in transactions.
 - A web server or Celery starts the node when it loads the application, not at the first query.
 
-Django's test runner uses an ordinary database, in memory or in the file `TEST["NAME"]`.
+Django's test runner uses an ordinary database, in memory or in the file `TEST["NAME"]`. That
+works on Windows too, because `leto_adapters.database` loads the node only when it is first used.
 """
 
 import inspect
 import sqlite3
 import sys
+import traceback
+from collections.abc import Callable
+from functools import wraps
 from typing import Any, Final
 
+import django
 from django.core import checks, signals
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
@@ -24,13 +29,13 @@ from django.db.backends.sqlite3._functions import register as register_functions
 from django.utils.asyncio import async_unsafe
 
 from leto.server.settings import InvalidSettings
-from leto_adapters.database.connection import Connection
-from leto_adapters.database.opening import connect, start_node
+from leto_adapters import database
 from leto_adapters.node_options import NODE_ARGUMENTS
 
 _ENGINE: Final = __name__.removesuffix(".base")
 _OWN_OPTIONS: Final = NODE_ARGUMENTS | {"cluster_timeout", "idle_timeout", "stale"}
 _SERVER_ENTRY_POINTS: Final = frozenset({"get_wsgi_application", "get_asgi_application"})
+_TEST_RUNNERS: Final = ("_pytest.", "django.test.", "unittest.")
 
 
 class DatabaseClient(client.DatabaseClient):
@@ -75,7 +80,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
             return ordinary
         arguments = dict(conn_params)
         try:
-            connection = connect(arguments.pop("database"), **arguments)
+            connection = database.connect(arguments.pop("database"), **arguments)
         except InvalidSettings as error:
             raise ImproperlyConfigured(f"settings.DATABASES[{self.alias!r}]: {error}") from None
         register_functions(connection)
@@ -97,7 +102,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def set_in_request(self, *, is_in_request: bool) -> None:
         """Begin or end a request, whose reads share one read barrier."""
         self.is_in_request = is_in_request
-        if isinstance(self.connection, Connection):
+        if hasattr(self.connection, "share_read_barrier"):
             self.connection.share_read_barrier(is_in_request)
 
 
@@ -131,18 +136,36 @@ def _check_atomic_requests(**_: object) -> list[Any]:
 
 
 def _start_nodes_in_a_server() -> None:
-    """Start the nodes if a web server or a worker of Celery is loading the application.
+    """Start the nodes when a web server or a worker of Celery loads the application.
 
     Management commands import this module too, and must start no node unless they use the database.
-    Django has no signal that tells the two apart.
+    Django has no signal that tells the two apart. But a server's entry point calls `django.setup`,
+    even if the program has done so before.
     """
-    frame = inspect.currentframe()
-    while frame is not None and frame.f_code.co_name not in _SERVER_ENTRY_POINTS:
-        frame = frame.f_back
-    if frame is not None:
+    if _is_server_loading():
         _start_nodes()
-    elif (celery_signals := sys.modules.get("celery.signals")) is not None:
+        return
+    django.setup = _also_starting_nodes(django.setup)
+    if (celery_signals := sys.modules.get("celery.signals")) is not None:
         celery_signals.worker_init.connect(_start_nodes)  # in the parent of its pool
+
+
+def _also_starting_nodes(setup: Callable[..., None]) -> Callable[..., None]:
+    @wraps(setup)
+    def setup_and_start(*arguments: object, **keywords: object) -> None:
+        setup(*arguments, **keywords)
+        if _is_server_loading():
+            _start_nodes()
+
+    return setup_and_start
+
+
+def _is_server_loading() -> bool:
+    """Return whether a server's entry point has called. A test may import `asgi.py` too."""
+    frames = [frame for frame, _ in traceback.walk_stack(inspect.currentframe())]
+    if any(str(frame.f_globals.get("__name__")).startswith(_TEST_RUNNERS) for frame in frames):
+        return False
+    return any(frame.f_code.co_name in _SERVER_ENTRY_POINTS for frame in frames)
 
 
 def _start_nodes(**_: object) -> None:
@@ -154,7 +177,7 @@ def _start_nodes(**_: object) -> None:
             name: settings["OPTIONS"][name] for name in NODE_ARGUMENTS & settings["OPTIONS"].keys()
         }
         try:
-            start_node(settings["NAME"], **options)
+            database.start_node(settings["NAME"], **options)
         except InvalidSettings as error:
             raise ImproperlyConfigured(f"settings.DATABASES[{alias!r}]: {error}") from None
 

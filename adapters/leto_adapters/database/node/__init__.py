@@ -7,6 +7,7 @@ Modules, in reading order:
 - `client`: its side of the node's process, and `launcher`: how it starts that process
 - `users` and `control`: the lock files and the socket between the two
 - `supervisor`: restarts the node's process, and `process`: decides when it ends
+- `preparation`: loads that process's code, and `owners`: chooses its user
 - `foreground`: that process as a command, and `thread`: the substitute for a process
 - `runner`: runs the node in any of them
 - `embedding`: describes the database to its server, and `messages`: has its words

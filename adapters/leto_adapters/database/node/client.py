@@ -15,7 +15,8 @@ from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.database.node import control, users
 from leto_adapters.database.node.control import Report, Request
-from leto_adapters.database.node.launcher import launch
+from leto_adapters.database.node.launcher import CannotLaunch, launch
+from leto_adapters.database.node.owners import find_other_owner
 from leto_adapters.database.node.settings import NodeSettings
 
 _STATUS_TIMEOUT_S: Final = 0.25
@@ -23,6 +24,7 @@ _RELOAD_TIMEOUT_S: Final = 10.0
 _STOP_TIMEOUT_S: Final = 30.0
 _JOIN_TIMEOUT_S: Final = 1.0  # the thread runs the application's log handlers, which may block
 _RETRY_S: Final = 0.1
+_RETRY_AS_OWNER_S: Final = 5.0  # each attempt starts a Python
 
 
 class ProcessClient:
@@ -42,13 +44,14 @@ class ProcessClient:
         self._user_lock: users.FileLock | None = None
         self._watcher: _Watcher | None = None
         self._failure: str | None = None
+        self._next_launch_at = 0.0
         self._has_warned = False
 
     def start(self) -> None:
         """Become a user of the node, and start its process unless it has one.
 
         Raises:
-            CannotLaunch: This program cannot start Python.
+            CannotLaunch: This program cannot start Python, and may run the node itself.
         """
         directory, tls = self._settings.directory, self._settings.tls
         if not self.is_started and tls is not None:
@@ -58,8 +61,15 @@ class ProcessClient:
             if self._user_lock is None or not self._user_lock.is_held:
                 self._release_user_lock()
                 self._user_lock = users.FileLock(directory, self._key.file_name, fcntl.LOCK_SH)
-            self._launch_unless_running()
-            self._failure = None
+            if time.monotonic() >= self._next_launch_at:
+                self._launch_unless_running()
+                self._failure = None
+        except CannotLaunch as error:
+            if (owner := find_other_owner(directory)) is None:
+                raise
+            # A thread would create its files as root.
+            self._failure = owner.describe_refusal(directory, error)
+            self._next_launch_at = time.monotonic() + _RETRY_AS_OWNER_S
         except OSError as error:
             self._failure = f"cannot use the data directory {directory}: {error.strerror or error}"
         self.watch()
@@ -70,18 +80,19 @@ class ProcessClient:
             return
         if (lock := users.try_lock(directory, users.NODE_LOCK)) is None:
             return
-        with ExitStack() as owner:
-            owner.enter_context(closing(lock))
+        with ExitStack() as descriptors:
+            descriptors.enter_context(closing(lock))
             with closing(users.UserMonitor(directory)) as monitor:
                 if not self._key.is_wanted_by(monitor.find_users()):
                     return
-            listener = owner.enter_context(control.bind(directory))
+            listener = descriptors.enter_context(control.bind(directory))
             instructions = {
                 "settings": self._encoded_settings,
                 "key": self._key,
+                "owner": find_other_owner(directory),
                 "log_level": min(logs.LOGGER.getEffectiveLevel() or logging.DEBUG, logging.INFO),
             }
-            launch(directory, instructions, [listener.fileno(), lock.descriptor], owner)
+            launch(directory, instructions, [listener.fileno(), lock.descriptor], descriptors)
 
     def stop(self) -> None:
         """Stop using the node. If it has no other user, wait until its process has ended."""

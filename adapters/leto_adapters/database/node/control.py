@@ -13,6 +13,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
+from leto_adapters.database.node.owners import give_to_owner
 from leto_adapters.database.node.users import FOLDER
 from leto_adapters.logs import LOGGER
 from leto_adapters.replicated.socket_paths import listen_in, socket_path
@@ -45,7 +46,9 @@ class Report(TypedDict):
 
 def bind(directory: Path) -> socket.socket:
     """Return the listening socket. The caller must hold the lock of the node's process."""
-    return listen_in(directory, SOCKET_NAME)
+    listener = listen_in(directory, SOCKET_NAME)
+    give_to_owner(directory / SOCKET_NAME, directory)
+    return listener
 
 
 def send(directory: Path, request: Request, **fields: object) -> socket.socket | None:

@@ -124,7 +124,12 @@ def _main() -> None:
     if instructions["python"] != sys.implementation.cache_tag:
         sys.exit("it is another version of Python")
     sys.path[:] = instructions["path"]
-    supervisor = import_module("leto_adapters.database.node.supervisor").Supervisor(instructions)
+    try:
+        supervisor = import_module("leto_adapters.database.node.supervisor").Supervisor(
+            instructions
+        )
+    except Exception as error:  # noqa: BLE001 - the application reports it
+        sys.exit(str(error) or repr(error))
     if os.fork():
         os._exit(0)
     os.setsid()

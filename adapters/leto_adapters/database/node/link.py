@@ -14,6 +14,7 @@ import attrs
 
 from leto_adapters.database.errors import Conflict, NotCommitted, OutcomeUnknown, Unavailable
 from leto_adapters.database.node.hosting import Host
+from leto_adapters.database.node.owners import describe_wrong_owner
 from leto_adapters.database.node.protocol import (
     FRAME_HEADER,
     KNOWS_HINTS,
@@ -187,6 +188,7 @@ class Link:
             reason = os.strerror(error.errno) if error.errno else error
             raise Unavailable(
                 f"cannot reach the node in {self._host.directory}: {reason}"
+                f"{describe_wrong_owner(self._host.directory)}"
             ) from None
         finally:
             if self._socket is None:

@@ -56,6 +56,7 @@ def _read_age(file: Path) -> float:
 
 def _write_time(file: Path) -> None:
     with suppress(OSError):  # the disk may be full
+        file.touch(mode=0o600)
         file.write_text(f"{int(time.time())}\n")
 
 

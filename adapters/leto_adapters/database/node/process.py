@@ -6,7 +6,6 @@ import logging
 import os
 import signal
 import socket
-import sys
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import closing, suppress
@@ -16,19 +15,11 @@ from leto_adapters.database.node import control, users
 from leto_adapters.database.node.control import Report, Request
 from leto_adapters.database.node.runner import NodeRunner
 from leto_adapters.database.node.settings import NodeSettings
-from leto_adapters.runtime.disk import SWITCH_INTERVAL_S
-from leto_adapters.runtime.resources import raise_file_limit
 from leto_adapters.version import running_version
 
 _POLL_INTERVAL_S: Final = 0.1
 _FLUSH_TIMEOUT_S: Final = 1.0
 _PENDING_RECORDS_MAX: Final = 1000
-
-
-def tune_process() -> None:
-    """Change the settings of a process that runs nothing but the node."""
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
-    raise_file_limit()  # it has a socket for each connection of each worker
 
 
 class _RecordQueue(logging.Handler):

@@ -20,6 +20,7 @@ from leto.server.admin.embedder import Embedder
 from leto.server.settings import InvalidSettings
 from leto.server.wording import Wording
 from leto_adapters.database.node.messages import LIBRARY_WORDING
+from leto_adapters.database.node.owners import find_other_owner
 from leto_adapters.database.node.users import UserKey
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.network.certificates import AuthClients, Tls, TlsFiles
@@ -100,10 +101,11 @@ class NodeSettings(NodeOptions):
         settings = attrs.evolve(
             self, directory=Path("/"), peers=tuple(sorted(self.peers)), secret=self.secret or None
         )
+        owner = find_other_owner(self.directory)
         return UserKey(
             self.address is not None,
             _digest(running_version()),
-            _digest(f"{os.geteuid()} {settings.encode()}"),
+            _digest(f"{owner.uid if owner else os.geteuid()} {settings.encode()}"),
         )
 
     @property
@@ -177,6 +179,7 @@ class NodeSettings(NodeOptions):
         if record != self._read_record():
             create_durably(self.directory)
             partial = self.directory / f"{_RECORD_FILE}.{os.getpid()}.partial"
+            partial.touch(mode=0o600)
             with partial.open("w") as file:
                 json.dump(record, file)
                 file.flush()

@@ -17,7 +17,9 @@ from typing import Any, Final, NoReturn
 from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.database.node.launcher import LISTENER_DESCRIPTOR
-from leto_adapters.database.node.process import NodeProcess, tune_process
+from leto_adapters.database.node.owners import Owner
+from leto_adapters.database.node.preparation import prepare_process
+from leto_adapters.database.node.process import NodeProcess
 from leto_adapters.database.node.runner import RESTART_DELAY_MAX_S, RESTART_DELAY_S, NodeRunner
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.database.node.users import UserKey
@@ -35,7 +37,8 @@ class Supervisor:
 
     def __init__(self, instructions: Mapping[str, Any]) -> None:
         self._settings = NodeSettings.decode(instructions["settings"])
-        self._settings.validate()  # this also imports the server
+        owner = instructions.get("owner")  # a worker of 0.5 may start a newer installation
+        prepare_process(self._settings, owner and Owner(*owner))
         self._key = UserKey(*instructions["key"])
         self._child = 0
         self._is_terminating = False
@@ -45,7 +48,6 @@ class Supervisor:
 
     def run(self) -> None:
         """Return when the node is no longer needed, or after SIGTERM."""
-        tune_process()
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         signal.signal(signal.SIGTERM, self._terminate)

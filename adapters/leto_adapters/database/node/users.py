@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from leto_adapters.database.node.owners import give_to_owner
 from leto_adapters.runtime.directory import create_durably
 
 FOLDER: Final = "processes"
@@ -56,10 +57,10 @@ class FileLock:
         self.path = directory / FOLDER / name
         if not self.path.parent.is_dir():
             create_durably(self.path.parent)
-            _give_to_owner(self.path.parent, directory)
+            give_to_owner(self.path.parent, directory)
         while True:
             self.descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-            _give_to_owner(self.path, directory)
+            give_to_owner(self.path, directory)
             self._file = os.fstat(self.descriptor)
             try:
                 fcntl.flock(self.descriptor, operation)
@@ -86,14 +87,6 @@ class FileLock:
         if self._is_same_file(self.descriptor):
             os.close(self.descriptor)
         self.descriptor = -1
-
-
-def _give_to_owner(path: Path, directory: Path) -> None:
-    """Keep a command that root runs, such as a migration, from locking the application out."""
-    if os.geteuid() == 0:
-        with suppress(OSError):
-            owner = directory.stat()
-            os.lchown(path, owner.st_uid, owner.st_gid)
 
 
 def try_lock(directory: Path, name: str) -> FileLock | None:
