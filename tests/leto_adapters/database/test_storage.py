@@ -102,6 +102,16 @@ def test_a_repeated_commit_gets_its_first_verdict(replica, monkeypatch):
     assert [b"won"] == replica.read(0)
 
 
+@pytest.mark.parametrize("skipped", range(3))
+def test_passing_over_one_part_drops_its_whole_transaction(replica, skipped):
+    parts = replica.parts(b"large", {0: b"a"}, {1: b"a"}, {2: b"a"})
+    del parts[skipped]
+
+    assert Verdict.COMMITTED not in replica.apply(*parts)
+    assert [Verdict.COMMITTED] == replica.apply(*replica.parts(b"next", {3: b"b"}))
+    assert [b"", b"", b"", b"b"] == replica.read(0, 1, 2, 3)
+
+
 def test_the_parts_of_two_transactions_never_mix(replica):
     first = replica.parts(b"first", {0: b"a"}, {1: b"a"}, {2: b"a"})
     second = replica.parts(b"second", {1: b"b"}, {3: b"b"})

@@ -1,0 +1,77 @@
+"""The secrets of real nodes: warnings, SIGHUP, and the remedies in messages."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from leto_adapters.commands import status
+from leto_adapters.replicated import Counter, replicate_blocking
+from tests.leto_adapters.database.conftest import wait_for
+from tests.support.database_processes import info_of, node_pid
+from tests.support.real_nodes import free_ports
+
+
+@pytest.mark.parametrize("secret, warning", [("", "is empty"), ("file:/hush", "looks like a path")])
+def test_a_doubtful_secret_works_with_a_warning(
+    new_cluster, tmp_path, capsys, caplog, secret, warning
+):
+    cluster = new_cluster(1, secret=secret).start()
+    cluster.connect().execute("create table t (v)")
+    (tmp_path / "password").write_text(secret)
+
+    exit_code = status.main(["-a", cluster.addresses[0], f"--password-file={tmp_path}/password"])
+
+    output = capsys.readouterr().out
+    assert 0 == exit_code
+    assert warning in output
+    wait_for(lambda: warning in caplog.text)
+    assert "hush" not in output + caplog.text
+
+
+@pytest.mark.usefixtures("in_processes")
+def test_sighup_reloads_the_secrets(new_cluster, tmp_path, caplog):
+    caplog.set_level("INFO", "leto")
+    (file := tmp_path / "secrets").write_text("old")
+    cluster = new_cluster(1, secret=None, secret_file=file).start()
+    cluster.connect().execute("create table t (v)")
+
+    file.write_text("new")
+    os.kill(node_pid(cluster.directories[0]), signal.SIGHUP)
+
+    wait_for(lambda: "secrets reloaded" in caplog.text)
+    assert "leader" == info_of(cluster.addresses[0], "new")["raft_role"]
+
+
+def test_an_object_with_a_wrong_secret_is_told_of_its_argument(tmp_path, caplog):
+    caplog.set_level("INFO", "leto")
+    a, b = (
+        {"name": name, "directory": tmp_path / name, "address": f"127.0.0.1:{port}", "secret": name}
+        for name, port in zip("ab", free_ports(2), strict=True)
+    )
+
+    with replicate_blocking(Counter(), **a):
+        while "start every node" not in caplog.text:
+            with pytest.raises(TimeoutError):
+                replicate_blocking(Counter(), **b, join=a["address"], patience_s=0.3)
+
+    assert "with the same secret=" in caplog.text
+
+
+@pytest.mark.thorough
+def test_the_command_with_a_wrong_name_is_told_of_its_flag(new_cluster):
+    cluster = new_cluster(1, name="first").start()
+    cluster.connect().execute("create table t (v)")
+    cluster.close()
+    command = [Path(sys.executable).with_name("leto"), "database", cluster.directories[0]]
+
+    result = subprocess.run(
+        [*command, "--address", cluster.addresses[0], "--name=second"],
+        capture_output=True,
+        check=False,
+    )
+
+    assert result.stderr.endswith(b"start it with --name first, or choose another directory\n")
