@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from leto.wal.frames import segment_number
+from leto_adapters.runtime.directory import LOCK_FILE
 
 
 class Owner(NamedTuple):
@@ -68,13 +69,13 @@ def describe_wrong_owner(directory: Path) -> str:
 def _find_owner(directory: Path) -> Owner | None:
     """Return the owner of the log, or of a directory without one; None if there is no directory.
 
-    A volume may belong to another user than its files do. If any file of the log belongs to root,
-    only root can run the node.
+    A volume may belong to another user than its files do. If the lock or any file of the log
+    belongs to root, only root can run the node.
     """
     files = []
     with suppress(OSError):
         for path in directory.iterdir():
-            if segment_number(path.name) is not None:
+            if path.name == LOCK_FILE or segment_number(path.name) is not None:
                 with suppress(FileNotFoundError):  # a running node has just deleted it
                     files.append(path.lstat())
     try:
