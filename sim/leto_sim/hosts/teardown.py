@@ -29,6 +29,7 @@ from leto_sim.world.result import PropertyViolated
 if TYPE_CHECKING:
     from types import FrameType
 
+_HEAP_GROWTH_MAX: Final = 1.25  # between two full collections, as in Python's own rule
 _CLOSE_ATTEMPTS_MAX: Final = 10
 
 
@@ -191,6 +192,7 @@ def _collect_garbage(kernel: Kernel) -> None:
             # The collector was off, so everything from the run is still young.
             gc.collect(0)
             gc.collect(1)  # what the first pass's finalizers have kept alive
+            _collect_old_garbage()
         finally:
             os.chdir(kernel.test_directory)
     for files in open_files:
@@ -201,6 +203,22 @@ def _collect_garbage(kernel: Kernel) -> None:
     for process in kernel.processes:
         # A leaked task refers to its process, and must not keep the entire simulation alive.
         del process.kernel
+
+
+class _Heap:
+    blocks = sys.maxsize  # its smallest size since the last full collection
+
+
+def _collect_old_garbage() -> None:
+    """Free the modules of earlier runs that a cache, such as that of `typing`, was holding.
+
+    Python would hardly ever do that, because its collector is off during runs.
+    """
+    blocks = sys.getallocatedblocks()
+    _Heap.blocks = min(_Heap.blocks, blocks)
+    if blocks > _Heap.blocks * _HEAP_GROWTH_MAX:
+        gc.collect()
+        _Heap.blocks = sys.getallocatedblocks()
 
 
 def _clear_stack(error: BaseException) -> None:

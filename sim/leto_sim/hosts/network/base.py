@@ -183,6 +183,7 @@ class Endpoint:
         local: The address to which it is bound.
         waiters: The threads that wait for a change of its `events`.
         change_count: How often they were woken, for edge-triggered polling.
+        is_quiet: Whether `select` has found nothing to read, and nothing has changed since.
         error: The pending `errno` value, as `SO_ERROR` reports it.
         options: The values of `setsockopt`, by level and option.
     """
@@ -196,7 +197,7 @@ class Endpoint:
         self.waiters: WaitQueue = []
         self.descriptor_count = self.change_count = self.error = 0
         self.options: dict[tuple[int, int], int | bytes] = {}
-        self.is_closed = self.is_nonblocking = self.ignores_buffer_limit = False
+        self.is_closed = self.is_nonblocking = self.ignores_buffer_limit = self.is_quiet = False
 
     def events(self) -> int:
         """Return the events that `poll` would report, such as `READABLE | WRITABLE`."""
@@ -281,6 +282,7 @@ class Endpoint:
     def notify(self) -> None:
         """Wake the threads that wait for this socket, because its state has changed."""
         self.change_count += 1
+        self.is_quiet = False
         wake_all(self.waiters)
 
     def take_error(self) -> int:

@@ -38,7 +38,7 @@ _EDGE_TRIGGERED: Final = 1 << 31
 class RealFile:
     """A real descriptor that can be polled like an `Endpoint`, such as one end of a pipe."""
 
-    is_closed = False
+    is_closed = is_quiet = False
 
     def __init__(self, descriptor: int) -> None:
         self.waiters: WaitQueue = []
@@ -104,19 +104,27 @@ class Descriptors:
         """Implement `select.select`."""
         if timeout_s is not None and timeout_s < 0:
             raise ValueError("timeout must be non-negative")
-        reading = [(file, self.find(file)) for file in readers]
+        known = self.table.endpoints.get  # a shortcut for an event loop's many descriptors
+        reading = [(f, (type(f) is int and known(f)) or self.find(f)) for f in readers]
         writing = [(file, self.find(file)) for file in writers]
         readable: list[Any] = []
         writable: list[Any] = []
 
         def find_ready() -> list[Any]:
-            readable[:] = [f for f, own in reading if own.events() & (READABLE | FAILED | HUNG_UP)]
+            readable[:] = [f for f, own in reading if not own.is_quiet and _poll_input(own)]
             writable[:] = [f for f, own in writing if own.events() & (WRITABLE | FAILED)]
             return readable or writable
 
         self.wait(find_ready, [source for _, source in reading + writing], timeout_s)
         find_ready()
         return readable, writable, []
+
+
+def _poll_input(source: Endpoint | RealFile) -> bool:
+    """Return whether a read would return at once. If not, a socket is quiet until its `notify`."""
+    is_ready = bool(source.events() & (READABLE | FAILED | HUNG_UP))
+    source.is_quiet = not is_ready and isinstance(source, Endpoint)
+    return is_ready
 
 
 def _describe_real(descriptor: int) -> str:

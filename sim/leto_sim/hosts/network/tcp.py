@@ -334,6 +334,7 @@ class TcpEndpoint(Endpoint):
                 self._is_connect_unreported = False
             self._is_read_shut |= reading
             if self._state is not _State.CONNECTED:
+                self.notify()
                 raise os_error(errno.ENOTCONN)
             if writing and not self._is_write_shut:
                 self._send_fin()
