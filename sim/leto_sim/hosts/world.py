@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from leto.raft.types import Micros
 from leto_sim.faults import AnyFault
-from leto_sim.hosts.aborts import abortable_run
+from leto_sim.hosts.aborts import abortable_run, simulator_step
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.dispatcher import Dispatcher
 from leto_sim.hosts.errors import ErrorTypes, SimulationWarning, TookTooLong
@@ -337,7 +337,8 @@ class HostWorld:
             stack.enter_context(install_fakes())
             stack.enter_context(make_private(self.private_packages))
             if self._names:
-                self._create_hosts(stack)
+                with simulator_step("creating the hosts"):
+                    self._create_hosts(stack)
             main = partial(self._call_test, test)
             return self._execution.run(main, self.on_failure, self._add_notices)
 
@@ -384,7 +385,7 @@ class HostWorld:
     def _create_hosts(self, stack: ExitStack) -> None:
         """Create the hosts and all that simulated disks need; `stack` removes them."""
         root = Path(tempfile.mkdtemp(prefix=ROOT_PREFIX)).resolve()
-        stack.callback(remove_tree, root)
+        stack.callback(_delete_hosts, root)
         self.kernel.scratch = root / TEMPORARY_DIRECTORY
         self.kernel.scratch.mkdir()
         stack.callback(setattr, tempfile, "tempdir", tempfile.tempdir)
@@ -458,6 +459,11 @@ class HostWorld:
                     for loop in process.loops:
                         lines += describe_tasks(process.name, loop)
         return TookTooLong("\n".join(lines))
+
+
+def _delete_hosts(root: Path) -> None:
+    with simulator_step("deleting the hosts' files"):
+        remove_tree(root)
 
 
 def package_names(packages: Collection[str]) -> frozenset[str]:

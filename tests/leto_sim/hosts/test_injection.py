@@ -15,8 +15,9 @@ from leto_sim.world.time import SECOND
 
 
 def keep_syncing():
+    directory = os.open(".", os.O_RDONLY)
     while True:
-        os.fsync(os.open(".", os.O_RDONLY))
+        os.fsync(directory)
         time.sleep(0.1)
 
 

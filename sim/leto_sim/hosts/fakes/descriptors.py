@@ -21,6 +21,7 @@ from typing import Any, Final
 from leto_sim.hosts.current import CURRENT, outside
 from leto_sim.hosts.fakes import file_locks, files
 from leto_sim.hosts.fakes.fake import Function, fake_method, fakes_of, rejecting, wrappers_of
+from leto_sim.hosts.fakes.machine import open_real
 from leto_sim.hosts.network.base import FIRST_DESCRIPTOR, READABLE, WRITABLE
 from leto_sim.hosts.network.polling import RealFile, descriptor_of
 from leto_sim.hosts.network.sockets import SimulatedSocket
@@ -57,7 +58,7 @@ def _for_sockets(simulated: Function, other: Function | None = None) -> Function
 
 def _new_pipe(process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
     """Implement `os.pipe`, `os.pipe2` and `os.eventfd`; remember the real descriptors."""
-    created, descriptors = real(*arguments, **options), []
+    created, descriptors = open_real(process, real, *arguments, **options), []
     for original in created if isinstance(created, tuple) else [created]:
         with outside():
             descriptor = _renumber(original)
@@ -190,7 +191,7 @@ def _close(process: Process, real: Function, descriptor: int) -> None:
 
 def _duplicate(process: Process, real: Function, descriptor: int) -> int:
     """Implement `os.dup` for a real descriptor. Close the copy after the run, like the original."""
-    copy: int = real(descriptor)
+    copy: int = open_real(process, real, descriptor)
     if descriptor in process.open_files:
         process.open_files[copy] = process.open_files[descriptor]
     file_locks.unlock_at_exit(process, copy)

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final, Self, cast
 
 from leto_sim.hosts.fakes.fake import Function, fake_method, fakes_of, rejecting, wrappers_of
+from leto_sim.hosts.fakes.machine import open_real
 from leto_sim.hosts.fakes.paths import absolute_path
 from leto_sim.hosts.fakes.permissions import check_access, is_permitted
 from leto_sim.hosts.network.polling import descriptor_of
@@ -68,7 +69,7 @@ def _open(
     """Implement `os.open`; remember a file on the host's disk, to close it after the run."""
     if options.get("dir_fd") is not None:  # the audit event would not tell the directory
         path = absolute_path(path, options["dir_fd"])
-    descriptor: int = real(path, flags, *mode, **options)
+    descriptor: int = open_real(process, real, path, flags, *mode, **options)
     status = os.fstat(descriptor)
     if status.st_dev == _disk(process).device:
         process.open_files[descriptor] = status.st_ino
@@ -102,7 +103,9 @@ def _open_buffered(
         buffering = _disk(process).buffer_bytes
     if "r" in mode:  # creating or emptying a file is an effect
         process.reach(PointKind.CALL, "open")
-    opened = real(_real_path(process, file), mode, buffering, *arguments, **options)
+    opened = open_real(
+        process, real, _real_path(process, file), mode, buffering, *arguments, **options
+    )
     process.reach(PointKind.CALL, "the return from open")  # its reads and writes are inside C
     return opened
 

@@ -1,5 +1,6 @@
 """Fakes that give every host the same processors, limit of open files and time zone."""
 
+import errno
 import os
 import resource
 import time
@@ -7,6 +8,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from leto_sim.hosts.aborts import report_simulator_error
 from leto_sim.hosts.fakes.fake import Function, MethodPatch, call_real, fakes_of, wrappers_of
 from leto_sim.hosts.process import Process
 from leto_sim.time_zone import is_zone_set_by_test
@@ -44,6 +46,19 @@ def _set_limit(process: Process, real: Function, kind: int, limits: tuple[int, i
 
 def _lower_of(*limits: int) -> int:
     return min(limits, key=lambda limit: (limit == resource.RLIM_INFINITY, limit))
+
+
+def open_real(process: Process, real: Function, /, *arguments: Any, **options: Any) -> Any:
+    """Make a call that needs a real descriptor. The machine's limit is not a program's bug."""
+    try:
+        return real(*arguments, **options)
+    except OSError as error:
+        if error.errno == errno.EMFILE and not process.has_ended:
+            soft, hard = call_real(resource.getrlimit, resource.RLIMIT_NOFILE)
+            if soft == hard < _OPEN_FILES_MAX:
+                activity = f"opening more than the {hard} files that `ulimit -Hn` allows"
+                raise report_simulator_error(error, activity) from error
+        raise
 
 
 @contextmanager

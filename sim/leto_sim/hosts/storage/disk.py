@@ -16,6 +16,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, Final
 
+from leto_sim.hosts.aborts import simulator_step
 from leto_sim.hosts.clock import HostClock
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.errors import Killed, os_error
@@ -28,6 +29,7 @@ from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS, Scheduler
 
 TEMPORARY_DIRECTORY: Final = ".tmp"  # beside the hosts' directories
+_TRACKING: Final = simulator_step("keeping track of a host's files")
 _SYNC_MIN_US: Final = 200
 _SYNC_TAIL_US: Final = MS
 _DROP_PROBABILITY: Final = 0.5  # that a failed sync does not try its sectors again
@@ -127,7 +129,7 @@ class Disk:
     def before_names_change(self, process: BaseProcess, call: str, paths: Sequence[str]) -> None:
         """Prepare a call that creates, deletes or replaces the entries at these absolute paths."""
         process.reach(PointKind.EFFECT, call)
-        with outside():
+        with outside(), _TRACKING:
             self._complete_records()
             undo: dict[Inode, dict[str, Inode | None]] = {}
             for path in paths:
@@ -146,7 +148,7 @@ class Disk:
 
     def before_test_change(self, removed_directory: str | None) -> None:
         """Prepare a change by the test, in which a deleted directory's number may be reused."""
-        with outside():
+        with outside(), _TRACKING:
             self._complete_records()
             status = find_status(removed_directory) if removed_directory else None
             if status is not None and (inode := self._find_inode(status, searches=False)):
@@ -157,7 +159,7 @@ class Disk:
         if source in self.openers:
             self.openers[target] = self.openers[source]
         self._move_targets.append(target)
-        with outside():
+        with outside(), _TRACKING:
             status = find_status(source, follow_symlinks=False)
             is_temporary = source.startswith(f"{self.path.parent}/")
             if is_temporary and status is not None and self._is_unknown_file(status):
@@ -170,7 +172,7 @@ class Disk:
     def on_opened(self, path: str, opener: str) -> None:
         """Note that a file is opened for writing, and by whom. It may not exist yet."""
         self.openers[path] = opener
-        with outside():
+        with outside(), _TRACKING:
             status = find_status(path)
             if status is not None and self._is_unknown_file(status) and self.contains(path):
                 self._modified_ns[self._inodes.at(path)] = self._clock.unix_us * 1000
@@ -188,7 +190,7 @@ class Disk:
             status = os.stat(file)
         if stat.S_ISFIFO(status.st_mode):
             raise os_error(errno.EINVAL)
-        with outside():
+        with outside(), _TRACKING:
             inode = self._find_inode(status, searches=True)
             if inode is None:
                 self._sync_elsewhere(status)
@@ -201,10 +203,10 @@ class Disk:
         )
         if self.state is DiskState.FAILING:
             if not inode.is_directory and self._rng.random() < _DROP_PROBABILITY:
-                with outside():
+                with outside(), _TRACKING:
                     inode.drop_unsynced_sectors()
             raise _injected_error(thread.process, errno.EIO)
-        with outside():
+        with outside(), _TRACKING:
             commit = self._inodes.prepare_sync(inode, extent)
         duration_us = _SYNC_MIN_US + int(self._rng.expovariate(1 / _SYNC_TAIL_US))
         done_at_us = self._scheduler.now + duration_us + self.sync_delay_us
@@ -241,7 +243,7 @@ class Disk:
         thread = current_thread()
         if thread is None or thread.process.has_ended:
             return None, None, 0
-        with outside():
+        with outside(), _TRACKING:
             status = find_status(file)
             if status is None:  # the call itself will fail
                 return None, None, 0
@@ -252,12 +254,12 @@ class Disk:
             began_us = self._scheduler.now
             thread.process.reach(PointKind.EFFECT, call)
             if self._scheduler.now != began_us:  # others may have written meanwhile
-                with outside():
+                with outside(), _TRACKING:
                     status = find_status(file) or status
         return thread.process, inode, status.st_size
 
     def _record_change(self, inode: Inode, file_size: int, start: int, end: int) -> None:
-        with outside():
+        with outside(), _TRACKING:
             inode.before_change(file_size, start, end)
         self._modified_ns[inode] = self._clock.unix_us * 1000
 
@@ -300,7 +302,7 @@ class Disk:
     def apply_times(self) -> None:
         """Set the times of the changed files to those of the host's clock, before anyone looks."""
         if self._modified_ns:
-            with outside():
+            with outside(), _TRACKING:
                 self._complete_records()
                 for inode, time_ns in self._modified_ns.items():
                     self._inodes.set_time(inode, time_ns)
@@ -330,7 +332,7 @@ class Disk:
         return os.stat_result(fields, named)
 
     def _is_known(self, status: os.stat_result) -> bool:
-        with outside():
+        with outside(), _TRACKING:
             return status.st_dev == self.device and self._inodes.get(status) is not None
 
     def _is_real_time(self, time_ns: int) -> bool:
