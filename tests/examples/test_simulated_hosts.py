@@ -186,3 +186,11 @@ def test_the_test_of_the_how_to_passes(run, pytester):
     pytester.makepyfile(sqlite_driver=DRIVER, test_driver=block(HOW_TO, "the test"))
 
     run("-rP").stdout.fnmatch_lines(["checked     60 Raft nodes, *"])
+
+
+@pytest.mark.thorough
+def test_the_example_of_a_project_passes(run, pytester):
+    page = (ROOT / "docs" / "reference" / "simulated-hosts.md").read_text()
+    pytester.makepyfile(block(page, "test_project.py"))
+
+    run().assert_outcomes(passed=1)

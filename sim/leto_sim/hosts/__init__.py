@@ -7,7 +7,7 @@ The modules, from the top down. Each imports only those that follow it.
     - For tests: `world`, with `history`, `report` and `page`; `storm`, `injection`, `links`,
       `host` and `supervisor`.
     - Running a test: `execution` and `teardown`; `raft` checks Raft nodes, and `journal` records.
-    - What programs call: `fakes`.
+    - What programs call: `fakes`; `native` detects what C code does without them.
     - A process: `process`, with `signals`, `network`, `storage` and `isolation`.
     - Interrupting a thread: `selection`, `stalls`, `crash_points`, `points`, `tracing`, `locks`
       and `hangs`.

@@ -69,6 +69,7 @@ class Dispatcher:
 
     Attributes:
         step: Runs the next event.
+        on_wait: Called outside the simulation whenever a thread has stopped running.
         failure: The first error of the run.
         is_stopped: Whether the run is over, so that no further event runs.
         probes: For each thread that waits for something real, such as a pipe, the function that
@@ -81,6 +82,7 @@ class Dispatcher:
         A thread without control blocks on a lock of its own. Releasing that lock resumes it.
         """
         self.step: Callable[[], object] = scheduler.step
+        self.on_wait: Callable[[], None] = lambda: None
         self.failure: BaseException | None = None
         self.is_stopped = False
         self.probes: dict[Runnable, Callable[[], object]] = {}
@@ -226,7 +228,8 @@ class Dispatcher:
     def _run_events(self) -> Runnable | None:
         """Run events until one chooses a thread, and return that; None if the run has stopped."""
         try:
-            if self.probes and not self.is_stopped:
+            if not self.is_stopped:
+                self.on_wait()
                 self.run_probes()
             while not self.is_stopped:
                 self._event_count += 1

@@ -11,7 +11,9 @@ from typing import Final
 from leto_sim.hosts.aborts import simulator_step
 from leto_sim.hosts.fakes import install_fakes, seeded_random
 from leto_sim.hosts.fakes.unhandled import report_unraisable_errors
+from leto_sim.hosts.isolation.django import lend_django_connections
 from leto_sim.hosts.isolation.marshalling import is_user_module
+from leto_sim.hosts.native import NativeWatch
 from leto_sim.hosts.process import Kernel, Process
 from leto_sim.hosts.teardown import tear_down
 
@@ -47,24 +49,28 @@ class Execution:
                 seeded_random(self._kernel.seed),
                 report_unraisable_errors(),
                 closing(self._kernel.stalls.tracer),
+                closing(NativeWatch(self._kernel)) as native,
+                lend_django_connections(test) as main,
             ):
                 # A program that ends relies on the operating system to close its connections.
                 warnings.simplefilter("ignore", ResourceWarning)
+                self._dispatcher.on_wait = native.on_wait
                 try:
-                    return self._run(test)
+                    return self._run(main)
                 except Exception as error:
                     on_failure(error)
                     raise
                 finally:
-                    self._clean_up(on_stopped)
+                    self._clean_up(native, on_stopped)
         finally:
             if gc_was_enabled:
                 gc.enable()
 
-    def _clean_up(self, on_stopped: Callable[[], None]) -> None:
+    def _clean_up(self, native: NativeWatch, on_stopped: Callable[[], None]) -> None:
         with simulator_step("cleaning up after the run"):
             try:
                 self._kernel.packages.finish()
+                native.finish()
                 on_stopped()
             finally:
                 tear_down(self._kernel)

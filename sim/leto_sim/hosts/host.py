@@ -1,6 +1,6 @@
 """A simulated machine (host) that runs programs, and the faults that a test can inject."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -12,6 +12,7 @@ from leto_sim.hosts.clock import HostClock
 from leto_sim.hosts.crash_points import CrashPoints
 from leto_sim.hosts.current import outside
 from leto_sim.hosts.isolation.marshalling import pack_each
+from leto_sim.hosts.isolation.project import Project
 from leto_sim.hosts.journal import HostJournal
 from leto_sim.hosts.points import Interruption, Point, Points
 from leto_sim.hosts.process import Kernel, Process, current_process
@@ -62,6 +63,7 @@ class Host:
         drifting = Clock.draw(stream(seed, "clock", name), _CLOCK_DRIFT)
         self.clock = HostClock(kernel.scheduler, Clock(0) if directory is None else drifting)
         self.disk = Disk(directory, kernel.scheduler, self.clock, seed) if directory else None
+        self.project: Project | None = None
         self._world = world
         self._power_rng = stream(seed, "power", name)
         self._main = self._main_class(self, kernel, world.journal, 0)
@@ -285,6 +287,34 @@ class Host:
         self._record(f"has its wall clock changed by {by_s:+g} s")
 
     # --- The disk ---
+
+    def copy_project(self, directory: str | Path = ".", *, ignore: Collection[str] = ()) -> None:
+        """Copy a project's files into the host's directory, durably. The real ones never change.
+
+        In the host's programs, the `__file__` of the project's modules then points into the copy.
+        So do the paths that are derived from it, such as Django's `BASE_DIR`.
+
+        Args:
+            directory: The root of the project. The default is the test's working directory.
+            ignore: Patterns for names or relative paths to leave out, such as `*.sqlite3`. Version
+                control, caches, virtual environments and `node_modules` are always left out.
+
+        Raises:
+            ValueError: `directory` is not a directory, or the host is running a program, has
+                another project, or has no simulated disk.
+        """
+        disk = self._require_disk()
+        with outside():
+            project = Project(Path(directory).resolve(), disk.path)
+            if not project.original.is_dir():
+                raise ValueError(f"{project.original} is not a directory")
+            if self.is_running:
+                raise ValueError(f"{self.name} is running a program; copy the project before that")
+            if self.project is not None and self.project != project:
+                raise ValueError(f"{self.name} already has the project {self.project.original}")
+            project.copy_files([ignore] if isinstance(ignore, str) else ignore)
+            self.project = project
+            disk.sync_test_changes()
 
     def fill_disk(self, *, short_write: bool = False) -> None:
         """Make each write that extends a file fail with `ENOSPC`, until `repair_disk`.

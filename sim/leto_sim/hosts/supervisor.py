@@ -11,6 +11,7 @@ from leto_sim.hosts.current import outside
 from leto_sim.hosts.failures import describe_error, is_assertion, is_caused_by_disk_error
 from leto_sim.hosts.isolation.marshalling import Packed
 from leto_sim.hosts.isolation.modules import IsolatedModules
+from leto_sim.hosts.isolation.project import Project
 from leto_sim.hosts.journal import HostJournal
 from leto_sim.hosts.points import Interruption, Point, Points
 from leto_sim.hosts.process import Kernel, Process
@@ -33,6 +34,7 @@ class Machine(Protocol):
     address: str
     clock: HostClock
     disk: Disk | None
+    project: Project | None
     points: Points
     processes: list["HostProcess"]
 
@@ -145,7 +147,7 @@ class HostProcess:
         if self.program is None or not is_startable or kernel.dispatcher.is_stopped:
             return
         with outside(), simulator_step("starting a process"):
-            modules = IsolatedModules()
+            modules = IsolatedModules(host.project)
             if host.disk is not None and not host.is_running:
                 host.disk.sync_test_changes()
             kernel.network.streams.restore_power(host.address)

@@ -1,7 +1,10 @@
 """Tests that a simulated host does not depend on the real machine."""
 
+import contextlib
+import errno
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 import time
@@ -9,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from leto_sim.hosts import HostWorld
+from leto_sim.hosts import HostWorld, SimulatorError
+from leto_sim.hosts.storage.inodes import InodeTable
 
 ROOT = Path(__file__).parents[3]
 FEW_FILES = "import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))\n"
@@ -66,6 +70,49 @@ HostWorld(1).run(test)
 """
 
     assert "160\n" == python(FEW_FILES + source)
+
+
+def test_a_program_is_not_blamed_for_the_real_limit_of_open_files():
+    source = """
+from leto_sim.hosts import HostWorld, SimulatorError
+
+def hold_files():
+    try:
+        files = [open("/dev/null") for _ in range(80)]
+    except OSError:
+        pass
+
+try:
+    HostWorld(1).run(lambda w: w.hosts[0].run(hold_files))
+except SimulatorError as error:
+    print(error)
+"""
+
+    assert "the 64 files that `ulimit -Hn` allows" in python(FEW_FILES + source)
+
+
+@pytest.mark.parametrize("create", [os.mkdir, lambda name: sqlite3.connect(name).close()])
+def test_an_error_in_the_records_of_a_disk_fails_the_run(create, monkeypatch):
+    errors, real = [OSError(errno.ENOSPC, "planted")], InodeTable.at
+
+    def fail_once(table, path):
+        if errors and path.endswith("/new"):
+            raise errors.pop()
+        return real(table, path)
+
+    def program():
+        with contextlib.suppress(Exception):
+            create("new")
+            create("next")
+
+    monkeypatch.setattr(InodeTable, "at", fail_once)
+
+    with pytest.raises(SimulatorError, match="planted"):
+        run(program)
+
+
+def test_a_host_has_four_processors():
+    assert (4, 4) == run(lambda: (os.cpu_count(), os.sysconf("SC_NPROCESSORS_ONLN")))
 
 
 def test_hosts_have_utc_unless_the_test_sets_a_zone(tmp_path):
@@ -168,3 +215,21 @@ def test_a_directory_keeps_what_it_has_synced_when_its_parent_moves(seed):
         return [path.name for path in w.hosts[0].directory.rglob("*")]
 
     assert ["final", "part", "file"] == HostWorld(1, seed=seed).run(test)
+
+
+def test_the_garbage_of_earlier_runs_does_not_pile_up():
+    source = """
+import gc, sys
+from leto_sim.hosts import HostWorld
+
+def replace_cache():
+    sys.cache = [[] for _ in range(20_000)]
+    sys.cache.append(sys.cache)
+
+gc.set_threshold(10**9)
+for _ in range(20):
+    HostWorld(1).run(lambda w: w.hosts[0].run(replace_cache))
+print(gc.collect() // 20_000)
+"""
+
+    assert int(python(source)) < 10  # of 19 caches that were replaced

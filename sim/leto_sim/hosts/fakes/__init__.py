@@ -2,10 +2,11 @@
 
 Each fake first checks whether a simulated program is calling, and calls the real function
 otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files`, `file_locks`,
-`sqlite`, `imports`, `machine` and `system`. `paths` watches changes to directories, `permissions`
-checks the modes of files, `unhandled` reports the exceptions that Python would only print, and
-`unsupported` rejects what cannot be simulated. `fake` has the wrappers, and `patching` puts them in
-place.
+`sqlite` with `sqlite_memory`, `imports`, `machine` and `system`.
+
+`paths` watches changes to directories, `permissions` checks the modes of files, `unhandled` reports
+the exceptions that Python would only print, and `unsupported` rejects what cannot be simulated.
+`fake` has the wrappers, and `patching` puts them in place.
 """
 
 import gc
@@ -35,6 +36,7 @@ from leto_sim.hosts.fakes import (
 )
 from leto_sim.hosts.fakes.fake import Fake
 from leto_sim.hosts.fakes.patching import patch_everywhere, patch_method
+from leto_sim.hosts.native import on_symbol_loaded
 from leto_sim.hosts.process import current_process
 
 _MODULES = (
@@ -75,6 +77,8 @@ def _audit(event: str, arguments: Sequence[Any]) -> None:
             paths.on_event(process, process.disk, event, arguments)
         elif not process.has_ended:
             paths.on_event_of_test(process, event, arguments)
+    elif event == "ctypes.dlsym" and (process := current_process()) and not process.has_ended:
+        on_symbol_loaded(process.kernel, arguments[1])
 
 
 @contextmanager

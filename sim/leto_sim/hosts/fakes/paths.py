@@ -13,6 +13,7 @@ from leto_sim.hosts.current import outside
 from leto_sim.hosts.fakes.fake import Function, MethodPatch, wrappers_of
 from leto_sim.hosts.fakes.permissions import check_access, check_entry, check_open
 from leto_sim.hosts.fakes.sqlite import is_sqlite_simulated
+from leto_sim.hosts.fakes.sqlite_memory import is_shared_memory
 from leto_sim.hosts.frames import describe_location, program_frame, system_caller
 from leto_sim.hosts.network.base import FIRST_DESCRIPTOR
 from leto_sim.hosts.network.unix import BIND_EVENT
@@ -65,7 +66,12 @@ def on_event(process: Process, disk: Disk, event: str, arguments: Sequence[Any])
     on_disk = [path for path in paths if _check_path(process, disk, path, event)]
     if process.has_ended:
         return
-    if event == "os.truncate":
+    if event == "sqlite3.connect" and is_shared_memory(paths[0]):
+        process.kernel.notices["unsimulated database"] = (
+            "a program uses a shared SQLite database in memory, which all hosts see and no crash"
+            " affects: use a file; under pytest-django, pass private_packages=['django']"
+        )
+    elif event == "os.truncate":
         disk.before_truncate(arguments[0], arguments[1])
     elif event == "open" and on_disk:
         _before_open(process, disk, on_disk[0], arguments[2])
@@ -132,7 +138,10 @@ def _check_path(process: Process, disk: Disk, name: str, event: str) -> bool:
     is_bytecode = "__pycache__" in path.parts or (cache and path.is_relative_to(cache))
     is_harmless = path.parent == Path("/dev") or (event == "os.mkdir" and path.is_dir())
     if not (is_bytecode or is_harmless or path.is_relative_to(process.kernel.scratch)):
-        process.reject(f"a change to {path}; keep files in the host's own directory")
+        process.reject(
+            f"a change to {path}; keep files in the host's own directory, or give it a copy"
+            " of your project with Host.copy_project"
+        )
     return False
 
 

@@ -19,11 +19,14 @@ from typing import Any, Final
 
 import attrs
 
+from leto_sim.hosts.aborts import is_simulator_error, report_simulator_error
 from leto_sim.hosts.fakes.fake import Function, MethodPatch, wrappers_of
+from leto_sim.hosts.fakes.sqlite_memory import resolve_database
 from leto_sim.hosts.locks import RLock
 from leto_sim.hosts.process import Process, current_process
 from leto_sim.hosts.storage.disk import Disk
 
+_OPENER: Final = "by SQLite (see pragma synchronous)"
 _OK: Final = 0
 _IOERR: Final = 10
 _FULL: Final = 13
@@ -87,9 +90,20 @@ def _run_disk_operation(operation: Callable[[Disk], None]) -> int:
     try:
         if process is not None and process.disk is not None:
             operation(process.disk)
-    except BaseException as error:  # noqa: BLE001 - no exception can pass through C
-        return _FULL if isinstance(error, OSError) and error.errno == errno.ENOSPC else _IOERR
+    except OSError as error:
+        return _FULL if error.errno == errno.ENOSPC else _IOERR
+    except BaseException:  # noqa: BLE001 - of a signal's handler; the disk reports its own errors
+        return _IOERR
     return _OK
+
+
+def _call_from_c(method: Callable[..., int], *arguments: object) -> int:
+    try:
+        return method(*arguments)
+    except BaseException as error:  # noqa: BLE001 - no exception can pass through C
+        if is_simulator_error(error):
+            report_simulator_error(error, "simulating SQLite's I/O")
+        return _IOERR
 
 
 class _SimulatedVfs:
@@ -104,9 +118,9 @@ class _SimulatedVfs:
         self._files: dict[int, _File] = {}  # by the address of their `sqlite3_file`
         self._io_methods: dict[int, Any] = {}  # the copy of each real table, by its address
         self._callbacks: dict[int, Any] = {
-            _CLOSE_SLOT: _Close(self._close),
-            _WRITE_SLOT: _Write(self._write),
-            _SYNC_SLOT: _Sync(self._sync),
+            _CLOSE_SLOT: _Close(partial(_call_from_c, self._close)),
+            _WRITE_SLOT: _Write(partial(_call_from_c, self._write)),
+            _SYNC_SLOT: _Sync(partial(_call_from_c, self._sync)),
         }
         self._callback_addresses = {
             slot: ctypes.cast(callback, c_void_p).value
@@ -114,7 +128,10 @@ class _SimulatedVfs:
         }
         self._vfs = vfs = _Vfs.from_buffer_copy(self._real)
         vfs.zName = b"leto-sim"
-        vfs.xOpen, vfs.xDelete = _Open(self._open), _Delete(self._delete)
+        vfs.xOpen, vfs.xDelete = (
+            _Open(partial(_call_from_c, self._open)),
+            _Delete(partial(_call_from_c, self._delete)),
+        )
         vfs.xRandomness, vfs.xSleep = _Randomness(_fill_randomly), _Sleep(_sleep)
         vfs.xCurrentTimeInt64 = _CurrentTime(_read_clock)
 
@@ -148,7 +165,7 @@ class _SimulatedVfs:
         if code == _OK and name and methods_pointer.value and process is not None and process.disk:
             real_methods = _IoMethods.from_address(methods_pointer.value)
             path = os.fsdecode(ctypes.string_at(name))
-            process.disk.on_opened(path, "by SQLite (see pragma synchronous)")
+            _run_disk_operation(lambda disk: disk.on_opened(path, _OPENER))
             self._files[file] = _File(
                 path,
                 bool(flags & _OPEN_JOURNALS and flags & _OPEN_CREATE),
@@ -291,8 +308,13 @@ _CURSOR_METHODS: Final = (
 _SAME_THREAD_POSITION: Final = 4  # among the arguments of `sqlite3.connect`
 
 
-def _connect(_process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
+def _connect(
+    process: Process, real: Function, database: Any, *arguments: Any, **options: Any
+) -> Any:
     """Implement `sqlite3.connect`. A connection for several threads gets a simulated lock."""
+    arguments = resolve_database(database), *arguments
+    if process.disk is None:
+        return real(*arguments, **options)
     names = ("check_same_thread", "factory", "cached_statements", "uri")
     options |= dict(zip(names, arguments[_SAME_THREAD_POSITION:], strict=False))
     factory = options.get("factory", sys.modules["_sqlite3"].Connection)
@@ -337,5 +359,5 @@ def _with_lock(base: Any) -> type:
 
 with suppress(ImportError):
     import_module("_sqlite3")
-FAKES: Final = [*wrappers_of(sys.modules.get("_sqlite3"), {"connect": _connect}, needs_disk=True)]
+FAKES: Final = [*wrappers_of(sys.modules.get("_sqlite3"), {"connect": _connect})]
 METHODS: Final[list[MethodPatch]] = []

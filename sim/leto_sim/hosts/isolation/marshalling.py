@@ -55,7 +55,7 @@ def is_user_module(module_name: str) -> bool:
             module_name.partition(".")[0] not in _LETO_PACKAGES
             and module_name != "__main__"
             and bool(paths)
-            and not any(map(_is_installed, paths))
+            and not any(map(is_installed, paths))
             and not is_extension(module)
         )
     return is_user
@@ -79,7 +79,8 @@ def is_stdlib_module(module: ModuleType) -> bool:
     return module.__name__.partition(".")[0] in sys.stdlib_module_names
 
 
-def _is_installed(path: str) -> bool:
+def is_installed(path: str) -> bool:
+    """Return whether a file belongs to the standard library or to an installed package."""
     return path.startswith(_LIBRARY_PATHS) or not _SITE_DIRECTORIES.isdisjoint(Path(path).parts)
 
 

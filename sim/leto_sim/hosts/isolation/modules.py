@@ -25,18 +25,21 @@ from typing import Any, Final, Self
 import attrs
 
 from leto_sim.hosts.current import outside
+from leto_sim.hosts.isolation.django import needs_django_setup
 from leto_sim.hosts.isolation.marshalling import (
     C_EXTENSION_SUFFIXES,
     SCALAR_TYPES,
     Packed,
     adopted_packages,
     copy_for_current_modules,
+    is_installed,
     is_private_module,
     is_user_module,
     private_packages,
     unpack_each,
     unpacked_cells,
 )
+from leto_sim.hosts.isolation.project import Project
 from leto_sim.hosts.isolation.settings import Settings
 from leto_sim.hosts.isolation.variables import TRACKED_TYPES, MirroredVariable, Owner
 
@@ -49,12 +52,13 @@ _MISSING: Final = object()
 class IsolatedModules:
     """A context manager that swaps in one program's own copies of the user's modules."""
 
-    def __init__(self) -> None:
+    def __init__(self, project: Project | None = None) -> None:
         """Start without modules: the program imports its own copies within this context.
 
         The `_test_` fields hold the test's modules and process settings while the program's are in
         effect. `_variables` are the program's variables whose changes are copied to the test.
         """
+        self.project = project
         self._modules: Mapping[str, ModuleType] = {}
         self._test_modules: Mapping[str, ModuleType] = {}
         self._settings: Settings | None = None
@@ -100,7 +104,14 @@ class IsolatedModules:
         that the program's changes to closure variables are copied back to the test.
         """
         unpacked_cells.clear()
-        main, *arguments = unpack_each(program)
+        try:
+            main, *arguments = unpack_each(program)
+        except Exception as error:
+            if self.project is None or not needs_django_setup(error):
+                raise
+            sys.modules["django"].setup()
+            unpacked_cells.clear()
+            main, *arguments = unpack_each(program)
         for test_owner, program_owner in unpacked_cells:
             self._start_mirroring(test_owner, program_owner, ["cell_contents"])
         unpacked_cells.clear()
@@ -231,6 +242,8 @@ class _Finder(MetaPathFinder):
         test_spec = getattr(self._isolated.test_module(fullname), "__spec__", None)
         if test_spec is None and fullname.partition(".")[0] in private_packages:
             test_spec = PathFinder.find_spec(fullname, path)
+        if test_spec is None and (project := self._isolated.project) is not None:
+            test_spec = _find_in_project(project, fullname, path)
         if test_spec is None or test_spec.loader is None or test_spec.name != fullname:
             return None
         if str(test_spec.origin).endswith(C_EXTENSION_SUFFIXES):
@@ -238,6 +251,18 @@ class _Finder(MetaPathFinder):
         spec: ModuleSpec = copy(test_spec)
         spec.loader = _Loader(test_spec.loader, self._isolated)
         return spec
+
+
+def _find_in_project(project: Project, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
+    """Return the spec of a module that the test has not imported, if it is the project's."""
+    with outside():
+        real_path = None if path is None else [*map(project.to_original, path)]
+        for finder in sys.meta_path:
+            if not isinstance(finder, _Finder) and (spec := finder.find_spec(name, real_path)):
+                origin = str(spec.origin)
+                is_own = spec.has_location and not is_installed(origin)
+                return spec if is_own and project.to_copy(origin) != origin else None
+    return None
 
 
 @attrs.define(eq=False)
@@ -261,8 +286,12 @@ class _Loader(Loader):
         )
         # The module may wait while it loads, and another program then imports its own copy.
         vars(sys.modules["_frozen_importlib"])["_module_locks"].pop(module.__name__, None)
+        origin = module.__spec__.origin
+        if self._isolated.project is not None and is_user_module(name):
+            with outside():
+                self._isolated.project.relocate(module)
         try:
-            if code := _find_code(name, self._loader, module.__spec__.origin):
+            if code := _find_code(name, self._loader, origin):
                 exec(code, vars(module))  # noqa: S102 - as importlib does
             else:
                 self._loader.exec_module(module)
@@ -306,8 +335,9 @@ def _package_that_raised(error: Exception, module: ModuleType) -> str | None:
         return None
     called_modules = frame_modules[frame_modules.index(module.__name__) :]
     packages = [name.partition(".")[0] for name in called_modules if not is_private_module(name)]
-    is_importlib = not packages or packages[0] in sys.stdlib_module_names
-    return None if is_importlib else packages[0]
+    # An `import` statement calls one of the simulator's fakes first.
+    is_always_shared = not packages or packages[0] in {*sys.stdlib_module_names, "leto_sim"}
+    return None if is_always_shared else packages[0]
 
 
 # --- Variables that the test has patched ---
