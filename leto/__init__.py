@@ -27,5 +27,6 @@ Utilities:
     - `lineage`: the record of the recoveries that a cluster has been through.
     - `control_commands`: the commands that the server itself logs.
     - `lazy_imports`: exports that are imported on first use.
+    - `platforms`: the error for features that need POSIX.
     - `version`: the version number.
 """

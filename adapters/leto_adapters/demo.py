@@ -18,6 +18,7 @@ from typing import Final
 
 import attrs
 
+from leto.platforms import require_posix
 from leto.server.addresses import Address
 from leto_adapters.network.listening import CannotListen, listen
 from leto_adapters.processes import NodeProcess
@@ -29,7 +30,6 @@ DIRECTORY: Final = Path("demo-data")
 READY_TIMEOUT_S = 60.0
 POLL_INTERVAL_S = 0.2
 EXIT_NOT_READY = 1
-SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 _LOG_LINE_PATTERN: Final = re.compile(rb"\S+Z (INFO|WARNING|ERROR) |leto: ")  # skips the banner
 
@@ -82,7 +82,7 @@ class Demo:
                     f"port {wanted_port} is in use by another process: using {port} instead",
                     flush=True,
                 )
-        for signal_number in SIGNALS:
+        for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(signal_number, lambda *_: self._stop.set())
         self._directory.mkdir(parents=True, exist_ok=True)
         print(f"starting {len(self._nodes)} nodes, data in {self._directory}", flush=True)
@@ -225,6 +225,7 @@ def _size_bytes(file: Path) -> int:
 
 def main() -> int:
     """Run the demo with the default directory and ports."""
+    require_posix("The demo")
     return Demo(DIRECTORY, PORTS).run()
 
 

@@ -12,6 +12,7 @@ from importlib import import_module
 from io import TextIOWrapper
 from typing import Final, NoReturn, Protocol, cast
 
+from leto.platforms import UnsupportedSystem
 from leto_sim.commands import CommandLineError
 from leto_sim.dependencies import missing_dependency_error
 
@@ -68,7 +69,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         exit_code = _run(subcommand_name, args)
         sys.stdout.flush()
-    except CommandLineError as error:
+    except (CommandLineError, UnsupportedSystem) as error:
         print(f"leto-sim {subcommand_name}: {error}", file=sys.stderr)
         return EXIT_USAGE
     except KeyboardInterrupt:

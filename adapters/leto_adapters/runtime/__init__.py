@@ -8,3 +8,7 @@
 - `resources`: the limits of the process, such as memory and open files
 - `gc_control` and `watchdog`: garbage collection, and detection of a stalled event loop
 """
+
+from leto.platforms import require_posix
+
+require_posix("A Leto node")

@@ -20,6 +20,11 @@ from typing import Final
 
 import attrs
 
+from leto.platforms import require_posix
+
+require_posix("Planting bugs")
+
+# ruff: noqa: E402 - these modules cannot be imported on Windows
 from leto_sim.commands import CommandLineError
 from leto_sim.commands import arguments as shared
 from leto_sim.search.mutants.catalog import Mutant, MutantCatalog, MutantError, read_catalog

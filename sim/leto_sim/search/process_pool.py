@@ -15,6 +15,8 @@ from multiprocessing.connection import wait
 from threading import Event, Thread, current_thread, main_thread
 from typing import Final, TypeVar
 
+from leto.platforms import require_posix
+
 EXIT_ORPHANED: Final = 128 + 1  # the shell's convention for SIGHUP
 _SHUTDOWN_WAIT_SECONDS: Final = 10
 _ALLOCATIONS_PER_COLLECTION: Final = 100_000
@@ -25,6 +27,7 @@ class WorkerPool(ProcessPoolExecutor):
     """A pool of `jobs` spawned worker processes."""
 
     def __init__(self, jobs: int) -> None:
+        require_posix("A campaign")
         # Spawned workers share nothing with this process, not even the hash seed.
         # An interrupt while a semaphore is being created would leak it.
         with _defer_interrupts():
