@@ -11,7 +11,7 @@ RELEASE_TOOLS := build/release-tools
 INSTALL := $(BIN)/python -m pip install --quiet --no-deps --no-compile
 
 # Each worker runs whole files, in folder order, which puts the quick tests last.
-PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist loadgroup --no-loadscope-reorder
+PYTEST := $(BIN)/python -m pytest -ra --durations=10 --numprocesses auto --dist loadgroup --no-loadscope-reorder
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
@@ -59,7 +59,7 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 
 # Each part of `thorough` is a target of its own, and takes less than 45 minutes on two processors.
 EXAMPLES := $(addprefix thorough-examples-,core kv redis other)
-THOROUGH := $(addprefix thorough-,tests database hosts processes applications web-servers dask compiled mutants lower-bounds)
+THOROUGH := $(addprefix thorough-,tests database hosts processes applications web-servers dask compiled mutants lower-bounds newest)
 PYTHONS := $(addprefix thorough-python-,3.11 3.12 3.13 3.14)
 LONG_TESTS := $(PYTEST) --timeout 2400 -m "thorough and not hypothesis"
 INSTALL_NODE_CLIENTS := if command -v npm >/dev/null; then npm ci --prefix tests/applications --no-audit --no-fund; fi
@@ -76,8 +76,8 @@ thorough-python-%: ## `test` with the program python%, where % is 3.11, 3.12, 3.
 	PYENV_VERSION=$* $(MAKE) test PYTHON=python$* VENV=build/python$*
 
 # These tests use each dependency of Leto and of the extras for users.
-ON_LOWER_BOUNDS ?= tests/released tests/leto/replicated tests/leto/kv/lua tests/leto/kv/types/test_strings.py \
-	$(addprefix tests/leto_sim/,api commands test_pytest_plugin.py test_scenario_files.py test_strategies.py) \
+ON_OTHER_VERSIONS ?= tests/released tests/leto/replicated tests/leto/kv/lua tests/leto/kv/types/test_strings.py \
+	$(addprefix tests/leto_sim/,api commands programs test_pytest_plugin.py test_scenario_files.py test_strategies.py) \
 	$(addprefix tests/leto_adapters/,database test_client.py test_tls.py) tests/processes/test_http.py
 USER_EXTRAS := $(addprefix --extra ,certs client database django sim sqlalchemy uvloop)
 OLDEST := build/lower-bounds
@@ -88,11 +88,20 @@ thorough-lower-bounds: $(RELEASE_TOOLS)/stamp ## Tests with the oldest dependenc
 	$(UV) pip compile --python $(OLDEST) --resolution lowest-direct --no-deps $(USER_EXTRAS) \
 		--output-file $(OLDEST)/bounds.txt pyproject.toml
 	$(UV) pip install --python $(OLDEST) --requirement $(OLDEST)/bounds.txt --editable ".[test]"
-	HYPOTHESIS_PROFILE=quick $(OLDEST)/bin/python -m pytest $(ON_LOWER_BOUNDS)
+	HYPOTHESIS_PROFILE=quick $(OLDEST)/bin/python -m pytest $(ON_OTHER_VERSIONS)
+
+NEWEST := build/newest
+
+thorough-newest: UV := $(RELEASE_TOOLS)/bin/uv --quiet
+thorough-newest: $(RELEASE_TOOLS)/stamp ## Tests with the newest dependencies, which a new installation gets
+	$(UV) venv --clear --no-python-downloads --python $(PYTHON) $(NEWEST)
+	$(UV) pip install --python $(NEWEST) --upgrade $(USER_EXTRAS) --requirement pyproject.toml --editable ".[test]"
+	HYPOTHESIS_PROFILE=quick $(NEWEST)/bin/python -m pytest $(ON_OTHER_VERSIONS)
 
 thorough-tests: $(VENV)/bench.stamp $(VENV)/check.stamp ## The long tests, except for those of the next six parts
 	if command -v npm >/dev/null; then $(MAKE) tools/playground/node_modules; fi
 	$(LONG_TESTS) tests $(addprefix --ignore tests/,leto_adapters/database leto_sim/hosts processes benchmarks applications)
+	$(PYTEST) --real-time -m virtual_time tests/leto_adapters
 
 thorough-database: $(VENV)/bench.stamp ## The long tests of the replicated database
 	$(LONG_TESTS) tests/leto_adapters/database
@@ -244,7 +253,7 @@ $(RELEASE_TOOLS)/stamp: tools/release/requirements.txt
 
 # Each constraint file includes the previous one, so every stage is a single install on top of `run`.
 $(VENV)/run.stamp: tools/constraints/run.txt pyproject.toml adapters/leto_adapters/sqlite_api.c
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	$(BIN)/python -c "import pip" 2>/dev/null || $(PYTHON) -m venv $(VENV)
 	$(INSTALL) --require-hashes --requirement $<
 	$(INSTALL) --no-build-isolation --editable .
 	@touch $@

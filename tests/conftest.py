@@ -1,6 +1,6 @@
-"""How every test runs, and what tests share.
+"""The settings and fixtures of all tests.
 
-Hypothesis explores anew on a desk, and repeats itself exactly where CI is set.
+Hypothesis generates the same examples in every run, except in `make thorough`.
 """
 
 import gc
@@ -13,17 +13,22 @@ import hypothesis
 import pytest
 from hypothesis.internal.conjecture import providers
 
-# A shared machine is slow now and then; a test that is slow always meets pytest's own timeout.
-hypothesis.settings.register_profile("default", deadline=None)
-hypothesis.settings.register_profile(
-    "ci", deadline=None, derandomize=True, print_blob=True, max_examples=20
-)
-hypothesis.settings.register_profile("quick", deadline=None, derandomize=True, max_examples=10)
-hypothesis.settings.register_profile("thorough", deadline=None, max_examples=2_000)
+TIMEOUT_S = 120
 
-hypothesis.settings.load_profile(
-    os.environ.get("HYPOTHESIS_PROFILE", "ci" if os.environ.get("CI") else "default")
-)
+gc.set_threshold(50_000)  # tests create many objects, and little cyclic garbage
+
+# A shared machine is slow now and then; a test that is slow always meets pytest's own timeout.
+for name, examples in (("default", 20), ("quick", 10), ("thorough", 2_000)):
+    hypothesis.settings.register_profile(
+        name,
+        database=None,
+        deadline=None,
+        derandomize=name != "thorough",
+        max_examples=examples,
+        print_blob=True,
+        suppress_health_check=[hypothesis.HealthCheck.too_slow],
+    )
+hypothesis.settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 
 # A shell starts background jobs with Ctrl-C ignored, and the tests' programs would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -33,6 +38,21 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # and makes the examples depend on which tests a worker has run before. There is no setting for it.
 if os.environ.get("HYPOTHESIS_PROFILE") != "thorough":
     providers.is_local_module_file = lambda _path: False
+
+
+@pytest.hookimpl(tryfirst=True)  # before pytest-timeout reads its option
+def pytest_configure(config):
+    """Apply the settings that would disturb a user's own test if they were in pyproject.toml."""
+    if config.option.timeout is None:
+        config.option.timeout = TIMEOUT_S
+    config.addinivalue_line("filterwarnings", "error")
+    # After `gc.freeze`, Hypothesis cannot see what refers to its own generator.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random`")
+
+
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("root") and os.geteuid() != 0:
+        pytest.skip("needs root")
 
 
 def pytest_xdist_auto_num_workers():
@@ -54,7 +74,6 @@ def pytest_collection_modifyitems(items):
 def pytest_collection_finish():
     """Hide the collected tests from the garbage collector, which saves a tenth of the run time."""
     gc.freeze()
-    gc.set_threshold(50_000)
 
 
 def pytest_addoption(parser):
@@ -63,6 +82,11 @@ def pytest_addoption(parser):
         "--update",
         action="store_true",
         help="rewrite tests/traces/*.script and the page of commands",
+    )
+    parser.addoption(
+        "--real-time",
+        action="store_true",
+        help="run the tests that are marked virtual_time on the real system",
     )
     parser.addoption(
         "--installed",

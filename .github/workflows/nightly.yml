@@ -1,4 +1,4 @@
-# Runs each part of `make thorough` as a job of its own.
+# Runs each part of `make thorough` as a job of its own, and `make test` on macOS.
 name: nightly
 
 on:
@@ -19,6 +19,19 @@ jobs:
       - run: make .venv/test.stamp
       - id: list
         run: echo "parts=$(make --silent list-thorough | jq -cR 'split(" ")')" >>"$GITHUB_OUTPUT"
+
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - name: Run the tests, and skip those whose programs are missing
+        run: env -u CI make test
 
   part:
     needs: list

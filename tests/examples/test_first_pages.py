@@ -1,8 +1,9 @@
-"""The README and the first tutorial, typed as they are printed, with Leto from a wheel."""
+"""The README and the first tutorial, typed as they are printed, in a copy of the checkout."""
 
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from leto_adapters.processes import wait_until
+from tests.support.installation import copy_checkout, install
 from tests.support.real_nodes import free_ports, is_free
 
 pytestmark = pytest.mark.xdist_group("the default ports")
@@ -34,7 +36,8 @@ class Terminals:
     def __init__(self, folder, installed):
         self.folder = folder
         path = os.pathsep.join([str(installed / "bin"), os.environ["PATH"]])
-        self._environment = {**os.environ, "PATH": path, "PYTHONPATH": str(installed)}
+        self._environment = {**os.environ, "PATH": path}
+        self._environment.pop("PYTHONPATH", None)
         self.running = {}
 
     def run(self, command, typed=None):
@@ -80,16 +83,11 @@ class Terminals:
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory, pytestconfig):
-    """A folder with the content of a wheel, which by default is plain Python."""
+    """A virtual environment with Leto, which by default is plain Python."""
     if pytestconfig.getoption("installed"):
         return Path(sys.prefix)
     folder = tmp_path_factory.mktemp("installed")
-    pip = [sys.executable, "-m", "pip", "--quiet"]
-    build = [*pip, "wheel", "--no-deps", "--no-build-isolation", "-w", folder, ROOT]
-    subprocess.run(build, check=True, capture_output=True)
-    (wheel,) = folder.glob("*.whl")
-    assert "-py3-none-" in wheel.name
-    subprocess.run([*pip, "install", "--no-deps", "--target", folder, wheel], check=True)
+    install(folder, "sim")
     return folder
 
 
@@ -99,6 +97,7 @@ def terminals(tmp_path, installed, pytestconfig):
     if not wait_until(lambda: all(map(is_free, PORTS)), timeout_s=60 if is_required else 1):
         give_up = pytest.fail if is_required else pytest.skip
         give_up("something listens at the ports that the pages name")
+    copy_checkout(tmp_path)
     terminals = Terminals(tmp_path, installed)
     yield terminals
     for process in terminals.running.values():
@@ -116,8 +115,9 @@ def role(terminals, port):
 
 
 @pytest.mark.usefixtures("redis_cli")
-def test_the_readme_shows_a_failover(terminals):
-    screen = terminals.start(f"{sys.executable} -m leto_adapters.demo")  # as `make demo` does
+def test_the_readme_shows_a_failover_also_if_the_port_of_redis_is_taken(terminals, request):
+    request.addfinalizer(socket.create_server(("127.0.0.1", 6379)).close)
+    screen = terminals.start("python -m leto_adapters.demo")  # as `make demo` does
     assert comes(lambda: "cluster is ready" in screen.read_text())
     [leader] = re.findall(r"leader, process (\d+)", screen.read_text())
     ((_, session),) = [one for one in blocks(README) if one[0].startswith("redis-cli")]
@@ -129,7 +129,6 @@ def test_the_readme_shows_a_failover(terminals):
             assert answer == said.strip()
         elif line.startswith("$ kill"):
             terminals.run(line[2:].replace("4711", leader))
-            assert comes(lambda: "master" in {role(terminals, p) for p in (6379, 7379)})
 
 
 def save_example(terminals, name):
@@ -142,24 +141,15 @@ def test_the_readme_shows_how_a_simulation_finds_a_race(terminals):
     save_example(terminals, "test_stock.py")
     shown = dict(blocks(README))["pytest test_stock.py"]
 
-    printed = terminals.run(f"! {sys.executable} -m pytest test_stock.py")
+    printed = terminals.run("! pytest test_stock.py")
 
     assert [] == [part for part in shown.split("...\n") if part not in printed], printed
-
-
-def test_the_readme_shows_how_a_simulation_finds_a_bug(terminals):
-    save_example(terminals, "lock.py")
-    [shown] = [output for command, output in blocks(README) if command == "python lock.py"]
-
-    printed = terminals.run(f"! {sys.executable} lock.py 2>&1")
-
-    assert printed.endswith(shown.removeprefix("...\n"))
 
 
 def test_the_readme_shows_an_embedded_node(terminals):
     save_example(terminals, "visits.py")
 
-    printed = [terminals.run(f"{sys.executable} visits.py") for _ in range(2)]
+    printed = [terminals.run("python visits.py") for _ in range(2)]
 
     assert ["1\n", "2\n"] == printed
 

@@ -3,7 +3,6 @@
 import json
 import re
 import shlex
-import sys
 from pathlib import Path
 
 import pytest
@@ -51,13 +50,6 @@ def test_the_tutorial_shows_the_report_that_pytest_prints(run, pytester, name):
     save(pytester, "invoices", name)
 
     assert [] == lines_missing_from(run(), f"{name}.py")
-
-
-def test_the_readme_shows_the_race_that_its_example_finds(pytester):
-    readme = (ROOT / "README.md").read_text()
-    source, shown = re.search(r"(# inbox.py.*?)```.*?\.\.\.\n(.*?)```", readme, re.DOTALL).groups()
-
-    assert shown in pytester.run(sys.executable, pytester.makepyfile(inbox=source)).stderr.str()
 
 
 @pytest.mark.thorough

@@ -5,6 +5,7 @@ import inspect
 
 import pytest
 
+from leto_sim.hosts import HostWorld
 from tests.support import real_nodes
 from tests.support.real_nodes import new_node
 
@@ -21,7 +22,10 @@ def free_ports():
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem):
-    """Run an `async` test on a loop of its own: that of `new_loop`, if its module has one."""
+    """Run an `async` test in the simulator if it is marked so, and otherwise on a real loop.
+
+    The real loop is that of the fixture `new_loop`, if the test has it.
+    """
     if not inspect.iscoroutinefunction(pyfuncitem.obj):
         return None
     given = pyfuncitem.funcargs
@@ -31,6 +35,14 @@ def pytest_pyfunc_call(pyfuncitem):
         async with asyncio.timeout(WITHIN_S):
             await pyfuncitem.obj(**arguments)
 
-    with asyncio.Runner(loop_factory=given.get("new_loop")) as runner:
-        runner.run(in_time())
+    if uses_virtual_time(pyfuncitem):
+        HostWorld(1, seed=0, check_raft=False, stalls=False).run(lambda _world: in_time())
+    else:
+        with asyncio.Runner(loop_factory=given.get("new_loop")) as runner:
+            runner.run(in_time())
     return True
+
+
+def uses_virtual_time(item):
+    needs_real_time = item.config.getoption("real_time") or item.get_closest_marker("real_time")
+    return item.get_closest_marker("virtual_time") and not needs_real_time

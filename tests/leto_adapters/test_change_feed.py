@@ -25,6 +25,8 @@ from leto_adapters.replicated import (
 from leto_adapters.replicated.sqlite import Sqlite
 from tests.support.real_nodes import free_ports
 
+pytestmark = pytest.mark.virtual_time
+
 HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "follow-changes.md"
 
 

@@ -94,12 +94,13 @@ async def test_a_lock_has_one_holder_and_is_lost_with_the_cluster(cluster_of_thr
             assert [token] == inside
             tokens.append(inside.pop())
 
-    async with connect(addresses(cluster_of_three), name="one", patience_s=1) as cluster:
+    async with connect(addresses(cluster_of_three), name="one") as cluster:
         await asyncio.gather(*(hold(cluster) for _ in range(5)))
         assert sorted(set(tokens)) == tokens
         async with cluster.lead("nightly"):
             assert "one" == await cluster.leader("nightly")
         assert await cluster.leader("nightly") is None
+    async with connect(addresses(cluster_of_three), patience_s=1) as cluster:
         for node in cluster_of_three[1:]:
             node.kill()
         with pytest.raises(NoAnswer, match="no node has answered in 1 s"):

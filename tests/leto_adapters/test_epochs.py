@@ -16,6 +16,8 @@ from leto_adapters.replicated import ChangesLost, Counter, replicate
 from leto_adapters.replicated.sqlite import Sqlite
 from tests.support.real_nodes import free_ports, new_node, start
 
+pytestmark = pytest.mark.virtual_time
+
 __all__ = ["new_node"]
 
 
@@ -110,6 +112,7 @@ async def test_a_forced_recovery_keeps_a_running_feed_and_rejects_a_stored_posit
         assert old_token + 1 < await take_token(counter)
 
 
+@pytest.mark.real_time
 async def test_a_client_that_outlives_a_restore_gets_a_new_session_and_larger_tokens(
     new_node, tmp_path
 ):

@@ -23,6 +23,8 @@ from leto_adapters.replicated import node as nodes
 from tests.support.certificates import certificates, files_in
 from tests.support.real_nodes import free_ports
 
+pytestmark = pytest.mark.virtual_time
+
 __all__ = ["certificates"]
 
 

@@ -29,6 +29,8 @@ from leto_adapters.replicated import (
 from leto_adapters.runtime.directory import DirectoryUnusable
 from tests.support.real_nodes import free_ports
 
+pytestmark = pytest.mark.virtual_time
+
 
 @attrs.frozen
 class Order:
@@ -363,6 +365,7 @@ async def test_a_command_cannot_call_another_one(alone):
             await shop.nested()
 
 
+@pytest.mark.real_time
 async def test_a_process_that_was_forked_is_told_so_at_once(alone):
     async with alone.open(0) as shop:
         child = os.fork()

@@ -10,6 +10,7 @@ import pytest
 from leto_sim.command_line import main
 from leto_sim.levels import ALL_LEVELS, level_named
 from leto_sim.runs.limits import is_compiled
+from tests.support.cases import thorough_except
 
 PROJECT = """
 import asyncio
@@ -112,7 +113,9 @@ def labelled(output, label):
 
 
 @pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsAreCompiled")
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    "kind", thorough_except(KINDS, "timed_cores", "walk_over_servers", "hosts", "program")
+)
 def test_a_failure_is_shrunk_explained_drawn_and_replayed(kind, pytester, monkeypatch, capsys):
     monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
     pytester.makepyfile(test_it=PROJECT)

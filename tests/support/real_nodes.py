@@ -9,12 +9,20 @@ import pytest
 
 from leto_adapters.processes import NodeProcess, wait_until
 
-# Below the ports that Linux lends to outgoing connections. Each worker of pytest-xdist has a share
-# of its own, and takes each port once in a while only: it looks free while its node is down.
-EPHEMERAL_PORT_MIN = 32_768
-WORKERS_MAX = 10
-WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % WORKERS_MAX
-PORTS = itertools.cycle(random.sample(range(20_000 + WORKER, 30_000, WORKERS_MAX), 1_000))
+EPHEMERAL_PORT_MIN = 32_768  # Linux uses the higher ports for outgoing connections
+
+
+def ports_of_worker(environment):
+    """Return the ports that only this worker of pytest-xdist uses."""
+    if "PYTEST_XDIST_WORKER" not in environment:
+        return range(19_000, 20_000)  # CI runs `make compiled` beside the workers
+    worker = int(environment["PYTEST_XDIST_WORKER"].removeprefix("gw"))
+    return range(20_000 + worker, 29_000, int(environment["PYTEST_XDIST_WORKER_COUNT"]))
+
+
+# A port is reused as late as possible, because it looks free while its node is down.
+OWN_PORTS = ports_of_worker(os.environ)
+PORTS = itertools.cycle(random.sample(OWN_PORTS, len(OWN_PORTS)))
 
 
 def free_ports(count, also=0):

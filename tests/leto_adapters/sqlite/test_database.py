@@ -18,6 +18,8 @@ from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from leto_adapters.runtime.directory import DirectoryUnusable
 from tests.support.real_nodes import free_ports
 
+pytestmark = pytest.mark.virtual_time
+
 HOW_TO = Path(__file__).parents[3] / "docs" / "how-to"
 INSERT = "insert into notes (text) values (?)"
 
@@ -256,6 +258,7 @@ async def test_an_exhausted_autoincrement_stops_no_node_and_undoes_no_other_call
         )
 
 
+@pytest.mark.real_time
 async def test_cancelled_queries_release_their_threads(options):
     endless = "with recursive n (i) as (select 1 union all select i from n) select max(i) from n"
     async with replicate(Sqlite(), **options["a"]) as db:
@@ -269,6 +272,7 @@ async def test_cancelled_queries_release_their_threads(options):
 ENDLESS_QUERY = "with recursive n (i) as (select 1 union all select i from n) select max(i) from n"
 
 
+@pytest.mark.real_time
 async def test_a_query_waits_for_a_thread_no_longer_than_the_timeout(options, monkeypatch):
     monkeypatch.setattr(readers, "_THREADS_MAX", 2)
     async with replicate(Sqlite(), **options["a"]) as db:

@@ -12,6 +12,7 @@ from leto_sim.hosts import HostWorld
 from leto_sim.hosts.errors import TookTooLong
 from leto_sim.programs import world
 from leto_sim.world.result import PropertyViolated
+from tests.support.cases import thorough_except
 from tests.support.services import SERVICES
 
 ROOT = Path(__file__).parents[3]
@@ -26,7 +27,9 @@ for name in sys.argv[1:]:
 """
 
 
-@pytest.mark.parametrize("service", SERVICES)
+@pytest.mark.parametrize(
+    "service", thorough_except(SERVICES, "web servers", "leto", "asyncio example", "sqlite example")
+)
 @world.test(hosts=3, seeds=1)
 def test_a_service_survives_a_storm(w, service):
     return SERVICES[service](w, 6)

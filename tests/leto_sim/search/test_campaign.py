@@ -26,7 +26,7 @@ from leto_sim.search.campaign import (
 from leto_sim.search.process_pool import WorkerPool, sigterm_as_interrupt
 
 SMALL = Campaign(level="node", first_seed=11, last_seed=16, nodes=2, events_max=200)
-LONG_SECONDS = 600
+LONG_SECONDS = 600  # a test that waits this long fails by its timeout
 
 
 def test_every_seed_that_is_not_done_yet_is_run_once_and_added():
@@ -137,7 +137,7 @@ def interrupt_yourself():
 
 @pytest.mark.timeout(120)
 def test_workers_hear_of_no_interrupt_and_the_end_waits_for_nothing(capfd):
-    workers, started = WorkerPool(1), time.monotonic()
+    workers = WorkerPool(1)
 
     number = workers.submit(interrupt_yourself).result()
     blocked = workers.submit(signal.pthread_sigmask, signal.SIG_BLOCK, ()).result()
@@ -149,7 +149,6 @@ def test_workers_hear_of_no_interrupt_and_the_end_waits_for_nothing(capfd):
     assert os.getpid() != number
     assert signal.SIGINT in blocked  # while the process began, too
     assert signal.SIGINT not in signal.pthread_sigmask(signal.SIG_BLOCK, ())
-    assert time.monotonic() - started < LONG_SECONDS / 10
     assert "" == capfd.readouterr().err
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from leto_sim.levels import ALL_LEVELS, WALKS, level_named, run_seed
 from leto_sim.reports.text import render
+from tests.support.cases import thorough_except
 
 pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsAreCompiled")
 
@@ -23,7 +24,12 @@ def test_the_chosen_seeds_pass(name):
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 10))]
 )
-@pytest.mark.parametrize("name", WALKS)
+@pytest.mark.parametrize(
+    "name",
+    thorough_except(
+        WALKS, "raft-walk", "wal-walk", "kv-walk", "object-walk", "server-walk", "sqlite-walk"
+    ),
+)
 def test_tracing_does_not_change_a_walk(name, seed):
     level = level_named(name)
     is_shortened = seed == 1 and "adapter_walks" in ALL_LEVELS[name]  # a whole run takes seconds
