@@ -9,10 +9,12 @@ Modules, in reading order:
 - `errors`: the exceptions
 - `connection`: the subclasses of `sqlite3`'s connection and cursor
 - `blob`: a proxy for its blobs
-- `statements`: guesses whether a statement writes
+- `statements`: tells whether a statement writes, or begins or ends a transaction
 - `callbacks`: keeps uncommitted rows from the application's SQL functions
 - `vfs`: the callbacks through which SQLite uses the file
 - `file`: turns SQLite's locks, reads and commits into requests to the node
+- `transaction`: the state of a connection's transaction
+- `aborts`: what a program may do with a transaction that Leto has aborted
 - `group`: a transaction's side of group commit
 - `overlay`: the pages that a transaction has written
 - `forks`: keeps all this safe when a process forks
@@ -30,6 +32,7 @@ from leto_adapters.database.errors import (
     NotCommitted,
     OutcomeUnknown,
     PageDamaged,
+    TransactionFailed,
     Unavailable,
 )
 
@@ -52,6 +55,7 @@ __all__ = [
     "NotCommitted",
     "OutcomeUnknown",
     "PageDamaged",
+    "TransactionFailed",
     "Unavailable",
     "connect",
     "start_node",

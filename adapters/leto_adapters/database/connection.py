@@ -1,6 +1,6 @@
 """The subclasses of `sqlite3`'s connection and cursor, through which every call passes.
 
-They close five gaps between Python's `sqlite3` and a file whose commits can fail:
+They close six gaps between Python's `sqlite3` and a file whose commits can fail:
 
 - `sqlite3` drops the error of a commit that happens when it resets a statement. So each call checks
   for an error of the file, and a write with RETURNING runs to its end at once.
@@ -9,6 +9,7 @@ They close five gaps between Python's `sqlite3` and a file whose commits can fai
 - An unfinished cursor keeps its snapshot, so later statements would pass no read barrier. So its
   remaining rows are buffered before another statement starts outside of a transaction.
 - SQLite reports any error of the file as "disk I/O error". The real exception replaces that.
+- SQLite forgets a transaction after such an error. The connection remembers it; see `aborts`.
 - The garbage collector closes cursors and blobs in any thread, even in one for which the connection
   is waiting. So closing never waits: a busy connection does it at the end of its call.
 """
@@ -25,16 +26,20 @@ from contextlib import closing, suppress
 from functools import cache, partial, wraps
 from typing import Any, Final, Self, TypeVar, cast
 
+from leto_adapters.database.aborts import Abort
 from leto_adapters.database.blob import Blob
 from leto_adapters.database.callbacks import guard, shows_rows_to_application
-from leto_adapters.database.errors import Conflict
+from leto_adapters.database.errors import Conflict, NotCommitted, OutcomeUnknown
 from leto_adapters.database.file import DatabaseFile, Intent
 from leto_adapters.database.forks import MAY_FORK_UNNOTICED, notice_fork
 from leto_adapters.database.statements import (
     START_LENGTH,
+    Control,
     StatementKind,
     classify,
+    guess_controls,
     may_add_database,
+    parse_control,
 )
 from leto_adapters.database.vfs import calls, is_in_callback
 
@@ -46,9 +51,10 @@ _ATTEMPTS_MAX: Final = 3  # of a statement that is a transaction of its own
 _FINALIZER_WAIT_S: Final = 1.0
 _FINALIZER_POLL_S: Final = 0.001
 _READS: Final = StatementKind.READS
+_is_sqlite_in_transaction: Final = vars(sqlite3.Connection)["in_transaction"].__get__
 # The other methods that enter SQLite. `interrupt` is missing, because it must not wait.
 _LOCKED_METHODS: Final = (
-    *("backup", "close", "rollback", "serialize", "load_extension", "enable_load_extension"),
+    *("backup", "close", "serialize", "load_extension", "enable_load_extension"),
     *("create_aggregate", "create_collation", "create_function", "create_window_function"),
     *("set_authorizer", "set_progress_handler", "set_trace_callback"),
     *("getconfig", "setconfig", "getlimit", "setlimit"),
@@ -88,13 +94,17 @@ class Connection(sqlite3.Connection):
         self._leto_shares_barrier = False
         self._leto_has_other_databases = False
         self._leto_has_hooks = False
+        # Not a part of the file, which lives until the connection is freed: the error's traceback
+        # refers to the connection.
+        self._leto_abort: Abort | None = None
         self._leto_last_state = [0, 0]  # the last known `in_transaction` and `total_changes`
         super().__init__(*arguments, **keywords)
 
     @property
     def in_transaction(self) -> bool:
-        """True if a transaction is open."""
-        return bool(self._read_state()[0])
+        """True if a transaction is open, even one that has failed and awaits its rollback."""
+        abort = self._leto_abort
+        return bool(self._read_state()[0]) or (abort is not None and abort.is_open)
 
     @property
     def total_changes(self) -> int:
@@ -105,7 +115,7 @@ class Connection(sqlite3.Connection):
         """Ask SQLite, unless another thread is in it: recent versions would wait with the GIL."""
         if self._leto_lock.acquire(blocking=False):
             try:
-                self._leto_last_state[:] = super().in_transaction, super().total_changes
+                self._leto_last_state[:] = _is_sqlite_in_transaction(self), super().total_changes
             finally:
                 self._leto_lock.release()
         return self._leto_last_state
@@ -127,6 +137,10 @@ class Connection(sqlite3.Connection):
         """
         if MAY_FORK_UNNOTICED:
             notice_fork()
+        try:
+            was_in_transaction = _is_sqlite_in_transaction(self)
+        except sqlite3.ProgrammingError:  # it is closed, which `close` must not report
+            was_in_transaction = False
         file = self._leto_file
         outer_intent, outer_error = file.intent, calls.error  # a SQL function may have called
         file.intent = intent
@@ -142,10 +156,33 @@ class Connection(sqlite3.Connection):
             if (error := calls.error) is not outer_error:
                 calls.error = outer_error
             file.intent = outer_intent
+            if error is not None and was_in_transaction:
+                self._remember_abort(error)
             if outer_intent is _UNCHECKED:
                 file.end_call(has_failed=error is not None)
             if error is not None:
                 raise error from None
+
+    def _remember_abort(self, error: BaseException) -> None:
+        """Keep the transaction failed, if this error has made SQLite roll it back."""
+        with suppress(sqlite3.ProgrammingError):  # the call has closed the connection
+            if self._leto_abort is None and not _is_sqlite_in_transaction(self):
+                control = parse_control(self._leto_file.transaction.first_sql)
+                self._leto_abort = Abort(error, is_savepoint=control is Control.SAVEPOINT)
+
+    def _leave_abort(self, control: Control | None) -> None:
+        """Put an aborted transaction behind before such a statement, or reject the statement."""
+        if self._leto_abort is None:
+            return
+        self._leto_abort.check(control)
+        # With `autocommit=False`, `sqlite3` relies on a transaction that is always open.
+        needs_transaction = control is Control.ROLLBACK or (
+            control is not Control.BEGIN and getattr(self, "autocommit", None) is False
+        )
+        if needs_transaction and not _is_sqlite_in_transaction(self):
+            with closing(sqlite3.Cursor(self)) as cursor:
+                self._call(Intent.READ, cursor.execute, "begin")
+        self._leto_abort = None
 
     def _expects_write(self, kind: StatementKind) -> bool:
         """Return whether a statement that does not just read will write the replicated database."""
@@ -237,25 +274,58 @@ class Connection(sqlite3.Connection):
         return super().cursor(Cursor).executescript(script)
 
     def commit(self) -> None:
-        self._end_transaction(super().commit)
+        self._commit_by(super().commit)
+
+    def rollback(self) -> None:
+        with self._leto_lock:
+            self._roll_back_abort()
+            try:
+                self._call(Intent.READ, super().rollback)
+            finally:
+                self._roll_back_abort()  # a signal has interrupted the rollback
+
+    def _roll_back_abort(self) -> None:
+        if self._leto_abort is not None:
+            self._leto_abort.is_open = False
+            self._leave_abort(None)
 
     def __exit__(self, *exception: object) -> Any:  # noqa: ANN401 - always False
-        return self._end_transaction(super().__exit__, *exception)
+        with self._leto_lock:
+            try:
+                if exception[0] is None:
+                    return self._commit_by(super().__exit__, *exception)
+                self._finish_cursors()
+                self._roll_back_abort()
+                return self._call(Intent.READ, super().__exit__, *exception)
+            finally:
+                self._roll_back_abort()  # `sqlite3` too rolls back if this commit fails
 
     def __setattr__(self, name: str, value: object) -> None:
-        if name in {"isolation_level", "autocommit"}:  # setting them may commit
-            self._end_transaction(super().__setattr__, name, value)
-        else:
+        if name not in {"isolation_level", "autocommit"}:
             super().__setattr__(name, value)
-
-    def _end_transaction(self, method: Callable[..., ResultT], *arguments: object) -> ResultT:
+            return
+        commits = value is (None if name == "isolation_level" else True)
         with self._leto_lock:
-            self._finish_cursors()
-            return self._call(Intent.READ, method, *arguments)
+            if commits and self.in_transaction:
+                self._commit_by(super().__setattr__, name, value)
+            else:
+                self._finish_cursors()
+                self._call(Intent.READ, super().__setattr__, name, value)
+
+    def _commit_by(self, method: Callable[..., ResultT], *arguments: object) -> ResultT:
+        with self._leto_lock:
+            self._finish_cursors()  # this too may abort the transaction
+            self._leave_abort(Control.COMMIT)
+            try:
+                return self._call(Intent.READ, method, *arguments)
+            finally:
+                if self._leto_abort is not None:
+                    self._leto_abort.on_caused_by(Control.COMMIT)
 
     def blobopen(self, *arguments: Any, readonly: bool = False, **keywords: Any) -> sqlite3.Blob:  # noqa: ANN401
         """Open a blob. To write it, a transaction must be open, whose commit can report errors."""
         with self._leto_lock:
+            self._leave_abort(None)
             if not self.in_transaction:
                 if not readonly:
                     raise sqlite3.NotSupportedError("a blob can be written only in a transaction")
@@ -310,6 +380,8 @@ class Cursor(sqlite3.Cursor):
         """Execute a statement. One that is its own transaction is repeated after a conflict."""
         connection = self.connection
         with connection._leto_lock:
+            if connection._leto_abort is not None:
+                connection._leave_abort(parse_control(sql))
             attempts_left = 1 if connection.in_transaction else _ATTEMPTS_MAX
             while True:
                 try:
@@ -322,6 +394,7 @@ class Cursor(sqlite3.Cursor):
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         with self.connection._leto_lock:
+            self.connection._leave_abort(None)
             return self._run(super().executemany, sql, parameters)
 
     def executescript(self, script: str, /) -> Self:
@@ -329,9 +402,30 @@ class Cursor(sqlite3.Cursor):
         with connection._leto_lock:
             self._forget_statement()
             connection._finish_cursors()
-            connection._call(Intent.READ, super().executescript, script)
+            if connection._leto_abort is not None:
+                control = parse_control(script)
+                if control is Control.ROLLBACK:  # `sqlite3` would commit an earlier BEGIN
+                    control, script = Control.BEGIN, f"begin; {script}"
+                connection._leave_abort(control)
+            self._run_script(script)
             connection._leto_has_other_databases |= may_add_database(script)
         return self
+
+    def _run_script(self, script: str) -> None:
+        connection = self.connection
+        commits_first = not isinstance(getattr(connection, "autocommit", None), bool)
+        if commits_first or not connection.in_transaction:
+            connection._leto_file.transaction.first_sql = script
+        try:
+            connection._call(Intent.READ, super().executescript, script)
+        except (NotCommitted, OutcomeUnknown) as error:
+            if guess_controls(script):  # it has begun a transaction of its own
+                connection._remember_abort(error)
+            raise
+        finally:
+            abort = connection._leto_abort
+            if abort is not None and (commits_first or Control.COMMIT in guess_controls(script)):
+                abort.on_caused_by(Control.COMMIT)
 
     def _run(
         self,
@@ -361,7 +455,14 @@ class Cursor(sqlite3.Cursor):
         else:
             intent = Intent.READ
         self._leto_may_have_statement = True
-        connection._call(intent, method, sql, parameters)
+        if not is_in_transaction:
+            file.transaction.first_sql = sql
+        try:
+            connection._call(intent, method, sql, parameters)
+        except BaseException:
+            if connection._leto_abort is not None:
+                connection._leto_abort.on_caused_by(parse_control(sql))
+            raise
         if file.is_writing and not connection.in_transaction:
             self._commit_statement(intent)
         elif file.is_locked and self.description is not None:

@@ -33,6 +33,17 @@ class OutcomeUnknown(sqlite3.OperationalError):
     sqlite_errorname = "SQLITE_IOERR_FSYNC"
 
 
+class TransactionFailed(sqlite3.InternalError):
+    """An error raised if a program continues or commits a transaction that has already failed.
+
+    Roll the transaction back. `__cause__` is its first error, which tells whether it may have
+    committed. This is no `OperationalError`, because repeating the call can never succeed.
+    """
+
+    sqlite_errorcode = sqlite3.SQLITE_ABORT
+    sqlite_errorname = "SQLITE_ABORT"
+
+
 class PageDamaged(sqlite3.DatabaseError):
     """An error raised if this host's copy of a page does not match its checksum.
 

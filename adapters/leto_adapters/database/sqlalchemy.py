@@ -8,6 +8,7 @@ secret from a listener for `do_connect`, so it leaves the start to its first con
 """
 
 import inspect
+import sqlite3
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -69,6 +70,17 @@ class _Replicated(SQLiteDialect_pysqlite):
             node_arguments = {name: arguments[name] for name in NODE_ARGUMENTS & arguments.keys()}
             with suppress(InvalidSettings):  # the first connection raises it
                 start_node(str(engine.url.database), **node_arguments)
+
+    def do_commit(self, dbapi_connection: Any) -> None:  # noqa: ANN401
+        """End a transaction whose commit has failed, or the pool would pass it to another user.
+
+        SQLAlchemy itself rejects a repeated commit.
+        """
+        try:
+            dbapi_connection.commit()
+        except sqlite3.Error:
+            dbapi_connection.rollback()
+            raise
 
     def is_disconnect(self, e: Any, connection: Any, cursor: Any) -> bool:  # noqa: ANN401
         """Make the pool replace its connections after a restore."""

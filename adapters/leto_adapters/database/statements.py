@@ -1,7 +1,8 @@
-"""Guesses about a statement, from the start of its text. A wrong guess only costs time.
+"""The kinds of statements, by the start of their text.
 
 A statement that will write takes the cluster's write lock before its snapshot, which saves a second
-attempt. But it then keeps that lock while it runs, even if it writes only a temporary table.
+attempt. But it then keeps that lock while it runs, even if it writes only a temporary table. So a
+wrong guess of `classify` only costs time.
 """
 
 import re
@@ -24,6 +25,24 @@ _WRITE: Final = re.compile(
     r"|vacuum(?!.*\binto\b))\b",
     _FLAGS,
 )
+_NAME: Final = r"""(?:\w++|"[^"]*"|'[^']*'|`[^`]*`|\[[^]]*])"""
+_CONTROL: Final = re.compile(
+    rf"(?:{_SPACE};)*{_SPACE}(?:(?P<BEGIN>begin)|(?P<COMMIT>commit|end)"
+    rf"|(?P<ROLLBACK_TO>rollback{_SPACE}(?:transaction{_SPACE}(?:{_NAME}{_SPACE})?)?to)"
+    r"|(?P<ROLLBACK>rollback)|(?P<SAVEPOINT>savepoint)|(?P<RELEASE>release))\b",
+    _FLAGS,
+)
+
+
+class Control(Enum):
+    """The statements that control a transaction."""
+
+    BEGIN = auto()
+    COMMIT = auto()
+    ROLLBACK = auto()
+    SAVEPOINT = auto()
+    RELEASE = auto()
+    ROLLBACK_TO = auto()
 
 
 class StatementKind(Enum):
@@ -51,3 +70,14 @@ def classify(start_of_sql: str) -> StatementKind:
 def may_add_database(sql: str) -> bool:
     """Guess whether a statement or a script attaches a database, or creates a temporary table."""
     return _OTHER_DATABASE.search(sql) is not None
+
+
+def parse_control(sql: object) -> Control | None:
+    """Return how the first statement of a text controls the transaction; None if it does not."""
+    match = _CONTROL.match(sql) if isinstance(sql, str) else None
+    return Control[match.lastgroup] if match and match.lastgroup else None
+
+
+def guess_controls(script: str) -> list[Control]:
+    """Return the controls of a script. A semicolon in a literal or a trigger may add false ones."""
+    return [control for part in script.split(";") if (control := parse_control(part)) is not None]

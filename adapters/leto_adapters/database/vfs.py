@@ -25,8 +25,9 @@ from typing import Any, Final, TypeAlias
 import cffi
 
 from leto_adapters.database.errors import NotCommitted
-from leto_adapters.database.file import SHARED, DatabaseFile, Intent, SnapshotOutdated
+from leto_adapters.database.file import DatabaseFile, Intent, SnapshotOutdated
 from leto_adapters.database.storage.native_reader import find_library
+from leto_adapters.database.transaction import SHARED
 from leto_adapters.sqlite_api import address_of, function_address
 
 Pointer: TypeAlias = Any
@@ -180,7 +181,7 @@ def _truncate(handle: Pointer, size: int) -> int:
 
 
 def _size(handle: Pointer, result: Pointer) -> int:
-    result[0] = open_files[handle].size_bytes
+    result[0] = open_files[handle].transaction.size_bytes
     return _OK
 
 

@@ -272,11 +272,11 @@ class Rival:
         self.wins = 0
         other, send = cluster.connect(2), DatabaseFile._send_overlay
 
-        def send_after_rival(file, new_id, **options):
+        def send_after_rival(file, lock, **options):
             if file is db._leto_file and self.wins:
                 self.wins -= 1
                 other.execute("update t set v = v + 1 where id = 1")
-            return send(file, new_id, **options)
+            return send(file, lock, **options)
 
         monkeypatch.setattr(DatabaseFile, "_send_overlay", send_after_rival)
 

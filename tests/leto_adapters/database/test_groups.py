@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from leto_adapters import sqlite_api
-from leto_adapters.database import Conflict, NotCommitted, OutcomeUnknown
+from leto_adapters.database import Conflict, NotCommitted, OutcomeUnknown, TransactionFailed
 from leto_adapters.database.node import service, writers
 from leto_adapters.database.node.proposals import DiskFull
 from leto_adapters.database.node.protocol import LockMode, ReplyType
@@ -335,3 +335,21 @@ def test_the_comparisons_of_checksums_add_few_entries_to_sparse_commits(host):
         time.sleep(0.12)
 
     assert last_index() - first_index <= 6 + 2 + time.monotonic() - started_at  # one each second
+
+
+def test_a_statement_that_is_repeated_after_its_group_has_failed_does_not_commit_alone(host):
+    class Repeating(sqlite3.Connection):
+        def execute(self, sql):
+            try:
+                return super().execute(sql)
+            except NotCommitted:
+                return super().execute(sql)
+
+    db = host.connect(factory=Repeating)
+    transfer = "begin immediate; insert into u values (-10); insert into t values (10)"
+    host.lose_next_group()
+
+    results = host.run_group(DOOMED, (db, transfer))
+
+    assert [] == db.execute("select * from t union all select * from u").fetchall()
+    assert [Conflict, TransactionFailed] == results
