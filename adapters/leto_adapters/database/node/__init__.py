@@ -16,6 +16,7 @@ Modules, in reading order:
 - `link`: the connection's side
 - `writers`: commits a host's transactions in groups, and `series`: the ids of their versions
 - `write_lock`: the lock at the leader, for which the nodes queue
+- `lag`: measures how far behind such a node is
 - `status`: shows the holder of that lock to operators
 - `proposals`: replicates a commit, and `reserve`: one that frees space on full disks
 - `maintenance`: finds damaged pages, and reclaims disk space

@@ -35,6 +35,7 @@ from leto_adapters.replicated.disk_node import DiskNode
 from leto_adapters.replicated.socket_paths import listen_in
 
 _LAST_GROUP_TIMEOUT_S: Final = 2.0
+_LAGS: Final = "this host lags behind the leader"
 _BARRIER_AFTER_S: Final = 0.5  # it tells a lock that is held from a cluster that is unavailable
 
 
@@ -60,7 +61,7 @@ class Service:
 
     async def run(self) -> NoReturn:
         """Serve until the task is cancelled."""
-        self.machine.on_new_version = self.lock_queue.drop
+        self.machine.on_new_version = self.lock_queue.on_new_version
         self.machine.on_damage = self._report_damage
         listener = listen_in(self._directory, SOCKET_NAME)
         server = await asyncio.start_server(self._start_session, sock=listener, start_serving=False)
@@ -187,11 +188,18 @@ class _Session:
         return encode_frame(ReplyType.OK, state.encode())
 
     async def _pass_barrier(self, timeout_s: float, policy: ReadPolicy = ReadPolicy.INDEX) -> None:
+        applied_index = self._node.last_applied
         try:
             await self._node.query(lambda _: None, policy=policy, patience_s=timeout_s)
         except NotDone as error:
-            reason = describe_outage(self._service.server_status()) or error
-            raise Failure(ReplyType.UNAVAILABLE, reason) from None
+            raft, lag = self._node.status, ""
+            if raft.lag:
+                lag = f"{_LAGS} (missing log entries: {raft.lag})"
+            elif raft.last_applied > applied_index and raft.leader not in {None, raft.node_id}:
+                # On a slow link, the leader's commit index arrives as late as its entries.
+                lag = f"{_LAGS} (it has not caught up in {timeout_s:.1f} s)"
+            reasons = filter(None, [lag, describe_outage(self._service.server_status())])
+            raise Failure(ReplyType.UNAVAILABLE, "; ".join(reasons) or error) from None
 
     async def _lock(self, mode: LockMode, timeout_s: float, lock_timeout_s: float) -> bytes:
         """Wait until the transaction may write, and return the details of the reply.
@@ -204,6 +212,7 @@ class _Session:
         if view is not None and view.identity.other_cluster_id != NO_CLUSTER:
             raise Failure(ReplyType.REJECTED, view.cluster_mismatch.description)
         writers = self._service.writers
+        missed_turns = writers.progress.missed_turns
         self._writer = writer = writers.add(self._client, joins_groups=mode is not LockMode.ALONE)
         if mode is LockMode.WITHOUT_BARRIER:
             writers.advance(writer, Stage.QUEUED)
@@ -218,6 +227,9 @@ class _Session:
         if not writer.reply.done():
             await asyncio.wait([writer.reply], timeout=lock_timeout_s)
         if not writer.reply.done():
+            if writers.progress.missed_turns > missed_turns:  # no holder is to blame
+                count = writers.progress.missing_versions
+                raise Failure(ReplyType.UNAVAILABLE, f"{_LAGS} (missing commits: {count})")
             self._unlock()
             raise Failure(ReplyType.LOCKED, await ask_for_holder(self._node))
         if self._service.adapter.cluster_id == NO_CLUSTER:

@@ -4,15 +4,20 @@ It is a fair queue in the leader's memory, and costs no log entry. It only avoid
 safety does not depend on it: if two transactions hold it, as they may after a failover, one of them
 fails to commit.
 
-    WRITELOCK wait owner client   queues the owner, or keeps its place; the reply comes once it is
-                                  first, and is the number of the database's current version
-    WRITELOCK drop owner n        removes the owner from the queue; its node has applied version n
-    WRITELOCK holder owner        the reply says which client holds the lock, and for how long
+    WRITELOCK wait owner client n  queues the owner, or keeps its place; the reply comes once it is
+                                   first, and is the number of the database's current version
+    WRITELOCK drop owner n         removes the owner from the queue
+    WRITELOCK holder owner         the reply says which client holds the lock, and for how long
 
-Release 0.4 names no client, and takes any other action for `wait`.
+The node that asks has applied version n. Release 0.5 neither sends nor reads it in `wait`. Release
+0.4 also names no client, and takes any other action for `wait`.
 
 An owner is the id of the version that its node will create last, so the leader frees the lock as
 soon as it applies the commit. It also drops an owner whose node has become silent.
+
+All hosts wait while the holder catches up, so a node that lags gets no place in the queue. The
+reply to its `wait` is then a string instead of an integer, and says how many versions it lacks.
+From then until it has caught up, the node adds `lagged` to its `wait`, and gets a lower limit.
 """
 
 import asyncio
@@ -23,16 +28,22 @@ from typing import Any, Final, TypeAlias
 import attrs
 
 from leto.resp import Reply, Request
+from leto_adapters.database.node.lag import Progress, RecentVersions
 from leto_adapters.replicated.node import ReplicatedNode
 
 COMMAND: Final = b"WRITELOCK"
 _WAIT: Final = b"wait"
 _DROP: Final = b"drop"
 _HOLDER: Final = b"holder"
+_LAGGED: Final = b"lagged"
 _HOLDER_TIMEOUT_S: Final = 0.5
 _SILENCE_S: Final = 2.0
 _REPEAT_S: Final = 0.5
 _POLL_S: Final = 0.05  # how soon a request follows a new leader
+_LAG_MAX_S: Final = 4.0  # by default, the other writers give up after five seconds
+# The lag of a slow disk swings between one sync and two. With a single limit, its node would get
+# the lock again and again, and lose it each time before it could commit.
+_LAG_TO_RETURN_MAX_S: Final = _LAG_MAX_S / 2
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
@@ -62,6 +73,7 @@ class LockQueue:
     ) -> None:
         self._node = node
         self._version_number = version_number
+        self._recent_versions = RecentVersions(_LAG_MAX_S)
         self._other_actions = other_actions
         self._loop = asyncio.get_running_loop()
         self._places: dict[bytes, _Place] = {}  # the first owner holds the lock
@@ -71,11 +83,11 @@ class LockQueue:
         """Serve a request that starts with `COMMAND`."""
         action, owner, arguments = request[1], request[2], request[3:]
         if action == _WAIT:
-            self._enqueue(owner, arguments[0] if arguments else b"a process of Leto 0.4", on_reply)
+            self._on_wait(owner, arguments, on_reply)
         elif action == _DROP:
             if owner in self._places:
                 self._reported_number = max(self._reported_number, int(arguments[0]))
-            self.drop(owner)
+            self._drop(owner)
             on_reply(None)
         elif action == _HOLDER:
             on_reply(self.describe_holder()[0].encode())
@@ -84,16 +96,36 @@ class LockQueue:
         else:
             on_reply(None)
 
+    def on_new_version(self, version_id: bytes) -> None:
+        """Record a version that has become visible, and free the lock of its owner."""
+        self._recent_versions.add(version_id, self._version_number(), self._loop.time())
+        self._drop(version_id)
+
+    def _on_wait(self, owner: bytes, arguments: Request, on_reply: ReplyCallback) -> None:
+        if not arguments[1:]:  # an older release, whose lag is unknown
+            self._enqueue(owner, arguments[0] if arguments else b"a process of Leto 0.4", on_reply)
+            return
+        applied_number = int(arguments[1])
+        is_returning = _LAGGED in arguments[2:] and owner not in self._places
+        lag_s = self._recent_versions.lag_s(applied_number, self._loop.time())
+        if lag_s > (_LAG_TO_RETURN_MAX_S if is_returning else _LAG_MAX_S):
+            self._drop(owner)
+            on_reply(b"%d" % (self._version_number() - applied_number))
+        elif owner in self._recent_versions:  # it has committed, and does not know that yet
+            on_reply(None)
+        else:
+            self._enqueue(owner, arguments[0], on_reply)
+
     def _enqueue(self, owner: bytes, client: bytes, on_granted: ReplyCallback) -> None:
         granted_at = None
         if (place := self._places.get(owner)) is not None:
             place.expiry.cancel()
             granted_at = place.granted_at if place.client == client else None
-        expiry = self._loop.call_later(_SILENCE_S, self.drop, owner)
+        expiry = self._loop.call_later(_SILENCE_S, self._drop, owner)
         self._places[owner] = _Place(expiry, on_granted, client, granted_at)
         self._grant()
 
-    def drop(self, owner: bytes) -> None:
+    def _drop(self, owner: bytes) -> None:
         """Remove an owner from the queue, if it is there, and grant the lock to the next one."""
         if (place := self._places.pop(owner, None)) is not None:
             place.expiry.cancel()
@@ -142,12 +174,23 @@ async def ask_for_holder(node: ReplicatedNode[Any]) -> str:
 class LockRequest:
     """A node's request for the lock, which is repeated until `release`.
 
+    Args:
+        node: This node.
+        owner: The id of the last version that it will create.
+        client: Describes the process that needs the lock.
+        progress: The node's progress, which this request reports and updates.
+
     Attributes:
         granted: Gets the number of the version that the next transaction must read.
+        is_revoked: Whether the leader has taken the lock back, because the node lags.
     """
 
-    def __init__(self, node: ReplicatedNode[Any], owner: bytes, client: str) -> None:
+    def __init__(
+        self, node: ReplicatedNode[Any], owner: bytes, client: str, progress: Progress
+    ) -> None:
         self._node = node
+        self._progress = progress
+        self.is_revoked = False
         self.owner = owner
         self._client = client
         self._loop = asyncio.get_running_loop()
@@ -160,7 +203,10 @@ class LockRequest:
         leader, now = self._node.leader_address, self._loop.time()
         if leader != self._leader or now >= self._repeat_at:
             self._leader, self._repeat_at = leader, now + _REPEAT_S
-            self._send(_WAIT, self._client.encode())
+            flags = [_LAGGED] if self._progress.has_lagged else []
+            self._send(
+                _WAIT, self._client.encode(), b"%d" % self._progress.version_number(), *flags
+            )
         self._timer = self._loop.call_later(_POLL_S, self._poll)
 
     def _send(self, action: bytes, *arguments: bytes) -> None:
@@ -173,13 +219,16 @@ class LockRequest:
     def _on_reply(self, reply: Reply) -> None:
         if isinstance(reply, int) and not self.granted.done():
             self.granted.set_result(reply)
+        elif isinstance(reply, bytes):
+            self.is_revoked = self.granted.done()
+            self._progress.on_lagging(int(reply))
 
     def rename(self, client: str) -> None:
         """Describe the client differently, from the next poll on."""
         if client != self._client:
             self._client, self._repeat_at = client, 0.0
 
-    def release(self, version_number: int) -> None:
-        """Give up the lock, or the place in its queue, on a node that has this version."""
+    def release(self) -> None:
+        """Give up the lock, or the place in its queue."""
         self._timer.cancel()
-        self._send(_DROP, b"%d" % version_number)
+        self._send(_DROP, b"%d" % self._progress.version_number())

@@ -17,6 +17,7 @@ Invariants:
 
 import asyncio
 import os
+from contextlib import suppress
 from enum import Enum, auto
 from typing import Final
 
@@ -24,6 +25,7 @@ import attrs
 
 from leto.server.program import NotDone
 from leto_adapters.database.node import series
+from leto_adapters.database.node.lag import Progress
 from leto_adapters.database.node.proposals import DiskFull, Failure, propose
 from leto_adapters.database.node.protocol import GROUP_PAGES_MAX, VERSION, ReplyType
 from leto_adapters.database.node.write_lock import LockRequest
@@ -33,7 +35,7 @@ from leto_adapters.replicated.disk_node import DiskNode
 
 _SLOW_WRITER_S: Final = 0.01  # a group commits without a transaction that takes longer
 _TENURE_S: Final = 0.01
-_CATCH_UP_S: Final = 2.0  # a node that lags for longer lets the other hosts write
+_CATCH_UP_S: Final = 2.0  # a node that applies nothing for so long lets the other hosts write
 
 
 class Stage(Enum):
@@ -85,6 +87,7 @@ class WriterQueue:
     def __init__(self, node: DiskNode[PageMachine], machine: PageMachine) -> None:
         self._node = node
         self._machine = machine
+        self.progress = Progress(lambda: machine.visible.head.number)
         self._loop = asyncio.get_running_loop()
         self._waiting: list[Writer] = []
         self._changed: asyncio.Future[None] | None = None
@@ -146,13 +149,13 @@ class WriterQueue:
             # The leader frees the lock as soon as it applies the version with the owner's id.
             prefix = os.urandom(series.PREFIX_BYTES)
             owner = series.version_id(prefix, series.LAST_POSITION)
-            request = LockRequest(self._node, owner, self._waiting[0].client)
+            request = LockRequest(self._node, owner, self._waiting[0].client, self.progress)
             request.granted.add_done_callback(self.wake)
             try:
                 if await self._acquire(request):
                     await self._run_writers(request, prefix)
             finally:
-                request.release(self._machine.visible.head.number)
+                request.release()
 
     async def _wait(self, until: float | None = None) -> bool:
         """Wait for a change. Return False if the time has come first."""
@@ -173,21 +176,35 @@ class WriterQueue:
             if self._is_closing or not self._waiting:
                 return False
             await self._wait()
+        if not await self._catch_up(request.granted.result()) or request.is_revoked:
+            return False
+        self.progress.has_lagged = False
         give_up_at = self._loop.time() + _CATCH_UP_S
-        if self._machine.visible.head.number < request.granted.result():
-            try:  # without being asked, the leader would announce that commit only after a delay
-                await self._node.query(lambda _: None, patience_s=_CATCH_UP_S)
-            except NotDone:
-                return False
         while self._next_writer() is None:
             if self._is_closing or not self._waiting or not await self._wait(give_up_at):
                 return False
         return True
 
+    async def _catch_up(self, number: int) -> bool:
+        """Wait for a version, and once more if the node makes progress. Return False to give up."""
+        for _attempt in range(2):  # a slow disk ends its current sync, and then needs another
+            if self.progress.version_number() >= number:
+                return True
+            applied_index = self._node.last_applied
+            # Without being asked, the leader would announce that commit only after a delay.
+            with suppress(NotDone):
+                await self._node.query(lambda _: None, patience_s=_CATCH_UP_S)
+                return True
+            if self._node.last_applied == applied_index:
+                break
+        if (missing_versions := number - self.progress.version_number()) > 0:
+            self.progress.on_lagging(missing_versions)
+        return missing_versions <= 0
+
     async def _run_writers(self, request: LockRequest, prefix: bytes) -> None:
         tenure = _Tenure(prefix, self._group_on_current_version())
         due_count, end_at = len(self._waiting), self._loop.time() + _TENURE_S
-        while (writer := self._next_writer()) is not None:
+        while not request.is_revoked and (writer := self._next_writer()) is not None:
             if tenure.position >= due_count and self._loop.time() >= end_at:
                 break
             is_full = len(tenure.group.pages) >= GROUP_PAGES_MAX or self._is_disk_full
