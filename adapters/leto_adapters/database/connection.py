@@ -46,7 +46,9 @@ from leto_adapters.database.vfs import calls, is_in_callback
 ResultT = TypeVar("ResultT")
 
 _NO_ROW: Final = object()
+# Each row needs these, and a global is faster than an attribute of an enum.
 _UNCHECKED: Final = Intent.UNCHECKED
+_READ: Final = Intent.READ
 _ATTEMPTS_MAX: Final = 3  # of a statement that is a transaction of its own
 _FINALIZER_WAIT_S: Final = 1.0
 _FINALIZER_POLL_S: Final = 0.001
@@ -181,7 +183,7 @@ class Connection(sqlite3.Connection):
         )
         if needs_transaction and not _is_sqlite_in_transaction(self):
             with closing(sqlite3.Cursor(self)) as cursor:
-                self._call(Intent.READ, cursor.execute, "begin")
+                self._call(_READ, cursor.execute, "begin")
         self._leto_abort = None
 
     def _expects_write(self, kind: StatementKind) -> bool:
@@ -202,7 +204,7 @@ class Connection(sqlite3.Connection):
         text_factory, self.text_factory = self.text_factory, bytes
         try:
             with closing(sqlite3.Cursor(self)) as databases:
-                self._call(Intent.READ, databases.execute, "pragma database_list")
+                self._call(_READ, databases.execute, "pragma database_list")
                 return len(databases.fetchall()) == 1
         finally:
             self.text_factory = text_factory
@@ -216,7 +218,7 @@ class Connection(sqlite3.Connection):
             if self._leto_file.intent is not _UNCHECKED and is_in_callback():
                 self._leto_deferred_closes.append(close)
             elif self._leto_file.is_locked:
-                self._call(Intent.READ, close)
+                self._call(_READ, close)
             else:  # no statement uses the file
                 close()
         finally:
@@ -280,7 +282,7 @@ class Connection(sqlite3.Connection):
         with self._leto_lock:
             self._roll_back_abort()
             try:
-                self._call(Intent.READ, super().rollback)
+                self._call(_READ, super().rollback)
             finally:
                 self._roll_back_abort()  # a signal has interrupted the rollback
 
@@ -296,7 +298,7 @@ class Connection(sqlite3.Connection):
                     return self._commit_by(super().__exit__, *exception)
                 self._finish_cursors()
                 self._roll_back_abort()
-                return self._call(Intent.READ, super().__exit__, *exception)
+                return self._call(_READ, super().__exit__, *exception)
             finally:
                 self._roll_back_abort()  # `sqlite3` too rolls back if this commit fails
 
@@ -310,14 +312,14 @@ class Connection(sqlite3.Connection):
                 self._commit_by(super().__setattr__, name, value)
             else:
                 self._finish_cursors()
-                self._call(Intent.READ, super().__setattr__, name, value)
+                self._call(_READ, super().__setattr__, name, value)
 
     def _commit_by(self, method: Callable[..., ResultT], *arguments: object) -> ResultT:
         with self._leto_lock:
             self._finish_cursors()  # this too may abort the transaction
             self._leave_abort(Control.COMMIT)
             try:
-                return self._call(Intent.READ, method, *arguments)
+                return self._call(_READ, method, *arguments)
             finally:
                 if self._leto_abort is not None:
                     self._leto_abort.on_caused_by(Control.COMMIT)
@@ -332,7 +334,7 @@ class Connection(sqlite3.Connection):
                 self._finish_cursors()
             blobopen = super().blobopen
             blob = self._call(
-                Intent.READ if readonly else Intent.WRITE,
+                _READ if readonly else Intent.WRITE,
                 lambda: blobopen(*arguments, readonly=readonly, **keywords),
             )
             self._leto_blobs.add(proxy := Blob(self, blob))
@@ -344,7 +346,7 @@ class Connection(sqlite3.Connection):
             raise sqlite3.NotSupportedError("deserialize cannot replace the replicated database")
         deserialize = super().deserialize
         with self._leto_lock:
-            self._call(Intent.READ, lambda: deserialize(data, name=name))
+            self._call(_READ, lambda: deserialize(data, name=name))
 
 
 def _locked(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -358,7 +360,7 @@ def _locked(method: Callable[..., Any]) -> Callable[..., Any]:
             elif method.__name__ in _FUNCTION_METHODS and not keywords.get("deterministic"):
                 arguments = tuple(guard(each, self._leto_file) for each in arguments)
                 keywords = {name: guard(each, self._leto_file) for name, each in keywords.items()}
-            return self._call(Intent.READ, lambda: method(self, *arguments, **keywords))
+            return self._call(_READ, lambda: method(self, *arguments, **keywords))
 
     return call
 
@@ -382,7 +384,7 @@ class Cursor(sqlite3.Cursor):
         with connection._leto_lock:
             if connection._leto_abort is not None:
                 connection._leave_abort(parse_control(sql))
-            attempts_left = 1 if connection.in_transaction else _ATTEMPTS_MAX
+            attempts_left = 1 if _is_sqlite_in_transaction(connection) else _ATTEMPTS_MAX
             while True:
                 try:
                     is_first = attempts_left == _ATTEMPTS_MAX
@@ -417,7 +419,7 @@ class Cursor(sqlite3.Cursor):
         if commits_first or not connection.in_transaction:
             connection._leto_file.transaction.first_sql = script
         try:
-            connection._call(Intent.READ, super().executescript, script)
+            connection._call(_READ, super().executescript, script)
         except (NotCommitted, OutcomeUnknown) as error:
             if guess_controls(script):  # it has begun a transaction of its own
                 connection._remember_abort(error)
@@ -453,7 +455,7 @@ class Cursor(sqlite3.Cursor):
         elif connection._leto_shares_barrier and kind is _READS and not is_in_transaction:
             intent = Intent.SHARED_BARRIER_READ
         else:
-            intent = Intent.READ
+            intent = _READ
         self._leto_may_have_statement = True
         if not is_in_transaction:
             file.transaction.first_sql = sql
@@ -489,14 +491,14 @@ class Cursor(sqlite3.Cursor):
         """Reset a statement whose rows were not all fetched, without reading them."""
         self._leto_rows = self._leto_error = None
         if self.connection._leto_unfinished.pop(id(self), None) is not None:
-            self.connection._call(Intent.READ, super().execute, "")
+            self.connection._call(_READ, super().execute, "")
 
     def _buffer_rows(self) -> None:
         """Read the remaining rows. An error is raised when the program reaches it."""
         if self._leto_rows is None:
             self._leto_rows = rows = deque[Any]()
             try:
-                self.connection._call(Intent.READ, rows.extend, iter(super().__next__, _NO_ROW))
+                self.connection._call(_READ, rows.extend, iter(super().__next__, _NO_ROW))
             except sqlite3.Error as error:
                 self._leto_error = error
 
@@ -513,26 +515,26 @@ class Cursor(sqlite3.Cursor):
     def __next__(self) -> Any:  # noqa: ANN401 - a row
         with self.connection._leto_lock:
             if self._leto_rows is None:
-                return self.connection._call(Intent.READ, super().__next__)
+                return self.connection._call(_READ, super().__next__)
             return next(iter(self._take_buffered(1)))
 
     def fetchone(self) -> Any:  # noqa: ANN401 - a row
         with self.connection._leto_lock:
             if self._leto_rows is None:
-                return self.connection._call(Intent.READ, super().fetchone)
+                return self.connection._call(_READ, super().fetchone)
             return next(iter(self._take_buffered(1)), None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
         size = self.arraysize if size is None else size
         with self.connection._leto_lock:
             if self._leto_rows is None:
-                return self.connection._call(Intent.READ, super().fetchmany, size)
+                return self.connection._call(_READ, super().fetchmany, size)
             return self._take_buffered(size)
 
     def fetchall(self) -> list[Any]:
         with self.connection._leto_lock:
             if self._leto_rows is None:
-                return self.connection._call(Intent.READ, super().fetchall)
+                return self.connection._call(_READ, super().fetchall)
             return self._take_buffered(-1)
 
     def close(self) -> None:
