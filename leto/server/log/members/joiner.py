@@ -17,8 +17,8 @@ Invariants:
     4. While a restored cluster lacks some shards, a new node joins only the shard of its first
        target. The other shards cannot know that it belongs to a missing one.
     5. A node with a restored backup joins only a cluster that has started with that backup.
-    6. If a shard's leader or invariant 4 makes a new node wait, the node does not join the shard of
-       a later target instead.
+    6. If a shard makes a new node wait, even for lack of a leader, the node does not join the shard
+       of a later target instead. The exception is a shard that has been replaced.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class Joiner:
         self._next_log_at: Micros = 0
         self._warn_after = self._turn.now + _WARNING_DELAY_US
         self._first_other_target = ""  # the first target that is not this node, in this round
-        self._awaited_cluster_id = NO_CLUSTER  # the shard that has made it wait, in this round
+        self._awaited_ids: list[ClusterId] = []  # the shards that have made it wait, in this round
         self._sleeper = Sleeper(host.timers)
         self._probe: Probe | None = None  # the latest one
         start_task(self._run())
@@ -202,7 +202,7 @@ class Joiner:
     def _ask_all_targets(self) -> Task[bool]:
         """Record why each target does not admit this node; return False if the node must exit."""
         self._failure_reasons, self._first_other_target = {}, ""
-        self._awaited_cluster_id = NO_CLUSTER
+        self._awaited_ids = []
         for position, target in enumerate(self._targets):
             if position:
                 yield from self._pause(0)
@@ -346,10 +346,9 @@ class Joiner:
         while (old_id := self._find_member_to_replace(info, reply)) is not None:
             self._send_replace(probe, old_id)
             reply = yield from self._next_reply(probe)
-        message = reply.message if isinstance(reply, ErrorReply) else ""
-        # A node without a leader may belong to a shard that has been replaced.
-        if info.is_leader and message.startswith(_TRANSIENT_ERROR_PREFIXES):
-            self._awaited_cluster_id = info.cluster_id
+        redirect = errors.parse_leader_address(reply) if isinstance(reply, ErrorReply) else None
+        if not redirect or redirect in [member.client_address for member in info.members]:
+            self._awaited_ids.append(info.cluster_id)
         return reply
 
     def _next_reply(self, probe: Probe) -> Task[Reply | str]:
@@ -391,13 +390,14 @@ class Joiner:
             return _STILL_BLANK
         if self._may_belong_to_other_shard(info):
             if info.has_missing_shards or info.is_held:
-                self._awaited_cluster_id = self._awaited_cluster_id or info.cluster_id
+                self._awaited_ids.append(info.cluster_id)
                 return (
                     "its cluster lacks a shard, to which this node may belong; to join this shard"
                     " now, list one of its nodes first in -join"
                 )
-            awaited_id = self._awaited_cluster_id
-            if awaited_id != info.cluster_id and awaited_id in info.known_shard_ids:
+            present_ids = (info.cluster_id, *info.known_shard_ids)  # without replaced shards
+            awaited_ids = [each for each in self._awaited_ids if each in present_ids]
+            if awaited_ids and awaited_ids[0] != info.cluster_id:
                 return "this node is waiting for the shard of an earlier address in -join"
         own = self._data_that_differs(info.initial_data)
         has_other_backup = own is not None and own.origin is DataOrigin.RESTORED

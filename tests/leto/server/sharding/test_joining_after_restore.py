@@ -64,3 +64,18 @@ def test_a_restored_shard_of_one_node_has_a_warning(restored):
     assert "survives_no_loss" in [
         condition.name for condition in find_conditions(lower.node.status)
     ]
+
+
+def test_a_new_node_waits_while_its_own_shard_has_no_leader(world):
+    operator = Operator(world)
+    lower = operator.new_cluster()
+    survivor, stopped = operator.split(lower, 8192, count=2)
+    stopped.kill()
+    world.run(3_000)
+
+    joiner = new_node(operator, address(survivor), address(stopped), address(lower))
+    world.run(12_000)
+
+    assert {lower.name} == lower.members.keys()
+    operator.start(stopped)
+    world.run_until(lambda: joiner.name in survivor.members)
