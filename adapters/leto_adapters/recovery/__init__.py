@@ -11,6 +11,7 @@ These modules change nothing:
 - `inventory` lists the nodes, logs and archived states that a shard has of that history.
 - `remedies` chooses what to do about a shard without a leader, and `planner` makes the whole plan.
 - `report` formats a plan.
+- `old_nodes` reads the messages of the releases that send no codes.
 
 These do the I/O:
 

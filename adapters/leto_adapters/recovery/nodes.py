@@ -12,6 +12,8 @@ from leto.levels import EPOCHS_LEVEL
 from leto.raft.types import EntryId
 from leto.resp import ErrorReply, Reply
 from leto.server.addresses import is_loopback_address, parse_address
+from leto.server.admin.condition import Severity
+from leto.server.admin.error_codes import ErrorCode
 from leto.server.host.randomness import SecureRandom
 from leto.server.host.secret import ClusterSecret
 from leto.server.log.errors import LOADING_AWAITS_REPAIR
@@ -21,6 +23,7 @@ from leto_adapters.cluster_client.connection import Client, Credentials, TlsFail
 from leto_adapters.cluster_client.info import list_other_shards, own_slots, parse_slot_range
 from leto_adapters.errors import Failed
 from leto_adapters.recovery.observations import LogReport, Node, NodeState, RunningNode, Shard
+from leto_adapters.recovery.old_nodes import add_missing_codes, infer_error_code
 
 _INFO_TIMEOUT_S: Final = 3.0
 _PARALLEL_REQUESTS_MAX: Final = 16
@@ -85,6 +88,11 @@ class Network:
                 request = exchange.send(client.execute(*request))
         except StopIteration as stop:
             return stop.value is None
+
+
+def parse_error_code(message: str) -> ErrorCode | None:
+    """Return the code of an admin command's error, or None if it has none."""
+    return next((code for code in ErrorCode if code in message), None) or infer_error_code(message)
 
 
 def find_running_nodes(
@@ -163,12 +171,13 @@ def _parse_rejection(address: str, reply: Reply) -> RunningNode:
 
 def _parse_node(address: str, info: NodeInfo) -> RunningNode:
     """Describe a node by its INFO."""
-    state = _parse_state(info)
+    info = add_missing_codes(info)
+    state, conditions = _parse_state(info), parse_subfields(info.fields["conditions"])
     id_prefix = "damaged_" if state is NodeState.DAMAGED else ""
     # An older release does not say whether it has applied its log, but with a leader it soon has.
     has_applied = info.fields.get("slots_are_current", "1" if info.leader_name else "0") == "1"
     knows_slots = has_applied and state is NodeState.INTACT
-    can_cancel_split = any("SPLIT CANCEL" in text for text in info.warnings)
+    can_cancel_split = info.fields.get("split_can_be_cancelled") == "1"
     slots_text = info.fields.get("held_slots", own_slots(info))
     node = RunningNode(
         address=address,
@@ -199,7 +208,7 @@ def _parse_node(address: str, info: NodeInfo) -> RunningNode:
         unserved_names=tuple(info.fields["division_waits_for"].split(","))
         if can_cancel_split
         else (),
-        rejects_writes="refuses writes" in info.fields.get("two_clusters", ""),
+        rejects_writes=conditions.get("two_clusters") == Severity.NOT_SERVING.value,
         problems=info.problems,
         command_level=int(info.fields.get("command_level", EPOCHS_LEVEL)),
     )

@@ -17,12 +17,14 @@ import attrs
 from leto.levels import EPOCHS_LEVEL
 from leto.lineage import format_ends
 from leto.resp import ErrorReply
+from leto.server.admin.error_codes import ErrorCode
 from leto.server.settings import Settings
 from leto_adapters.archive.archiver import STOP_TIMEOUT_S
 from leto_adapters.cluster_client.connection import Unreachable, is_transient
 from leto_adapters.errors import Failed
 from leto_adapters.recovery import swap
 from leto_adapters.recovery.manual_steps import next_manual_steps
+from leto_adapters.recovery.nodes import parse_error_code
 from leto_adapters.recovery.observations import Request, Shard
 from leto_adapters.recovery.observer import Observer
 from leto_adapters.recovery.plan import (
@@ -56,7 +58,11 @@ _ALREADY_ROLLED_BACK: Final = (
     "an earlier run has returned to that moment, so this one only confirms it, and keeps the writes"
     " made since. Any further run with --before starts a new rollback"
 )
-_TRANSIENT_TEXTS: Final = ("is still running", "still seems to be running", "has not voted")
+_TRANSIENT_CODES: Final = (
+    ErrorCode.SHARD_RUNNING,
+    ErrorCode.QUORUM_ALIVE,
+    ErrorCode.SURVIVOR_SILENT,
+)
 
 
 class Outcome(Enum):
@@ -302,7 +308,7 @@ class Runner:
         try:
             self._send(address, "RAFT", "RECOVER", *args)
         except Failed as error:
-            if not (step.accepts_loss and "ACCEPT-LOSS" in str(error)):
+            if not (step.accepts_loss and parse_error_code(str(error)) is ErrorCode.NEWER_ENTRIES):
                 raise
             self._send(address, "RAFT", "RECOVER", "ACCEPT-LOSS", *args)
         survivor = self.observer.observe(self.remembered).running_named(step.survivor.name)
@@ -323,7 +329,7 @@ class Runner:
             reply = ErrorReply(f"UNKNOWN {error}")
         if isinstance(reply, ErrorReply):
             message = self.last_error = reply.message
-            if not (is_transient(message) or any(text in message for text in _TRANSIENT_TEXTS)):
+            if not (is_transient(message) or parse_error_code(message) in _TRANSIENT_CODES):
                 raise Failed(f"{address} answers {' '.join(args[:2])} with: {message}")
         network.sleep(_POLL_S)  # so that the next observation shows the effect
 

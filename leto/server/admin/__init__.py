@@ -10,6 +10,7 @@ Reading order:
 - `node_commands` is the table of commands that need no keys. `raft_command` parses RAFT,
   `recover_command` checks RAFT RECOVER, `leader_commands` forwards admin commands to the leader,
   `backups` streams a copy of all data, and `pubsub_command` serves PUBSUB.
+  `error_codes` marks the rejections on which tools act.
 - `topology` lists the nodes and the leader for clients. `cluster_commands` and `sentinel_commands`
   present that list in the formats of Redis Cluster and Redis Sentinel. `shard_view` has its types.
 

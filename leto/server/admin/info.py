@@ -525,6 +525,9 @@ def _health_fields(server: ServerStatus) -> InfoFields:
     """Yield the fields of INFO's Health section: what `leto status` shows about this node."""
     conditions = find_conditions(server)
     yield "ready", int(is_serving(conditions))
+    # The most serious condition of each name comes first, and so is stored last.
+    severities = {condition.name: condition.severity.value for condition in reversed(conditions)}
+    yield "conditions", ",".join([f"{name}={severities[name]}" for name in sorted(severities)])
     problems = [condition for condition in conditions if condition.severity is not Severity.WARNING]
     warnings = [condition for condition in conditions if condition.severity is Severity.WARNING]
     for prefix, conditions_of_kind in (("problem", problems), ("warning", warnings)):

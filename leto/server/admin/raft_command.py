@@ -17,6 +17,7 @@ from leto.raft.actions import Outcome, Refusal, Refused, Unknown
 from leto.raft.configuration import ChangeLease, ChangePriority, ChangeRole, MemberRole
 from leto.raft.types import NodeId
 from leto.resp import OK, ErrorReply, Reply, Request, parse_integer
+from leto.server.admin.error_codes import ErrorCode
 from leto.server.log import errors
 from leto.server.log.member import LocalMember
 from leto.server.node_info import parse_hex_id
@@ -371,7 +372,7 @@ def _force_recovery(
 _RECOVERY_REFUSAL_TEXTS: Final = {
     Refusal.QUORUM_ALIVE: (
         "a majority of the voters still seems to be running; nothing was changed. `leto status`"
-        " shows the leader"
+        f" shows the leader {ErrorCode.QUORUM_ALIVE}"
     ),
     Refusal.CANNOT_LEAD: (
         "this node is listed as lost, or was removed: send the command to a survivor"
@@ -383,7 +384,7 @@ _RECOVERY_REFUSAL_TEXTS: Final = {
     Refusal.SURVIVOR_SILENT: (
         "a survivor has not voted for this node; nothing was changed. If that survivor has a"
         " longer log, send the command to it. If it is lost too, add its name to the command."
-        " Otherwise, repeat the command"
+        f" Otherwise, repeat the command {ErrorCode.SURVIVOR_SILENT}"
     ),
 }
 _RECOVERY_UNDECIDED: Final = ErrorReply(

@@ -16,6 +16,7 @@ import attrs
 
 from leto.raft.configuration import Member
 from leto.resp import ErrorReply, Reply, Request
+from leto.server.admin.error_codes import ErrorCode
 from leto.server.admin.leader_commands import LeaderCommands, execute_admin_command
 from leto.server.admin.raft_command import RecoverArguments, parse_recover_arguments
 from leto.server.admin.status import ServerStatus
@@ -222,6 +223,6 @@ def _build_rejection(
         return ErrorReply(
             f"ERR {'; '.join(newer_logs)}; nothing was changed. `leto recover` keeps"
             " those entries, with `leto repair`. To lose them instead, send RAFT RECOVER"
-            " ACCEPT-LOSS LOST and the names"
+            f" ACCEPT-LOSS LOST and the names {ErrorCode.NEWER_ENTRIES}"
         )
     return None

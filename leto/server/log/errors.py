@@ -11,6 +11,7 @@ from leto.raft.actions import Refusal
 from leto.resp import ErrorReply, Reply
 
 LOADING: Final = ErrorReply("LOADING Leto is loading the dataset in memory")
+# Tools and nodes of all releases compare the next two replies as a whole, so they never change.
 LOADING_DISK_FULL: Final = ErrorReply(f"{LOADING.message}, but its disk is full: make room")
 LOADING_AWAITS_REPAIR: Final = ErrorReply(
     "LOADING this node has lost data, and waits for a healthy majority to replace it"

@@ -91,6 +91,9 @@ class ShardInfo:
         if store_id := self._machine.stored_shard_map.store_id:
             yield "store_id", f"{store_id:016x}"
         yield "division_waits_for", ",".join(self._splitting_node_names)
+        if self._splitting_node_names:
+            is_pending = self._machine.stored_shard_map.pending_split_slot is not None
+            yield "split_can_be_cancelled", int(is_pending)
         yield (
             "swept_percent",
             100 if swept_bucket_count is None else 100 * swept_bucket_count // BUCKET_COUNT,

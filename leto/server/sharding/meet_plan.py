@@ -19,6 +19,7 @@ from leto.kv.sharding.changes import HeldSlots
 from leto.kv.sharding.shard_map import MISSING_SHARD, NO_SHARD, Shard, ShardMap
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range
 from leto.raft.errors import LetoError
+from leto.server.admin.error_codes import ErrorCode
 
 
 class MeetRejected(LetoError):
@@ -158,7 +159,9 @@ def _check_replaceable(
                     " the lost slots, with leto restore --slots FIRST-LAST"
                 )
             )
-            raise MeetRejected(f"{shard_description} is still running. {remedy}")
+            raise MeetRejected(
+                f"{shard_description} is still running. {remedy} {ErrorCode.SHARD_RUNNING}"
+            )
         if shard.first_slot in survey.pending_split_slots:
             raise MeetRejected(
                 f"{shard_description} has never served, so its keys are still in the shard that it"
