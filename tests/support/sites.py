@@ -82,6 +82,7 @@ class Site:
         self.answer = None  # returns the flags with which the operator replies to a refusal
         self.on_stopped = lambda machine: None  # the supervisor
         self.archive = root / "archive"
+        self.retention_ms = 1
         self._folders = {}
         self._archived = {}  # the last index and the slots of each folder that `archive_all` writes
         for size in sizes:
@@ -244,7 +245,9 @@ class Site:
             if has_gap or slots != description.get("slots"):
                 chunks = ((0, chunk) for chunk in status.store.snapshot())
                 write_backup(folder.backup_path(index, unix_ms), [description], chunks)
-            record = FolderRecord(retention_ms=1, complete_until_ms=unix_ms, complete_index=index)
+            record = FolderRecord(
+                retention_ms=self.retention_ms, complete_until_ms=unix_ms, complete_index=index
+            )
             folder.write_record(record, is_durable=False)
             self._archived[folder] = index, description.get("slots")
         self.paths = list(dict.fromkeys([str(self.archive), *self.paths]))

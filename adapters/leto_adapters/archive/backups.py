@@ -148,6 +148,7 @@ class BackupArchiver:
         folder, unix_ms = end.folder, self._disk.unix_ms()
         trusted_ms = self._trusted_time_ms(end, unix_ms)
         await run_in_thread(lambda: self._disk.create_folder(folder))
+        self._disk.status().archive_folder = str(folder.path.absolute())
         await self._delete_expired(folder, unix_ms, trusted_ms)
         catalog = await run_in_thread(folder.read_catalog)
         if backups := catalog.backups_until(unix_ms):

@@ -185,6 +185,7 @@ def _recover(
             scratch=options.state.parent,
             is_dry_run=options.dry_run,
             is_enabled=not options.no_preview,
+            moment_ms=options.before,
         ),
     )
     with closing(runner.previews):

@@ -48,7 +48,10 @@ def main(arguments: Sequence[str]) -> int:
     add_replaces_flag(parser)
     add_new_node_flags(parser)
     parser.add_argument(
-        "--slot", type=int, metavar="N", help="restore only the shard that owns this slot"
+        "--slot",
+        type=int,
+        metavar="N",
+        help="restore only the shard that owns this slot, as a separate copy; to replace a lost shard, use --slots",
     )
     parser.add_argument(
         "--slots",

@@ -441,7 +441,12 @@ class ShardHistories:
                 verdict = (
                     "are lost" if is_certain else "may be lost; no record shows which are kept"
                 )
-                losses.append(f"{describe_entries_after(other, index)} {verdict}")
+                # Only the directory of a stopped node shows where a log has ended.
+                may_be_longer = other.has_medium(Medium.NODE) and not other.has_medium(
+                    Medium.DIRECTORY
+                )
+                later = ", as are any later ones" if may_be_longer and is_certain else ""
+                losses.append(f"{describe_entries_after(other, index)} {verdict}{later}")
         return losses
 
     def _find_given_up(self, state: State | None) -> list[History]:

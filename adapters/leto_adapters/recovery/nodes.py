@@ -178,6 +178,7 @@ def _parse_node(address: str, info: NodeInfo) -> RunningNode:
     has_applied = info.fields.get("slots_are_current", "1" if info.leader_name else "0") == "1"
     knows_slots = has_applied and state is NodeState.INTACT
     can_cancel_split = info.fields.get("split_can_be_cancelled") == "1"
+    is_archive_intact = conditions.keys().isdisjoint({"archive_fails", "archive_damaged"})
     slots_text = info.fields.get("held_slots", own_slots(info))
     node = RunningNode(
         address=address,
@@ -187,6 +188,8 @@ def _parse_node(address: str, info: NodeInfo) -> RunningNode:
         node_id=int(info.fields.get(f"{id_prefix}node_id", "0"), 16),
         cluster_id=int(info.fields.get(f"{id_prefix}cluster_id", "0"), 16),
         directory=info.fields.get("data_directory", ""),
+        archive_folder=info.fields.get("archive_folder", "") if is_archive_intact else "",
+        join_addresses=tuple(map(str, info.join_addresses)) if "join" in info.fields else None,
         is_embedded="program_version" in info.fields,
         leader=info.leader_name,
         term=int(info.fields.get("term", 0)),
@@ -209,6 +212,7 @@ def _parse_node(address: str, info: NodeInfo) -> RunningNode:
         if can_cancel_split
         else (),
         rejects_writes=conditions.get("two_clusters") == Severity.NOT_SERVING.value,
+        conditions=frozenset(conditions),
         problems=info.problems,
         command_level=int(info.fields.get("command_level", EPOCHS_LEVEL)),
     )

@@ -65,6 +65,7 @@ class Node:
         address: Its client address, or empty if that is unknown.
         advertised_address: The client address that it gives to other nodes, if that is known.
         directory: Its `-raftdir` on its own host, or empty if that is unknown.
+        archive_folder: Its folder in the archive on its own host, if that is known to be intact.
         has_log: Whether it had a log of this shard when it last answered.
         last_id: The last intact entry of that log, or None if that is unknown.
         report: What it said about that log, if it was intact.
@@ -77,6 +78,7 @@ class Node:
     address: str = ""
     advertised_address: str = ""
     directory: str = ""
+    archive_folder: str = ""
     has_log: bool = False
     last_id: EntryId | None = None
     report: LogReport | None = None
@@ -178,6 +180,8 @@ class RunningNode:
         node_id: Its id; that of a damaged node is the one in its log.
         cluster_id: Its shard's id, or 0.
         directory: Its `-raftdir`, or empty if its release does not report that.
+        archive_folder: Its folder in the archive; empty unless it reports an intact one.
+        join_addresses: The `-join` with which it has started, or None if it does not say.
         is_embedded: Whether it reports that it runs inside a program.
         leader: The name of its leader, or empty.
         term: Its Raft term.
@@ -188,6 +192,7 @@ class RunningNode:
         is_held: Whether it was restored with `--slots`, and waits for RAFT MEET or RAFT SERVE.
         unserved_names: The nodes of a shard that is being split off, and has never served.
         rejects_writes: Whether it has seen another cluster, and takes its own for an accident.
+        conditions: The names of its health conditions.
         problems: The problems that it reports, or the reason why it cannot be asked.
         report: What an intact node says about its history.
         log: The same, in the form in which it is compared with files.
@@ -201,6 +206,8 @@ class RunningNode:
     node_id: int = 0
     cluster_id: int = 0
     directory: str = ""
+    archive_folder: str = ""
+    join_addresses: tuple[str, ...] | None = None
     is_embedded: bool = False
     leader: str = ""
     term: int = 0
@@ -211,6 +218,7 @@ class RunningNode:
     is_held: bool = False
     unserved_names: tuple[str, ...] = ()
     rejects_writes: bool = False
+    conditions: frozenset[str] = frozenset()
     problems: tuple[str, ...] = ()
     report: LogReport | None = None
     log: LogCopy | None = None

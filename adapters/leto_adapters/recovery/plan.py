@@ -7,6 +7,7 @@ import attrs
 
 from leto.archive.histories import History
 from leto.lineage import HistoryEnds
+from leto.server.addresses import parse_address
 from leto_adapters.recovery.observations import Shard
 from leto_adapters.restoring.point_in_time import State
 
@@ -45,6 +46,13 @@ class Place:
     directory: str
     is_local: bool
     is_embedded: bool = False
+
+    @property
+    def host(self) -> str:
+        """The node's host as scp expects it. Without an address, it is the node's name."""
+        address = parse_address(self.address)
+        host = address.host if address is not None and address.host else self.name
+        return f"[{host}]" if ":" in host else host
 
 
 @attrs.frozen
@@ -91,6 +99,12 @@ class RestoreOrder:
     state: State = attrs.field(eq=lambda state: (state.source.location, state.index))
     slots: range | None
 
+    @property
+    def paths(self) -> tuple[str, ...]:
+        """The log and, if that lacks it, the backup from which the state is built."""
+        location, base_path = self.state.source.location, self.state.base.path
+        return (location,) if base_path.is_relative_to(location) else (location, str(base_path))
+
 
 @attrs.frozen(kw_only=True)
 class RepairOrder:
@@ -108,12 +122,14 @@ class Rebuild:
         place: The node. Its old files are set aside.
         order: Its new data.
         replaced: The histories whose place the new one takes.
+        own_folder: The path of the order's source on the node's host, if it is known to have one.
     """
 
     phase: ClassVar = Phase.REBUILD
     place: Place
     order: RestoreOrder | RepairOrder
     replaced: HistoryEnds
+    own_folder: str = ""
 
 
 @attrs.frozen

@@ -20,6 +20,7 @@ from leto_adapters.errors import Failed
 from leto_adapters.recovery.observations import EVERY_SLOT
 from leto_adapters.recovery.plan import Place, Plan, Rebuild, RestoreOrder, Stop
 from leto_adapters.restoring.bases import slots_in
+from leto_adapters.restoring.flushes import warn_of_recent_flush
 from leto_adapters.restoring.point_in_time import State
 from leto_adapters.restoring.selection import find_shard
 from leto_adapters.restoring.staging import Staged, stage
@@ -41,11 +42,13 @@ class Previews:
         scratch: Where to stage a restore that is not kept for the next run.
         is_dry_run: Whether no data directory may be changed.
         is_enabled: If false, a restore is staged only when it is installed.
+        moment_ms: The Unix time to which a rollback returns, or None.
     """
 
     scratch: Path
     is_dry_run: bool = False
     is_enabled: bool = True
+    moment_ms: int | None = None
     _staged: dict[RestoreOrder, Staged] = attrs.field(
         factory=dict[RestoreOrder, Staged], init=False
     )
@@ -96,6 +99,9 @@ class Previews:
                 None,
                 order.slots or EVERY_SLOT,
             )
+            if order.slots is not None and self.moment_ms is not None:
+                warnings = warn_of_recent_flush(order.state, self.moment_ms)
+                staged = attrs.evolve(staged, notes=(*staged.notes, *warnings))
             self._staged[order] = staged
         return self._staged[order]
 

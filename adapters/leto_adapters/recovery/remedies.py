@@ -49,6 +49,7 @@ from leto_adapters.recovery.plan import (
     Stop,
     Wait,
 )
+from leto_adapters.recovery.remote_archives import advise_copy, find_owner
 from leto_adapters.restoring.point_in_time import State
 from leto_adapters.restoring.reports import describe_entry
 from leto_adapters.restoring.restore import needs_import
@@ -141,14 +142,18 @@ class Remedies:
                 f"{format_time(before_ms)} lies in the future, since it is now"
                 f" {format_time(observations.unix_ms)}: check the time zone of --before"
             )
+        advice = advise_copy(self._shard, observations)
         if state is not None:
-            return self._restore(state)
+            return self._restore(state) + Plan(notes=(advice,) if advice and state.loss else ())
         own = [source for source in sources if source.cluster_id == self._shard.shard_id]
         reason = f" ({explain_missing_base(own)})" if own else ""
+        remedy = (advice if not own else "") or (
+            "pass the path of an archive or a backup. If there is no archive, stop one follower at"
+            " once, and pass its data directory, which cannot be read while its node runs"
+        )
         return self._refuse(
             f"nothing has the data of {self._shard.label} from before {format_time(before_ms)}{reason}:"
-            " pass the path of an archive or a backup. If there is no archive, stop one follower at"
-            " once, and pass its data directory, which cannot be read while its node runs"
+            f" {remedy}"
         )
 
     def plan_other_history(self) -> Plan:
@@ -368,7 +373,8 @@ class Remedies:
     ) -> Plan:
         """Return the plan to stop the shard's nodes, and to create and start a new first node."""
         shard, observations = self._shard, self._observations
-        first = self._choose_first_node()
+        owner = self._find_source_owner(order)
+        first = self._choose_first_node(owner)
         if first is None:
             return self._refuse(
                 f"no node of {shard.label} is known: name its first node and that node's data"
@@ -400,8 +406,10 @@ class Remedies:
         )
         place = self._place(first)
         start = Start(place, Phase.START if place.is_local else Phase.REBUILD)
+        own_folder = first.archive_folder if first == owner else ""
+        step = Rebuild(place, order, self._histories.replaced_ends, own_folder)
         return Plan(
-            steps=(*stops, Rebuild(place, order, self._histories.replaced_ends), start, _REJOIN),
+            steps=(*stops, step, start, _REJOIN),
             losses=tuple(losses),
             notes=self._inventory.describe_silent_nodes()
             if self._request.before_ms is None
@@ -416,8 +424,13 @@ class Remedies:
             return int(order.state.base.description["command_level"])
         return max([node.command_level for node in self._inventory.survivors], default=0)
 
-    def _choose_first_node(self) -> Node | None:
-        """Return the node to rebuild: preferably on this host, or else one whose host is up."""
+    def _find_source_owner(self, order: RestoreOrder | RepairOrder) -> Node | None:
+        now_ms = self._observations.unix_ms
+        age_ms = now_ms - (self._request.before_ms or now_ms)
+        return find_owner(self._shard, order, age_ms) if isinstance(order, RestoreOrder) else None
+
+    def _choose_first_node(self, source_owner: Node | None) -> Node | None:
+        """Return the node to rebuild: on this host, with the source, or on a host that is up."""
         taken_names = {name for shard in self._all_shards for name in shard.names}
         unassigned = [
             Node(name=name, role="")
@@ -438,6 +451,7 @@ class Remedies:
             [*self._shard.nodes, *unassigned[position : position + 1]],
             key=lambda node: (
                 not self._place(node).is_local,
+                node != source_owner,
                 not node.directory,
                 node not in self._shard.voters,
             ),

@@ -7,7 +7,6 @@ from typing import assert_never
 from leto.archive.histories import Medium
 from leto.kv.sharding.slots import format_slot_range
 from leto.lineage import format_ends
-from leto.server.addresses import parse_address
 from leto_adapters.archive.folders import format_time
 from leto_adapters.recovery.inventory import join_names
 from leto_adapters.recovery.plan import (
@@ -84,7 +83,7 @@ def shell_commands(step: Step) -> list[list[str]]:
         case Start():
             return [["systemctl", "start", "leto"]]
         case Copy(place=place):
-            return [["scp", "-rp", f"{_host_of(place)}:{place.directory}", step.target]]
+            return [["scp", "-rp", f"{place.host}:{place.directory}", step.target]]
         case SetAside(place=place):
             return [["leto", "recover", "--set-aside", place.directory]]
         case Rebuild(place=place):
@@ -110,28 +109,18 @@ def _rebuild_arguments(step: Rebuild) -> list[str]:
     order, flags = step.order, ["--replaces", format_ends(step.replaced)] if step.replaced else []
     if isinstance(order, RepairOrder):
         return [*order.paths, "--accept-loss", *flags]
-    source, base = order.state.source, order.state.base
-    paths = [source.location]
-    if not base.path.is_relative_to(source.location):
-        paths.append(str(base.path))
-    if source.medium is not Medium.BACKUP:
+    paths = [step.own_folder] if step.own_folder else list(order.paths)
+    if order.state.source.medium is not Medium.BACKUP:
         flags += ["--before-index", str(order.state.index + 1)]
     if order.slots is not None:
         flags += ["--slots", format_slot_range(order.slots)]
     return paths + flags
 
 
-def _host_of(place: Place) -> str:
-    """Return a node's host as scp expects it. Without an address, assume the node's name."""
-    address = parse_address(place.address)
-    host = address.host if address is not None and address.host else place.name
-    return f"[{host}]" if ":" in host else host
-
-
 def _where(step: Step) -> str | None:
     """Return the host on which a step's commands run, or None for this host."""
     if isinstance(step, Stop | Start | SetAside | Rebuild) and not step.place.is_local:
-        return _host_of(step.place)
+        return step.place.host
     return None
 
 
@@ -158,7 +147,7 @@ def format_instructions(steps: Sequence[Step]) -> list[str]:
     for step in steps:
         host = _where(step)
         lines.append(f"  {describe_step(step)}. On {host or 'this host'}:")
-        if host is not None and isinstance(step, Rebuild):
+        if host is not None and isinstance(step, Rebuild) and not step.own_folder:
             lines.append("    # first copy the files that the command reads, unless they are there")
         if isinstance(step, Stop) and step.place.is_embedded:
             lines.append("    # stop all processes of your program")

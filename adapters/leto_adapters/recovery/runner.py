@@ -43,6 +43,7 @@ from leto_adapters.recovery.plan import (
     needs_confirmation,
 )
 from leto_adapters.recovery.planner import make_plan
+from leto_adapters.recovery.preflight import check_later_steps
 from leto_adapters.recovery.previews import Previews, delete_staged
 from leto_adapters.recovery.report import describe_pending, describe_step
 from leto_adapters.recovery.state_file import State, load_state, resume, save_state
@@ -201,7 +202,9 @@ class Runner:
             self.operator.show(self.plan)
 
     def _replan(self) -> None:
-        plan = self.previews.add_to(make_plan(self.observer.observe(self.remembered), self.request))
+        observations = self.observer.observe(self.remembered)
+        plan = check_later_steps(make_plan(observations, self.request), observations)
+        plan = self.previews.add_to(plan)
         warning = self.observer.paths.warning
         self.plan = plan + Plan(problems=(warning,) if warning else ())
 

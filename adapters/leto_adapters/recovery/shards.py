@@ -232,6 +232,7 @@ def _with_report(node: Node, shard: Shard, observations: Observations) -> Node:
         address=running.address,
         advertised_address=running.advertised_address or former_address,
         directory=running.directory or node.directory,
+        archive_folder=running.archive_folder,
         is_embedded=running.is_embedded,
         has_log=has_log,
         last_id=running.last_id if has_log else None,

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
+from typing import Final
 
 import attrs
 
@@ -23,6 +24,11 @@ from leto_adapters.restoring.reports import (
     describe_passed_over,
 )
 from leto_adapters.restoring.sources import Source, read_sources, share_backups
+
+_HOW_TO_CHOOSE_SHARD: Final = (
+    "to replace a lost shard, pass its range to --slots, so that the node serves nothing until it"
+    " has met the other shards. For a separate copy that serves at once, choose one shard with --slot"
+)
 
 
 @attrs.frozen(kw_only=True)
@@ -136,9 +142,10 @@ def _choose(histories: Sequence[History], selection: Selection, names: Collectio
     if not choice.candidates:
         raise Failed(f"no shard had the slot {slot} at that moment")
     has_shards = slot is None and len({each.slots for each in choice.candidates}) > 1
+    remedy = f": {_HOW_TO_CHOOSE_SHARD}. Or name" if has_shards else ". Name"
     raise ask_for_history(
-        "the files belong to several clusters or shards, or to several histories of one."
-        f" {'Select a shard with --slot, or name' if has_shards else 'Name'} one of these folders, or pass"
+        "the files belong to several clusters or shards, or to several histories of"
+        f" one{remedy} one of these folders, or pass"
         " the id of its history to --history:",
         choice.candidates,
         histories,
@@ -189,6 +196,6 @@ def find_shard(
     matches = [n for n, owned in enumerate(shard_slots) if all(each in owned for each in required)]
     if len(matches) != 1:
         ranges = sorted(shard_slots, key=lambda slot_range: slot_range.start)
-        remedy = "--slots must lie within one shard" if slots else "choose one shard with --slot"
+        remedy = "--slots must lie within one shard" if slots else _HOW_TO_CHOOSE_SHARD
         raise Failed(f"{path} has the slots {', '.join(map(format_slot_range, ranges))}: {remedy}")
     return matches[0]

@@ -426,6 +426,8 @@ def _installation_fields(server: ServerStatus) -> InfoFields:
     line_breaks = {ord("\r"): "_", ord("\n"): "_"}
     yield "join", ",".join(server.settings.join_addresses)
     yield "data_directory", server.data_directory.translate(line_breaks)
+    if server.archive_folder:
+        yield "archive_folder", server.archive_folder.translate(line_breaks)
 
 
 def _raft_fields(server: ServerStatus) -> InfoFields:

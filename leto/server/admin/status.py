@@ -64,6 +64,7 @@ class ServerStatus:
     reload_error: str | None = None  # why the certificates or secrets on disk cannot be used
     # The Unix time of the newest backup that this process has served, or has found in its archive.
     last_backup_at_ms: int = 0
+    archive_folder: str = ""  # the absolute path to which the archiver writes, if there is one
     archive_error: str | None = None  # why the archive cannot be written; the archiver sets it
     archive_damage: str | None = None  # the first damaged file that the archiver has found
     # The folders with this node's name that its log contradicts, and those of other clusters.

@@ -1,0 +1,36 @@
+"""The archives that nodes keep on their own machines, of which this host has at most a copy."""
+
+import shlex
+from pathlib import PurePath
+
+from leto.archive.histories import Medium
+from leto_adapters.recovery.inventory import place_of
+from leto_adapters.recovery.observations import Node, Observations, Shard
+from leto_adapters.recovery.plan import RestoreOrder
+
+
+def find_owner(shard: Shard, order: RestoreOrder, age_ms: int) -> Node | None:
+    """Return the node that has the original of the order's source, for a moment of this age."""
+    source = order.state.source
+    if source.medium is not Medium.FOLDER or len(order.paths) > 1:
+        return None
+    if source.record is None or age_ms >= source.record.retention_ms:
+        return None  # only the copy may still have that moment
+    name = PurePath(source.location).name  # it has the ids of the node and its cluster
+    return next((node for node in shard.nodes if PurePath(node.archive_folder).name == name), None)
+
+
+def advise_copy(shard: Shard, observations: Observations) -> str:
+    """Say how to fetch the archive of a node on another machine; empty if none is known."""
+    locations = {source.location for source in observations.sources}
+    nodes = [node for node in shard.nodes if node.archive_folder]
+    if not nodes or any(node.archive_folder in locations for node in nodes):
+        return ""
+    node = nodes[0]
+    archive = f"{place_of(node, observations).host}:{PurePath(node.archive_folder).parent}"
+    target = f"archive-of-{node.name}"
+    return (
+        f"{node.name} has an archive of {shard.label}, which you may copy while the node runs."
+        f" Delete any older copy, run `{shlex.join(['scp', '-rp', archive, target])}`, and pass"
+        f" {target} to this command"
+    )

@@ -1,0 +1,104 @@
+"""What `leto recover` finds out about a rollback's later steps before it asks for a stop."""
+
+import re
+import shutil
+
+import attrs
+import pytest
+
+from leto.resp import OK
+from leto_adapters.archive.folders import format_time
+from leto_adapters.commands import restore
+from leto_adapters.recovery import preflight
+
+
+def pass_moment(site):
+    """Return a moment that the archive has."""
+    site.archive_all()
+    site.world.run(1_000)
+    moment = format_time(site.world.unix_ms)
+    site.world.run(1_000)
+    for position in range(len(site.shards)):
+        site.write(position, 3)
+    site.archive_all()
+    return moment
+
+
+def test_no_node_is_stopped_if_the_first_would_not_start_again(new_site):
+    site = new_site(1)
+    moment = pass_moment(site)
+    site.machines[0].node.status.reload_error = "node.key is missing"
+
+    plan = site.plan("--before", moment)
+
+    assert ("refused", []) == (plan["result"], plan["steps"])
+    assert "id1 would not start again" in plan["needs"][0]
+
+
+def test_no_node_is_stopped_if_its_files_cannot_be_replaced(new_site, monkeypatch):
+    site = new_site(1)
+    moment = pass_moment(site)
+    monkeypatch.setattr(preflight.os, "access", lambda *_: False)  # root ignores modes
+
+    plan = site.plan("--before", moment, "--no-preview")
+
+    assert [] == plan["steps"]
+    assert "cannot be replaced" in plan["needs"][0]
+
+
+def test_the_plan_names_a_node_that_would_not_find_its_cluster_again(new_site):
+    site = new_site(3)
+    machine = site.machines[2]
+    site.stop(machine)
+    machine.settings = attrs.evolve(machine.settings, join=None)
+    site.start(machine)
+
+    (note,) = site.plan("--before", pass_moment(site))["notes"]
+
+    assert note.startswith("id3 has started without 127.0.0.1:1379 in -join")
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_another_machine_restores_from_its_own_archive_or_gets_the_copy(new_site, has_expired):
+    site = new_site(1, 2)
+    site.local_names, site.retention_ms = {"id1"}, 1 if has_expired else 10**15
+    moment, copy = pass_moment(site), site.root / "copy"
+    folder = site.folder_of(site.machines[2]).path
+    own_path = site.machines[2].node.status.archive_folder = f"/there/{folder.name}"
+    shutil.move(folder, copy / folder.name)
+    shutil.rmtree(site.folder_of(site.machines[1]).path)
+
+    refusal = site.plan("--before", moment)
+    plan = site.plan(str(copy), "--before", moment)
+
+    assert "`scp -rp 127.0.0.1:/there archive-of-id3`" in refusal["needs"][0]
+    (step,) = [each for each in plan["steps"] if each["action"] == "rebuild" and each["manual"]]
+    expected = ("id2", str(copy / folder.name)) if has_expired else ("id3", own_path)
+    assert expected == (step["node"], step["commands"][0][2])
+    assert has_expired == any("before you stop a node" in note for note in plan["notes"])
+    assert plan["losses"][-1].endswith("are lost, as are any later ones")
+
+
+def test_the_plan_names_a_flush_that_it_would_undo_in_only_one_shard(new_site):
+    site = new_site(1, 1)
+    pass_moment(site)
+    for machine in site.machines:
+        site.world.run(30)
+        moment = format_time(site.world.unix_ms)
+        assert OK == site.execute(machine, "flushall")
+    site.archive_all()
+
+    (note,) = site.plan("--before", moment)["notes"]
+    plan = site.plan("--before", re.search(r"FLUSHALL .* --before (\S+)", note)[1])
+
+    assert [] == plan["notes"]
+    assert ["id1 gets 4 keys", "id2 gets 4 keys"] == [text[:15] for text in plan["restored_data"]]
+
+
+def test_a_restore_by_hand_explains_both_flags_for_a_shard(new_site, capsys):
+    site = new_site(1, 1)
+    site.archive_all()
+
+    assert 1 == restore.main([str(site.archive), f"-raftdir={site.root}/new", "-id=id2"])
+
+    assert re.search("lost shard.* --slots.* separate copy.* --slot", capsys.readouterr().err)
