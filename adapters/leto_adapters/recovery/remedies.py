@@ -49,7 +49,7 @@ from leto_adapters.recovery.plan import (
     Stop,
     Wait,
 )
-from leto_adapters.recovery.remote_archives import advise_copy, find_owner
+from leto_adapters.recovery.remote_archives import advise_copy, find_owner, needs_copy
 from leto_adapters.restoring.point_in_time import State
 from leto_adapters.restoring.reports import describe_entry
 from leto_adapters.restoring.restore import needs_import
@@ -143,17 +143,18 @@ class Remedies:
                 f" {format_time(observations.unix_ms)}: check the time zone of --before"
             )
         advice = advise_copy(self._shard, observations)
+        if needs_copy(self._shard, state, observations):
+            return self._refuse(
+                f"this host lacks the data from just before {format_time(before_ms)}: {advice}"
+            )
         if state is not None:
             return self._restore(state) + Plan(notes=(advice,) if advice and state.loss else ())
         own = [source for source in sources if source.cluster_id == self._shard.shard_id]
         reason = f" ({explain_missing_base(own)})" if own else ""
-        remedy = (advice if not own else "") or (
-            "pass the path of an archive or a backup. If there is no archive, stop one follower at"
-            " once, and pass its data directory, which cannot be read while its node runs"
-        )
         return self._refuse(
             f"nothing has the data of {self._shard.label} from before {format_time(before_ms)}{reason}:"
-            f" {remedy}"
+            " pass the path of an archive or a backup. If there is no archive, stop one follower at"
+            " once, and pass its data directory, which cannot be read while its node runs"
         )
 
     def plan_other_history(self) -> Plan:
@@ -451,7 +452,7 @@ class Remedies:
             [*self._shard.nodes, *unassigned[position : position + 1]],
             key=lambda node: (
                 not self._place(node).is_local,
-                node != source_owner,
+                not (self._place(node).is_local or node == source_owner),
                 not node.directory,
                 node not in self._shard.voters,
             ),

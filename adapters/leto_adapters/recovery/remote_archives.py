@@ -7,6 +7,7 @@ from leto.archive.histories import Medium
 from leto_adapters.recovery.inventory import place_of
 from leto_adapters.recovery.observations import Node, Observations, Shard
 from leto_adapters.recovery.plan import RestoreOrder
+from leto_adapters.restoring.point_in_time import State
 
 
 def find_owner(shard: Shard, order: RestoreOrder, age_ms: int) -> Node | None:
@@ -20,13 +21,27 @@ def find_owner(shard: Shard, order: RestoreOrder, age_ms: int) -> Node | None:
     return next((node for node in shard.nodes if PurePath(node.archive_folder).name == name), None)
 
 
+def needs_copy(shard: Shard, state: State | None, observations: Observations) -> bool:
+    """Return whether a rollback would lose writes only because nobody has fetched an archive.
+
+    The local folder of a node that has left in a split offers the shard's state at that split. A
+    backup file, in contrast, is the operator's choice.
+    """
+    if state is not None and (state.loss is None or state.source.medium is not Medium.FOLDER):
+        return False
+    nodes = [node for node in shard.nodes if node.archive_folder]
+    known_names = {PurePath(source.location).name for source in observations.sources}
+    is_fetched = any(PurePath(node.archive_folder).name in known_names for node in nodes)
+    return not is_fetched and any(observations.running_named(node.name) for node in nodes)
+
+
 def advise_copy(shard: Shard, observations: Observations) -> str:
     """Say how to fetch the archive of a node on another machine; empty if none is known."""
     locations = {source.location for source in observations.sources}
     nodes = [node for node in shard.nodes if node.archive_folder]
     if not nodes or any(node.archive_folder in locations for node in nodes):
         return ""
-    node = nodes[0]
+    node = min(nodes, key=lambda node: observations.running_named(node.name) is None)
     archive = f"{place_of(node, observations).host}:{PurePath(node.archive_folder).parent}"
     target = f"archive-of-{node.name}"
     return (

@@ -102,3 +102,38 @@ def test_a_restore_by_hand_explains_both_flags_for_a_shard(new_site, capsys):
     assert 1 == restore.main([str(site.archive), f"-raftdir={site.root}/new", "-id=id2"])
 
     assert re.search("lost shard.* --slots.* separate copy.* --slot", capsys.readouterr().err)
+
+
+@pytest.fixture
+def split_site(new_site):
+    """Two shards, whose archive also has the folders from before the split."""
+    site = new_site(2)
+    site.archive_all()
+    site.split(site.machines[1:])
+    site.shards = [site.machines[:1], site.machines[1:]]
+    site.write(0, 4)
+    return site
+
+
+def test_a_folder_that_ends_at_a_split_does_not_stand_in_for_a_remote_archive(split_site):
+    site = split_site
+    moment, folder = pass_moment(site), site.folder_of(site.machines[0]).path
+    site.machines[0].node.status.archive_folder = f"/there/{folder.name}"
+    shutil.rmtree(folder)
+
+    plan = site.plan("--before", moment)
+
+    assert [] == plan["steps"]
+    assert "pass archive-of-id1 to this command" in plan["needs"][0]
+
+
+@pytest.mark.parametrize("other_name", ["id1", "id2", "none"])
+def test_after_a_rollback_the_state_before_a_split_is_not_offered(split_site, other_name):
+    site = split_site
+    assert "recovered" == site.recover("--before", pass_moment(site))["result"]
+    site.archive_all()
+    for folder in site.archive.glob(f"{other_name}-*"):
+        shutil.rmtree(folder)
+    site.local_names.discard(other_name)
+
+    assert [] == site.plan()["notes"]
