@@ -1,0 +1,55 @@
+"""The exercises in the guides for recovery, backups and upgrades, typed into one shell."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.installations import unpack_previous_release, write_program
+from tests.support.pages import DOCS
+from tests.support.real_nodes import is_free
+
+pytestmark = [
+    pytest.mark.thorough,
+    pytest.mark.timeout(900),
+    pytest.mark.xdist_group("the default ports"),
+]
+
+SEPARATOR = "--next-command--"
+
+
+@pytest.mark.parametrize("page", ["back-up-and-restore", "recover", "upgrade"])
+def test_the_exercise_prints_what_the_page_shows(page, tmp_path):
+    if not all(map(is_free, (7001, 7002, 7003, 17001, 17002, 17003))):
+        pytest.skip("something listens at the ports that the page names")
+    exercise = (DOCS / f"how-to/{page}.md").read_text("utf-8").partition("\n## 4. ")[0]
+    steps = re.findall(r"(?m)^\$ (.+)\n((?:[^$`].*\n)*)", exercise)
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    if "$OLD" in exercise:
+        write_program(tmp_path / "old", unpack_previous_release(tmp_path))
+
+    with subprocess.Popen(
+        ["bash", "-c", f"\necho {SEPARATOR}\n".join(command for command, _ in steps)],
+        cwd=tmp_path,
+        env={**os.environ, "PATH": path, "OLD": "./old"},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        process_group=0,
+    ) as shell:
+        try:
+            screen, _ = shell.communicate(timeout=600)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+
+    (tmp_path / "screen").write_text(screen)
+    for (command, shown), printed in zip(steps, screen.split(SEPARATOR), strict=True):
+        pattern = ".*".join(re.escape(part.strip()) for part in shown.split("..."))
+        assert re.search(pattern, printed, re.DOTALL), f"$ {command}{printed}"

@@ -1,0 +1,224 @@
+"""Machines on a private network, on which Leto is installed as in "Operate a cluster".
+
+Each machine has a network namespace and a root directory of its own, so that all use the default
+ports and the paths of `examples/deploy`. Everything else in that root is a link to the real file
+system. A user namespace holds it all, so nothing outside changes, and root is not needed.
+`Machine.run` plays the parts of systemctl and scp.
+"""
+
+import os
+import re
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from tests.support.deployments import HERE as EXAMPLES
+
+TIMEOUT_S = 300
+RELEASE_0_5 = "77a3db64bc33dccb35a8279e8d02251118b375bb"
+
+_OWN_DIRECTORIES = (
+    "etc/leto",
+    "var/lib/leto",
+    "opt/leto/bin",
+    "backups/archive",
+    "operator",
+    "real",
+)
+_NEW_CERTIFICATE = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90"
+_NEW_NETWORK = ("unshare", "--map-root-user", "--net")
+
+
+def unpack_previous_release(directory):
+    """Return a checkout of the previous release, inside this directory."""
+    command = ["git", "archive", "--prefix=previous/", RELEASE_0_5, "leto", "adapters", "examples"]
+    packed = subprocess.run(
+        command, cwd=Path(__file__).parents[2], capture_output=True, check=False
+    )
+    if packed.returncode:
+        pytest.skip(f"this is not a full clone, it lacks {RELEASE_0_5}")
+    subprocess.run(["tar", "-x"], cwd=directory, input=packed.stdout, check=True)
+    return directory / "previous"
+
+
+def write_program(path, checkout):
+    """Write a `leto` command that runs the code in a checkout."""
+    path.write_text(
+        f"#!/bin/sh\nPYTHONPATH={shlex.quote(f'{checkout}:{checkout}/adapters')}"
+        f' exec {shlex.quote(sys.executable)} -m leto_adapters.command_line "$@"\n'
+    )
+    path.chmod(0o755)
+
+
+def can_create_machines():
+    programs = ("unshare", "nsenter", "ip", "openssl")
+    return all(map(shutil.which, programs)) and subprocess.call([*_NEW_NETWORK, "true"]) == 0
+
+
+class Network(ExitStack):
+    """A switch and a certificate authority. Closing it ends all processes of its machines."""
+
+    def __init__(self, directory):
+        super().__init__()
+        self.directory, self.machines = directory, {}
+        self._pid = self.hold_namespaces(_NEW_NETWORK)
+        _configure(self._pid, "link add switch type bridge", "link set switch up")
+        self._sign("ca", "-addext keyUsage=keyCertSign")
+        for name in ("password", "secret"):
+            (directory / name).write_text(f"the-{name}-of-this-test\n")
+
+    def spawn(self, command, **arguments):
+        process = self.enter_context(subprocess.Popen(command, process_group=0, **arguments))
+        self.callback(_kill, process)
+        return process
+
+    def hold_namespaces(self, command):
+        """Return the id of a process that keeps the namespaces of an `unshare` command alive."""
+        process = self.spawn(
+            [*command, "sh", "-c", "echo; exec cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
+        assert process.stdout.readline()
+        return process.pid
+
+    def add_machine(self, name, number):
+        """Add the machine 10.0.0.`number`, whose certificate has no other address."""
+        host, link = f"10.0.0.{number}", f"port{number}"
+        pid = self.hold_namespaces([*_enter(self._pid), "unshare", "--net", "--mount", "--uts"])
+        _configure(
+            self._pid,
+            f"link add {link} type veth peer name eth0 netns {pid}",
+            f"link set {link} master switch up",
+        )
+        _configure(pid, "link set lo up", f"address add {host}/24 dev eth0", "link set eth0 up")
+        machine = self.machines[host] = Machine(self, name, host, pid)
+        self._sign(
+            "node",
+            "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE"
+            f" -addext extendedKeyUsage=serverAuth,clientAuth -addext subjectAltName=IP:{host}",
+        )
+        for file in ("password", "secret", "ca.crt", "node.crt", "node.key"):
+            shutil.copy(self.directory / file, machine.path("/etc/leto"))
+        return machine
+
+    def _sign(self, name, flags):
+        command = f"{_NEW_CERTIFICATE} -subj /CN={name} -keyout {name}.key -out {name}.crt {flags}"
+        subprocess.run(command.split(), cwd=self.directory, check=True, capture_output=True)
+
+
+class Machine:
+    """One machine, with the service `leto` and an operator's shell."""
+
+    def __init__(self, network, name, host, pid):
+        self.network, self.name, self.host = network, name, host
+        self._root, self._service = network.directory / name, None
+        self._enter = [*_enter(pid), "--mount", "--uts"]
+        for directory in _OWN_DIRECTORIES:
+            (self._root / directory).mkdir(parents=True)
+        for directory in ("/", "/etc", "/opt", "/var", "/var/lib"):
+            for real in Path(directory).glob("*"):
+                with suppress(FileExistsError):
+                    self.path(real).symlink_to(f"/real{real}")
+        subprocess.run([*self._enter, "mount", "--rbind", "/", self.path("/real")], check=True)
+        subprocess.run([*self._enter, "hostname", name], check=True)
+
+    def path(self, path):
+        """Return where the test finds a file of this machine."""
+        return self._root / Path("/operator", path).relative_to("/")
+
+    def install(self, checkout):
+        """Make `leto` run the code in this directory."""
+        write_program(self.path("/opt/leto/bin/leto"), checkout)
+
+    def configure(self, checkout, join):
+        """Install the settings of a checkout, with these machines in `join`."""
+        text = (checkout / "examples/deploy/settings.toml").read_text("utf-8")
+        line = f"join = {[machine.host for machine in join]}"
+        self.path("/etc/leto/settings.toml").write_text(re.sub("(?m)^join = .*", line, text))
+
+    def spawn(self, line, log_name, **variables):
+        with self.path(log_name).open("ab") as log:
+            return self.network.spawn(
+                self._shell(line, variables), stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
+
+    def run(self, line, exit_codes=(0,)):
+        """Execute a line that the operator types, and return its output."""
+        print(f"{self.name}$ {line}")  # noqa: T201 - a failure shows the whole session
+        match shlex.split(line):
+            case ["systemctl", "start", "leto"]:
+                self._start_service()
+            case ["systemctl", "stop", "leto"]:
+                self._service.terminate()
+                assert 0 == self._service.wait(TIMEOUT_S)
+            case ["scp", "-rp", source, target]:
+                host, path = source.split(":")
+                remote = self.network.machines[host].path(path)
+                subprocess.call(["cp", "-rp", remote, self.path(target)])  # files may vanish
+            case _:
+                done = subprocess.run(
+                    self._shell(line, {"LETO_CONFIG": "/etc/leto/settings.toml"}),
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.STDOUT,
+                    text=True,
+                    timeout=TIMEOUT_S,
+                    check=False,
+                )
+                print(done.stdout, end="", flush=True)  # noqa: T201
+                assert done.returncode in exit_codes
+                return done.stdout
+        return ""
+
+    def lose_data_disk(self):
+        _kill(self._service)
+        shutil.rmtree(self.path("/var/lib/leto"))
+        self.path("/var/lib/leto").mkdir()
+
+    def _start_service(self):
+        """Run the unit's command, and wait for its notification, as systemd does."""
+        unit = (EXAMPLES / "leto.service").read_text("utf-8")
+        command = re.search("(?m)^ExecStart=(.+)", unit)[1].replace("%H", self.name)
+        with (
+            TemporaryDirectory(dir="/tmp") as directory,  # a socket needs a short path
+            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager,
+        ):
+            manager.bind(f"{directory}/notify")
+            manager.settimeout(1)
+            self._service = self.spawn(command, "leto.log", NOTIFY_SOCKET=f"{directory}/notify")
+            while True:
+                assert self._service.poll() is None, self.path("leto.log").read_text()
+                with suppress(TimeoutError):
+                    if b"READY=1" in manager.recv(4096):
+                        return
+
+    def _shell(self, line, variables):
+        variables = {"PATH": f"/opt/leto/bin:{os.environ['PATH']}", **variables}
+        return [
+            *(*self._enter, "unshare", f"--root={self._root}", "--wd=/operator"),
+            *("env", *[f"{name}={value}" for name, value in variables.items()]),
+            *("sh", "-c", f"exec {line}"),
+        ]
+
+
+def _enter(pid):
+    return ["nsenter", f"--target={pid}", "--preserve-credentials", "--user", "--net"]
+
+
+def _configure(pid, *lines):
+    subprocess.run(
+        [*_enter(pid), "ip", "-batch", "-"], input="\n".join(lines), text=True, check=True
+    )
+
+
+def _kill(process):
+    if process.poll() is None:
+        os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
