@@ -53,7 +53,7 @@ def test_a_division_is_refused_with_the_commands_that_it_would_break(cluster_of_
     assert [1, 1, 1] == [split.main([*names, "-a", port]) for names in orders]
 
     crossing, stranger, nobody = capsys.readouterr().err.splitlines()
-    assert "commands with keys of several slots: MGET (1)" in crossing
+    assert "commands with keys of several slots: MGET (1), on keys such as " in crossing
     assert "leto split: no node is named 'id7': the members are id1, id2, id3" == stranger
     assert "would have no voter left" in nobody
 

@@ -38,6 +38,7 @@ class Credentials:
     user: str = ""
     password: str = ""
     tls: ssl.SSLContext | None = None
+    remedy: str = ""  # follows the error of a rejected login
 
 
 def tls_context(ca_path: Path | None, certificate: Path | None, key: Path | None) -> ssl.SSLContext:
@@ -99,7 +100,9 @@ class Client:
                     raise Unreachable(f"{address} is still starting{hint}")
                 has_spaces = credentials.password != credentials.password.strip()
                 hint = " (the password begins or ends with a space)" if has_spaces else ""
-                raise Failed(f"{address} rejected the login: {reply.message}{hint}")
+                raise Failed(
+                    f"{address} rejected the login: {reply.message}{hint}{credentials.remedy}"
+                )
 
     def __enter__(self) -> Self:
         return self

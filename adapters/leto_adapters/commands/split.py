@@ -243,11 +243,15 @@ class _Split:
 
 
 def _describe_crossslot_commands(infos: Sequence[NodeInfo]) -> str:
-    """List recent commands with keys in several hash slots, and their counts over all nodes."""
+    """List recent commands with keys in several hash slots, their counts and key prefixes."""
     calls: dict[str, int] = {}
+    patterns: set[str] = set()
     for field, line in [item for info in infos for item in info.fields.items()]:
         stats = parse_subfields(line) if field.startswith(_CROSSSLOT_FIELD_PREFIX) else None
         if stats is not None and int(stats["seconds_ago"]) < CROSSSLOT_WINDOW_S:
             name = field.removeprefix(_CROSSSLOT_FIELD_PREFIX).upper()
             calls[name] = calls.get(name, 0) + int(stats["calls"])
-    return ", ".join([f"{name} ({count})" for name, count in sorted(calls.items())])
+            if prefix := stats.get("key_prefix"):
+                patterns.add(f"{prefix}*")
+    commands = ", ".join([f"{name} ({count})" for name, count in sorted(calls.items())])
+    return f"{commands}, on keys such as {', '.join(sorted(patterns))}" if patterns else commands

@@ -19,6 +19,11 @@ from leto_adapters.startup.options import read_options
 EXIT_USAGE: Final = 2
 PORT: Final = 5379
 
+_LOGIN_REMEDY: Final = (
+    " Editing requirepass in the settings does not change a cluster's password: log in with the"
+    " present one (--password-file), and send CONFIG SET requirepass"
+)
+
 
 def run(name: str, body: Callable[[], int]) -> int:
     """Run the body of a subcommand and return its exit code; print errors as one line."""
@@ -133,4 +138,5 @@ def load_credentials(options: Namespace) -> Credentials:
         reason = describe_os_error(error) if isinstance(error, OSError) else "it is not text"
         raise Failed(f"cannot use {password_path}: {reason}") from error
     tls = tls_context(ca_path, certificate, key) if options.tls or ca_path else None
-    return Credentials(user=user, password=password, tls=tls)
+    remedy = _LOGIN_REMEDY if password_path is None else ""
+    return Credentials(user=user, password=password, tls=tls, remedy=remedy)

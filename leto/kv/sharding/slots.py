@@ -107,6 +107,14 @@ def slot_of_first_key(request: Request) -> int:
     return slot_of(keys[0][0]) if keys else 0
 
 
+def first_key(request: Request) -> bytes:
+    """Return the first key of a command; empty if it has none."""
+    request = unwrap_envelope(request)
+    command = command_for(request)
+    keys = keys_with_access(command, request) if isinstance(command, Command) else None
+    return keys[0][0] if keys else b""
+
+
 def _slot_of_keys(command: Command, request: Request) -> int:
     """Return the common slot of all keys that a command uses, including movable keys."""
     if command.name == "session":

@@ -477,7 +477,7 @@ def _check_quorum(server: ServerStatus, cluster_view: ClusterView) -> Iterator[C
             f" {' and '.join(unreachable_names)}. If that does not help, run leto recover",
         )
     elif spare_voters == 0 and cluster_view.raft.configuration.voters == (server.node_id,):
-        join_setting = server.settings.wording.setting("join", cluster_view.identity.client_address)
+        join_setting = server.settings.wording.setting("join", _describe_own_address(cluster_view))
         yield Condition(
             "survives_no_loss",
             Severity.WARNING,
@@ -525,7 +525,7 @@ def _check_join_setting(server: ServerStatus, cluster_view: ClusterView) -> Iter
     if not peers or server.settings.join is not None or server.store is None:
         return
     addresses = [cluster_view.links.client_addresses.public_address(node_id) for node_id in peers]
-    join_addresses = ",".join(filter(None, (str(cluster_view.identity.client_address), *addresses)))
+    join_addresses = ",".join(filter(None, (_describe_own_address(cluster_view), *addresses)))
     yield Condition(
         "has_no_join",
         Severity.WARNING,
@@ -549,6 +549,25 @@ def _check_repair_login(server: ServerStatus, cluster_view: ClusterView) -> Iter
         )
 
 
+def _check_password(server: ServerStatus, cluster_view: ClusterView) -> Iterator[Condition]:
+    """Yield a warning if a key-value node has started with another password than the cluster's.
+
+    After a later change, the node cannot know whether its settings have been updated too.
+    """
+    password, access_control = server.settings.requirepass, server.access_control
+    if not password or server.store is None or not cluster_view.has_replayed_log:
+        return
+    started_at_ms = server.turn.unix_ms - server.uptime_us // 1000
+    is_changed_since = access_control.password_changed_at_ms >= started_at_ms
+    if not (is_changed_since or access_control.has_password(password)):
+        yield Condition(
+            "password_ignored",
+            Severity.WARNING,
+            f"{server.settings.name} ignores its -requirepass, which is not the cluster's password:"
+            " send CONFIG SET requirepass to change that, or correct the setting and restart the node",
+        )
+
+
 _CLUSTER_CHECKS: Final[tuple[Callable[[ServerStatus, ClusterView], Iterator[Condition]], ...]] = (
     _check_cluster_mismatch,
     _check_split_brain,
@@ -563,6 +582,7 @@ _CLUSTER_CHECKS: Final[tuple[Callable[[ServerStatus, ClusterView], Iterator[Cond
     _check_priorities,
     _check_join_setting,
     _check_repair_login,
+    _check_password,
 )
 
 
@@ -579,6 +599,12 @@ def _unreachable_voter_names(cluster_view: ClusterView) -> list[str]:
         and member.node_id != own_id
         and not cluster_view.links.is_up(member.node_id)
     ]
+
+
+def _describe_own_address(cluster_view: ClusterView) -> str:
+    """Return this node's client address, with a placeholder until it has learned its host."""
+    address, name = cluster_view.identity.client_address, cluster_view.identity.settings.name
+    return str(address) if address.has_specific_host else f"<host of {name}>:{address.port}"
 
 
 def _format_lag(lag_entries: int, lag_us: Micros) -> str:

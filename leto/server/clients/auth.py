@@ -115,6 +115,8 @@ class AccessControl:
         self.requirepass_hash = hash_password(password.encode()) if password else b""
         self._is_secret_the_password = users is None and (password,) == settings.secrets[:1]
         self._secret_hashes: tuple[bytes, ...] = ()
+        # The log's time of the last change of the default user's passwords; 0 if it is unknown.
+        self.password_changed_at_ms = 0
         # The users in force, by name. A change is compared with them, to find whom it affects.
         self.users = self._load_users()
         self.acl_log: list[AclLogEntry] = []  # newest first
@@ -131,6 +133,10 @@ class AccessControl:
     def default_user(self) -> User:
         """The user of clients that have not authenticated."""
         return self.users[DEFAULT_USER]
+
+    def has_password(self, password: str) -> bool:
+        """Return whether this is one of the default user's passwords."""
+        return hash_password(password.encode()) in self.default_user.passwords
 
     @property
     def is_open_to_network(self) -> bool:
@@ -331,6 +337,8 @@ class AccessControl:
         ignored from now on, with a warning.
         """
         old_users, self.users = self.users, self._load_users()
+        if self.default_user.passwords != old_users[DEFAULT_USER].passwords:
+            self.password_changed_at_ms = changed_at_ms or 0
         if self.requirepass_hash and self.requirepass_hash not in self.default_user.passwords:
             self.requirepass_hash = b""
             self._turn.log_warning(

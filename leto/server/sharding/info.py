@@ -103,7 +103,10 @@ class ShardInfo:
             yield f"group{position}", ",".join([f"{key}={value}" for key, value in fields.items()])
         for command_name, stats in sorted(self._redirector.cross_slot_stats.items()):
             ago_s = max(self._status.turn.unix_ms - stats.last_seen_ms, 0) // 1000
-            yield f"crossslot_{command_name}", f"calls={stats.count},seconds_ago={ago_s}"
+            yield (
+                f"crossslot_{command_name}",
+                f"calls={stats.count},seconds_ago={ago_s},key_prefix={stats.key_prefix}",
+            )
 
     def shard_fields(self) -> list[dict[str, str]]:
         """Return the fields of each shard in slot order; empty if the cluster has never split."""

@@ -9,6 +9,7 @@ Until the cluster splits, nothing is rejected. The node only counts the commands
 several hash slots, because these will stop working after the first split.
 """
 
+import re
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final
@@ -22,6 +23,7 @@ from leto.kv.sharding.slots import (
     NO_SLOT,
     SEVERAL_SLOTS,
     common_slot,
+    first_key,
     has_one_key,
     slot_of,
     slot_of_request,
@@ -36,6 +38,9 @@ INSPECTED_ARGS_MAX: Final = 200
 
 _AT_MOST_ONE_KEY: Final = (b"0", b"1")
 _SCRIPT_ARGS_MIN: Final = 3  # the command name, the script, and the number of keys
+_SAMPLE_INTERVAL_MS: Final = 1_000  # so that frequent commands do not pay for the sample
+# Enough of a key to tell its application. The rest may be data that readers of INFO must not see.
+_KEY_PREFIX: Final = re.compile(rb"[{:]?[A-Za-z_.-]{0,12}:?")
 
 
 @attrs.define
@@ -44,6 +49,8 @@ class CrossSlotStats:
 
     count: int = 0
     last_seen_ms: int = 0  # Unix time
+    key_prefix: str = ""  # of a key in the call at `sampled_at_ms`
+    sampled_at_ms: int = 0
 
 
 class Redirector:
@@ -120,7 +127,7 @@ class Redirector:
         ]
         slot = common_slot(slots)
         if slot == SEVERAL_SLOTS and self._gossip.shard_map is None:
-            self._record_cross_slot("exec")
+            self._record_cross_slot("exec", requests[:INSPECTED_ARGS_MAX])
         return self.check_slot(slot)
 
     def check_slot(self, slot: int) -> ErrorReply | None:
@@ -146,11 +153,15 @@ class Redirector:
         ):
             return  # at most one key, as with most scripts
         if slot_of_request(request[: INSPECTED_ARGS_MAX + 1]) == SEVERAL_SLOTS:
-            self._record_cross_slot(command_name)
+            self._record_cross_slot(command_name, [request[: INSPECTED_ARGS_MAX + 1]])
 
-    def _record_cross_slot(self, command_name: str) -> None:
+    def _record_cross_slot(self, command_name: str, requests: Sequence[Request]) -> None:
         """Count one cross-slot call of a command, and record its time."""
         stats = self.cross_slot_stats.setdefault(command_name, CrossSlotStats())
+        if self._turn.unix_ms - stats.sampled_at_ms >= _SAMPLE_INTERVAL_MS:
+            prefix = _KEY_PREFIX.match(next(filter(None, map(first_key, requests)), b""))
+            stats.key_prefix = prefix[0].decode() if prefix else ""
+            stats.sampled_at_ms = self._turn.unix_ms
         stats.count += 1
         stats.last_seen_ms = self._turn.unix_ms
 

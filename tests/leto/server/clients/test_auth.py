@@ -3,6 +3,7 @@
 What a single node answers is held against redis-server in `tests/properties/test_redis_acl.py`.
 """
 
+import attrs
 import pytest
 
 from leto.resp import OK, ErrorReply, Simple
@@ -182,6 +183,31 @@ def test_a_cluster_has_the_password_that_it_was_founded_with(world):
 
     assert OK == world.client(first).execute("AUTH secret")
     assert first.messages("-requirepass is not the password of this cluster, and is ignored")
+
+
+def test_an_ignored_password_is_a_condition_only_if_the_node_has_started_with_it(world):
+    machine = world.machine(1, requirepass="old")
+    machine.start()
+    world.run(1_000)
+
+    def execute(password, command):
+        client = world.client(machine)
+        assert OK == client.execute(f"AUTH {password}")
+        return client.execute(command)
+
+    def restart_with(password):
+        world.run(1_000)
+        machine.kill()
+        machine.settings = attrs.evolve(machine.settings, requirepass=password)
+        machine.start()
+        world.run(1_000)
+
+    execute("old", "CONFIG SET requirepass new")
+    assert b"conditions:\r" in execute("new", "INFO health")
+    restart_with("old")
+    assert b"conditions:password_ignored=warning" in execute("new", "INFO health")
+    restart_with("new")
+    assert b"conditions:\r" in execute("new", "INFO health")
 
 
 def from_elsewhere(world, machine):

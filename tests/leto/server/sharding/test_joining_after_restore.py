@@ -79,3 +79,11 @@ def test_a_new_node_waits_while_its_own_shard_has_no_leader(world):
     assert {lower.name} == lower.members.keys()
     operator.start(stopped)
     world.run_until(lambda: joiner.name in survivor.members)
+
+
+def test_a_node_that_does_not_know_its_host_leaves_it_to_the_operator(restored):
+    _, lower, _ = restored
+
+    texts = [condition.text for condition in find_conditions(lower.node.status)]
+
+    assert any(text.endswith("-join <host of id3>:3379") for text in texts), texts

@@ -141,7 +141,7 @@ def test_one_group_counts_the_commands_that_a_division_would_refuse(undivided, w
     client = world.client(undivided.leader)
     for command in ("MGET {a}1 {a}2", "DEL a", "EVAL return 1 a", "SUNION c d", "SUNION c d"):
         client.execute(command)
-    client.send("MULTI", "GET a", "GET b", "EXEC")
+    client.send("MULTI", "GET rq:private", "GET b", "EXEC")
     world.run(2_000)
 
     counted = {
@@ -149,7 +149,8 @@ def test_one_group_counts_the_commands_that_a_division_would_refuse(undivided, w
     }
 
     assert {"crossslot_exec", "crossslot_mset", "crossslot_sunion"} == set(counted)
-    assert "calls=2,seconds_ago=2" == counted["crossslot_sunion"]
+    assert "calls=2,seconds_ago=2,key_prefix=c" == counted["crossslot_sunion"]
+    assert counted["crossslot_exec"].endswith(",key_prefix=rq:")
 
 
 def test_a_warning_names_a_group_that_does_not_answer(divided, world):
