@@ -256,9 +256,9 @@ class Operator:
                 subprocess.check_output(["openssl", "rand", "-hex", "32"])
             )
         settings = (ROOT / "examples/deploy/settings.toml").read_text()
-        settings = (
-            settings.replace("10.0.0.", "10.77.0.") + 'http = ":9379"\ndiskreserve = "32mb"\n'
-        )
+        # The earlier release lacks the settings for applications, and the clients count errors.
+        settings = settings.partition("# For applications")[0].replace("10.0.0.", "10.77.0.")
+        settings += 'writes = "forward"\ndiskreserve = "32mb"\n'
         (self.cluster / "settings.toml").write_text(settings)
         for machine in self.machines:
             machine.install(self.cluster)

@@ -28,6 +28,10 @@ x-node: &node
 x-settings: &settings
   LETO_JOIN: leto1,leto2,leto3
   LETO_WRITES: forward
+  # The next three are the settings of docs/how-to/connect-an-application.md.
+  LETO_STANDALONE: "yes"  # this excludes clients of Redis Cluster; remove it if you use those
+  LETO_OVERLOAD_POLICY: wait
+  LETO_LEADER_WAIT: 6s  # then connections close, and a client may repeat its write
   LETO_ARCHIVE: /backups/archive
   LETO_HTTP: 127.0.0.1:9379
   LETO_REQUIREPASS: file:/etc/leto/password

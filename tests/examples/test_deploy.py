@@ -31,6 +31,19 @@ def test_containers_are_given_settings_that_exist_and_protect_them(name):
         assert PROTECTED_BY <= {flag for flag, value in options.values.items() if value}
 
 
+def test_every_example_has_the_settings_that_the_manual_recommends_for_applications():
+    recommended = {"standalone": "yes", "overload-policy": "wait", "leader-wait": "6s"}
+    containers = [
+        *environments("compose.yaml").values(),
+        *environments("statefulset.yaml").values(),
+    ]
+    examples = [read_options([], environment) for environment in containers]
+    examples.append(read_options([f"-config={HERE / 'settings.toml'}"], {}))
+
+    for options in examples:
+        assert recommended == {flag: options.values[flag] for flag in recommended}
+
+
 def test_containers_have_a_memory_limit_a_health_check_and_a_fixed_image():
     compose = yaml.safe_load((HERE / "compose.yaml").read_text("utf-8"))
     *_, stateful_set = yaml.safe_load_all((HERE / "statefulset.yaml").read_text("utf-8"))
