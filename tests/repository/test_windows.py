@@ -41,6 +41,8 @@ check_machine(Counter, examples=2, seeds=[])
 @pytest.mark.parametrize(
     "program",
     [
+        "from leto_sim import check_class",
+        "from leto_sim.programs import world",
         LETO_SIM.format("campaign --seeds 1..4 --jobs 2"),
         LETO_SIM.format("mutants"),
         "from leto_adapters.launcher import main; main()",

@@ -15,6 +15,11 @@ The modules, from the top down. Each imports only those that follow it.
     - Basics: `clock`, `current`, `errors`, `failures` and `frames`.
 """
 
+from leto.platforms import require_posix
+
+require_posix("A simulated host")
+
+# ruff: noqa: E402 - these modules cannot be imported on Windows
 from leto_sim.hosts.errors import (
     Deadlock,
     NotLinearizable,
