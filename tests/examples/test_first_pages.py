@@ -155,18 +155,20 @@ def test_the_readme_shows_an_embedded_node(terminals):
 
 
 @pytest.mark.thorough
-def test_the_readme_makes_django_survive_a_dead_host(terminals):
-    [setting] = re.findall(r"```python\n(import os\s+DATABASES.*?)```", README, re.DOTALL)
+def test_django_survives_a_dead_host_as_the_readme_says(terminals):
+    guide = (ROOT / "docs/how-to/replicate-a-database.md").read_text()
+    [setting] = re.findall(r"```python\n(import os\s+DATABASES.*?)```", guide, re.DOTALL)
     terminals.run(f"{sys.executable} -m django startproject shop .")
+    with (terminals.folder / "shop" / "settings.py").open("a") as settings:
+        settings.write(setting)
     ports = free_ports(6)
     addresses = [f"127.0.0.1:{port}" for port in ports[:3]]
     managers, servers = [], []
     for host, web_port in enumerate(ports[3:]):
-        own_first = addresses[host:] + addresses[:host]
-        own = re.sub(r"10\.0\.0\.(\d):7001", lambda m, a=own_first: a[int(m[1]) - 1], setting)
-        own = own.replace("/var/lib/shop/database", str(terminals.folder / f"database{host}"))
-        (terminals.folder / f"host{host}.py").write_text(f"from shop.settings import *\n{own}")
-        variables = f"DB_SECRET=the-same-on-all-hosts DJANGO_SETTINGS_MODULE=host{host}"
+        variables = (
+            f"DB_DIRECTORY=data{host} DB_ADDRESS={addresses[host]}"
+            f" DB_PEERS={','.join(addresses)} DB_SECRET=the-same-on-all-hosts"
+        )
         managers.append(f"env {variables} {sys.executable} manage.py")
         servers.append(f"{managers[host]} runserver --noreload 127.0.0.1:{web_port}")
         terminals.start(servers[host])
