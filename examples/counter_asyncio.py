@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import random
 import tempfile
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -27,7 +28,7 @@ from leto_adapters.driving.applier import (
     seconds_until,
     try_each_node,
 )
-from leto_adapters.driving.disk import Disk, Done, bootstrap
+from leto_adapters.driving.disk import Disk, DiskAction, Done, bootstrap
 
 
 class CounterNode:
@@ -36,6 +37,7 @@ class CounterNode:
     def __init__(self, directory: Path) -> None:
         self.disk = Disk(directory)
         self.disk_thread = ThreadPoolExecutor(max_workers=1)  # keeps the writes in order
+        self.disk_actions = deque[DiskAction]()
         self.raft = Node(Config(), self.disk.restored, random.Random())
         self.applier = Applier(Counter())
         self.events = asyncio.Queue[ev.Event | Done]()
@@ -87,8 +89,13 @@ class CounterNode:
             case act.FailStop(reason=reason):
                 raise OSError(reason)
             case _:  # disk I/O: Write, TakeSnapshot, RestoreSnapshot, ReadSnapshotChunk, Compact
-                order = self.applier.frozen(action)
-                self.disk_thread.submit(self.disk.perform, order, self.disk_done)
+                self.disk_actions.append(self.applier.frozen(action))
+                self.disk_thread.submit(self.use_disk)
+
+    def use_disk(self) -> None:
+        """Perform all queued disk operations, so that their writes share a sync."""
+        batch = [self.disk_actions.popleft() for _ in range(len(self.disk_actions))]
+        self.disk.perform_all(batch, self.disk_done)
 
     def disk_done(self, done: Done) -> None:
         """Queue the result of a disk operation as an event. The disk thread calls this."""

@@ -106,9 +106,13 @@ class CounterNode:
                 self.disk_actions.put(self.applier.frozen(action))
 
     def use_disk(self) -> None:
-        """Perform the disk operations in order, and queue their results as events."""
-        while (order := self.disk_actions.get()) is not None:
-            self.disk.perform(order, self.events.put)
+        """Perform the disk operations in order. Those that have queued up share a sync."""
+        batch: list[DiskAction] = []
+        while (action := self.disk_actions.get()) is not None:
+            batch.append(action)
+            if self.disk_actions.empty():
+                self.disk.perform_all(batch, self.events.put)
+                batch.clear()
 
     def listen(self) -> None:
         """Accept connections, and start a thread for each."""

@@ -107,8 +107,10 @@ class CounterNode:
         def done(event: Done) -> None:
             trio.from_thread.run_sync(self.event_sender.send_nowait, event)
 
-        async for order in self.disk_actions:
-            await trio.to_thread.run_sync(self.disk.perform, order, done)
+        async for first in self.disk_actions:  # the writes that have queued up share a sync
+            count = self.disk_actions.statistics().current_buffer_used
+            batch = [first, *(self.disk_actions.receive_nowait() for _ in range(count))]
+            await trio.to_thread.run_sync(self.disk.perform_all, batch, done)
 
     async def receive(self, stream: trio.SocketStream) -> None:
         """Turn the bytes of an incoming connection into events."""

@@ -5,6 +5,7 @@ The package does no I/O. It returns *steps*, disk operations that the driver per
 At startup, perform `Recovery.step` and `feed` it the result until there is an `outcome`. Then call
 `open_log` or `create_log`, and perform the `steps` of the result. After that, perform
 `WriteAheadLog.operations_for(write)` for each `Write`, and call `synced(end)` when they are done.
+To let several writes share a sync, use `operations_to_append` and then `operations_to_sync`.
 
 The modules, in reading order:
     - `records`: the record types and their encoding.

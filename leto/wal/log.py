@@ -1,8 +1,9 @@
 """Writing the WAL: turns Raft's `Write` and `Compact` actions into disk operations (*steps*).
 
-Each `Write` becomes one frame and one sync. The log rolls over to a new segment when the current
-one is full, and deletes the segments that a snapshot supersedes. The driver performs the steps in
-order, and reports their completion with `synced`. `leto.wal.recovery` reads the log at startup.
+Each `Write` becomes one frame, and several frames can share a sync (group commit). The log rolls
+over to a new segment when the current one is full, and deletes the segments that a snapshot
+supersedes. The driver performs the steps in order, and reports their completion with `synced`.
+`leto.wal.recovery` reads the log at startup.
 
 A sync is twice as fast if the file does not grow. So segments are preallocated with zeros, a chunk
 at a time, and a superseded segment is recycled as the next one. Both are only optimizations.
@@ -20,6 +21,7 @@ Invariants:
        and a later segment is durable. The later segment's head repeats all other state.
     6. A recycled file durably loses its old name before it is written, and gets its new name only
        once it starts with `END_MARKER`.
+    7. A frame's sync mark names only a sync that is complete before the frame is written.
 """
 
 from collections import deque
@@ -100,6 +102,7 @@ class WriteAheadLog:
         self._sequence = recovered.last_sequence + _INCARNATION_SEQUENCE_GAP
         self._end = recovered.end
         self._durable_position = recovered.end  # `Opened.steps` syncs this before any other write
+        self._needs_sync = False  # no step returned so far syncs the last frame
         self._segment_bytes = segment_bytes
         self._abandoned_until_segment = 0  # the segments up to this one may be damaged or missing
         self._last_frame_bytes = 0  # the size of the last frame
@@ -184,6 +187,14 @@ class WriteAheadLog:
 
         Read `end` after this call, and pass it to `synced` when the operations are complete.
         """
+        return self.operations_to_append(write) + self.operations_to_sync()
+
+    def operations_to_append(self, write: Write) -> tuple[DiskOperation, ...]:
+        """Append a write to the log, and return its disk operations without the final sync.
+
+        The write is durable only after those of a later `operations_to_sync` or `operations_for`.
+        Until then, do not report it as `Written`, and do not pass the new `end` to `synced`.
+        """
         steps: tuple[DiskOperation, ...] = ()
         if write.chunk is not None:
             steps += self.snapshots.operations_for_chunk(write.chunk)
@@ -194,9 +205,20 @@ class WriteAheadLog:
             self._track_write(write)
         return steps
 
+    def operations_to_sync(self) -> tuple[DiskOperation, ...]:
+        """Return the disk operations, if any, that make all appended writes durable.
+
+        Read `end` after this call, and pass it to `synced` when these operations and all earlier
+        ones are complete.
+        """
+        if not self._needs_sync:
+            return ()
+        self._needs_sync = False
+        return (SyncFile(segment_name(self._end.segment)),)
+
     def operations_for_cluster(self, cluster_id: ClusterId) -> tuple[DiskOperation, ...]:
         """Return the steps that durably record which cluster the node has joined."""
-        steps = self._append(ClusterJoined(cluster_id))
+        steps = self._append(ClusterJoined(cluster_id)) + self.operations_to_sync()
         self._head = attrs.evolve(self._head, cluster_id=cluster_id)
         return steps
 
@@ -281,7 +303,7 @@ class WriteAheadLog:
         The frame's sync mark proves that all earlier frames were durable. Damage to them is then
         detected as corruption, instead of being mistaken for a torn tail.
         """
-        return self._append(Write(seq=0))
+        return self._append(Write(seq=0)) + self.operations_to_sync()
 
     def operations_to_preallocate(
         self, chunk_bytes: int, *, is_idle: bool
@@ -338,7 +360,7 @@ class WriteAheadLog:
         )
 
     def _append(self, record: Record) -> tuple[DiskOperation, ...]:
-        """Return the disk operations that append and sync a record; start a new segment if full.
+        """Return the disk operations that append a record; start a new segment if full.
 
         Setting `recyclable_bytes` lets the full segment's file be reused for a later segment.
         """
@@ -346,10 +368,8 @@ class WriteAheadLog:
             self._segments[-1].recyclable_bytes = self._file_bytes
             return self._roll_segment(record)
         file, offset = segment_name(self._end.segment), self._end.offset
-        return (
-            *self._write_frames(file, offset, self._encode_next_frame(record, END_MARKER)),
-            SyncFile(file),
-        )
+        self._needs_sync = True
+        return tuple(self._write_frames(file, offset, self._encode_next_frame(record, END_MARKER)))
 
     def _write_frames(self, file: str, offset: int, *frames: Body) -> list[WriteAt]:
         """Return the writes that store `frames` at `offset`, and update the tracked file size.
@@ -389,6 +409,7 @@ class WriteAheadLog:
             self._segments[-1].end_offset = self._end.offset
         self._segments.append(Segment(segment))
         self._end = Position(segment, 0)
+        self._needs_sync = False
         frames = [self._encode_next_frame(record) for record in (self._head, *records)]
         file, next_file = segment_name(segment), segment_name(segment + 1)
         self._file_bytes, self._next_segment_bytes = self._next_segment_bytes, 0

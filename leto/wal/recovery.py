@@ -15,10 +15,11 @@ The good frames of a segment end at the first bad one. What follows decides what
        dropped as a torn tail. It may include intact frames, because a power failure can preserve a
        later unsynced write and lose an earlier one.
 
-Damage to the last synced frames cannot be distinguished from a torn tail until a later frame has
-been written. That affects at most two frames, the most that a node has in flight. An idle node can
-append an empty frame (`WriteAheadLog.operations_to_confirm_end`). A clean shutdown begins a new
-segment, whose head covers all frames.
+Damage to the last synced frames cannot be distinguished from a torn tail until a frame has been
+written after their sync. That affects the frames that were in flight together with the last one: on
+a follower, up to the leader's window (`Config.appends_in_flight_max`). An idle node can append an
+empty frame (`WriteAheadLog.operations_to_confirm_end`). A clean shutdown begins a new segment,
+whose head covers all frames.
 
 The loss of a whole segment is detected with the file of the next one. That file is created once the
 segment's head is durable, and before anything in the segment is acknowledged. So a bad head, or an

@@ -4,9 +4,10 @@ import pytest
 
 from leto.raft.actions import Compact, ReadEntries, ReadSnapshotChunk, RestoreSnapshot, Write
 from leto.raft.entries import Command, Entry, HardState, SnapshotMark
-from leto.raft.events import EntriesRead, SnapshotChunkRead, SnapshotTaken, Written
+from leto.raft.events import EntriesRead, SnapshotChunkRead, SnapshotTaken, WriteFailed, Written
 from leto.raft.types import EntryId
 from leto_adapters.driving.disk import Content, Disk, bootstrap
+from leto_adapters.runtime import disk as runtime_disk
 
 ADDRESSES = {"a": "127.0.0.1:1", "b": "127.0.0.1:2"}
 ENTRY = Entry(EntryId(1, 1), Command(b"one"))
@@ -76,3 +77,32 @@ def test_old_entries_are_read_from_the_log(directory, told):
     disk.perform(ReadEntries(read=7, first=ENTRY.id, last_index=1), told.append)
 
     assert [Written(1), EntriesRead(7, (ENTRY,))] == told
+
+
+def appends(*indexes):
+    return [Write(seq=n, entries=(Entry(EntryId(1, n), Command(b"x")),)) for n in indexes]
+
+
+@pytest.mark.plain
+def test_consecutive_writes_are_reported_after_their_shared_sync(directory, told, monkeypatch):
+    disk, read = Disk(directory), ReadEntries(read=7, first=ENTRY.id, last_index=1)
+    monkeypatch.setattr(runtime_disk, "sync_descriptor", lambda *_, **__: told.append("sync"))
+
+    disk.perform_all([FIRST_WRITE, *appends(2, 3), read, *appends(4, 5)], told.append)
+    disk.close()
+
+    assert ["sync", Written(3), EntriesRead(7, (ENTRY,)), "sync", Written(5)] == told
+    assert 5 == len(Disk(directory).restored.entries)
+
+
+@pytest.mark.plain
+def test_no_write_of_a_group_is_reported_if_its_sync_fails(directory, told, monkeypatch):
+    def fail(*_, **__):
+        raise OSError("broken")
+
+    disk = Disk(directory)
+    monkeypatch.setattr(runtime_disk, "sync_descriptor", fail)
+
+    disk.perform_all([FIRST_WRITE, *appends(2), Content(ENTRY.id, b""), *appends(3)], told.append)
+
+    assert [WriteFailed("broken")] == told

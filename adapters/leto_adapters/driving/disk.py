@@ -7,6 +7,7 @@ separate thread. One thread is enough, because storage actions must be performed
 import secrets
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
+from itertools import pairwise
 from pathlib import Path
 from typing import TypeAlias, assert_never
 
@@ -157,10 +158,30 @@ class Disk:
 
         An I/O error is reported as `WriteFailed`, and all later actions are ignored.
         """
+        self._perform_and_report(order, tell)
+
+    def perform_all(self, actions: Iterable[DiskAction], tell: Callable[[Done], None]) -> None:
+        """Perform storage actions in order, with one sync for consecutive writes (group commit).
+
+        Pass all actions that have queued up during the previous call. With one sync for each write,
+        a follower falls behind if its disk is slower than the leader's.
+
+        Args:
+            actions: The actions, in the order in which the node has returned them.
+            tell: Gets the completion events, as for `perform`. Of consecutive writes, only the last
+                is reported as `Written`, which confirms the others too.
+        """
+        for action, following in pairwise([*actions, None]):
+            assert action is not None, "only the last item is None"
+            self._perform_and_report(action, tell, shares_next_sync=isinstance(following, Write))
+
+    def _perform_and_report(
+        self, action: DiskAction, tell: Callable[[Done], None], *, shares_next_sync: bool = False
+    ) -> None:
         if self._has_failed:
             return
         try:
-            done = self._perform(order)
+            done = self._perform(action, shares_next_sync=shares_next_sync)
         except OSError as error:
             self._has_failed = True  # fail-stop: retrying a failed sync is not safe
             done = WriteFailed(str(error))
@@ -172,7 +193,7 @@ class Disk:
         self._files.close()
         self._directory.close()
 
-    def _perform(self, action: DiskAction) -> Done | None:
+    def _perform(self, action: DiskAction, *, shares_next_sync: bool) -> Done | None:
         """Perform one storage action of the Raft node, and return its completion event or None.
 
         The log does no I/O itself: it translates each action into file operations, which
@@ -180,6 +201,9 @@ class Disk:
         a snapshot, and as a result it is a snapshot that was loaded.
         """
         match action:
+            case Write() if shares_next_sync:
+                _perform_operations(self._files, self._log.operations_to_append(action))
+                return None
             case Write(seq=seq):
                 _perform_operations(self._files, self._log.operations_for(action))
                 self._log.synced(self._log.end)

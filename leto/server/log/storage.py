@@ -1,13 +1,16 @@
 """Execution of the Raft core's disk actions: log writes and snapshots.
 
-Each `Write` becomes a disk job, whose completion becomes a `Written` event. Snapshots move between
-the state machine, the disk and the peers without blocking other work: the chunks are small, at most
-two are in flight, and a pause follows each one. `leto.wal` defines the file formats.
+Each `Write` becomes a disk job. Entries that arrive during a sync are written at once, and share
+the next sync (group commit), so a slow disk collects no queue. Each sync ends in a `Written` event.
+
+Snapshots move between the state machine, the disk and the peers without blocking other work: the
+chunks are small, at most two are in flight, and a pause follows each one. `leto.wal` defines the
+file formats.
 
 Invariants:
-    1. The core receives `Written` only when all steps of that write, and of all earlier writes, are
-       complete.
+    1. The core receives `Written` only when that write and all earlier ones are synced.
     2. While `is_restoring` is true, the state machine is incomplete and must not be read.
+    3. Only entries wait for a shared sync. Any other write is durable when its own job completes.
 """
 
 from collections.abc import Callable, Iterator
@@ -33,7 +36,7 @@ from leto.raft.events import (
     SnapshotTaken,
     Written,
 )
-from leto.raft.types import EntryId, Micros
+from leto.raft.types import EntryId, Micros, Seq
 from leto.server.host.disk_queue import DiskQueue
 from leto.server.host.disk_space import DiskSpace
 from leto.server.host.tasks import Task, sleep, start_task
@@ -44,6 +47,7 @@ from leto.server.log.machine_files import MachineFiles, as_machine_files
 from leto.server.settings import Limits
 from leto.wal import (
     Corrupt,
+    DiskOperation,
     Position,
     SnapshotReader,
     SnapshotVerifier,
@@ -96,6 +100,8 @@ class Storage:
     snapshot_started_at: Micros | None = None  # None unless a snapshot is being taken
     last_snapshot_duration_us: Micros = 0
     snapshots_sent_count: int = 0  # snapshots sent to followers that had fallen too far behind
+    _last_seq: Seq = 0  # the last write that was submitted
+    _syncing_seq: Seq = 0  # the last write whose sync was submitted
     _snapshot: _SnapshotInProgress | None = None
     _verifier: SnapshotVerifier = attrs.field(factory=SnapshotVerifier)
     _chunk_timer: Timer = attrs.field(init=False)
@@ -108,22 +114,28 @@ class Storage:
     # --- the log -----------------------------------------------------------------
 
     def write(self, write: Write) -> None:
-        """Submit a log write, and emit `Written` to the Raft core once it is durable.
-
-        The write is durable when its file operations have finished. `log.end` is the log offset up
-        to which they sync the log.
-        """
+        """Submit a log write, and emit `Written` to the Raft core once it is durable."""
         if write.chunk:
             self._on_install_progress()
-        disk_operations = self.log.operations_for(write)
+        self._last_seq = write.seq
+        if self.writes_in_flight and _has_only_entries(write):
+            self._disk_queue.submit(self.log.operations_to_append(write), _ignore_result)
+        else:
+            self._submit_sync(self.log.operations_for(write))
         self.writes_in_flight += 1
-        self._disk_queue.submit(disk_operations, partial(self._on_written, write.seq, self.log.end))
 
-    def _on_written(self, seq: int, synced_offset: Position, _data: tuple[bytes, ...]) -> None:
-        """Report a durable write to the core, and preallocate log space if the disk allows it."""
-        self.writes_in_flight -= 1
+    def _submit_sync(self, operations: tuple[DiskOperation, ...]) -> None:
+        """Submit the operations after which all writes so far are durable."""
+        self._syncing_seq = self._last_seq
+        self._disk_queue.submit(operations, partial(self._on_written, self._last_seq, self.log.end))
+
+    def _on_written(self, seq: Seq, synced_offset: Position, _data: tuple[bytes, ...]) -> None:
+        """Report durable writes to the core, start the next sync, and preallocate log space."""
+        self.writes_in_flight = self._last_seq - seq
         self.log.synced(synced_offset)
         self._emit_event(Written(seq))
+        if self.writes_in_flight and seq == self._syncing_seq:
+            self._submit_sync(self.log.operations_to_sync())
         if self._disk_space.has_space:
             preallocation_steps = self.log.operations_to_preallocate(
                 self._limits.log_ahead_bytes, is_idle=not self.writes_in_flight
@@ -365,11 +377,23 @@ class Storage:
         self._emit_event(SnapshotRestored(last_included))
 
     def check_invariants(self) -> None:
-        """Assert that a snapshot in progress is visible, bounded, and will continue."""
+        """Assert that writes will be synced, and that a snapshot is bounded and will continue."""
+        if self.writes_in_flight:
+            assert self._last_seq - self._syncing_seq < self.writes_in_flight, "a sync is under way"
         if (snapshot := self._snapshot) is not None:
             assert self.is_taking_snapshot, "a snapshot in progress is reported"
             assert 0 <= snapshot.in_flight <= CHUNKS_IN_FLIGHT_MAX, "few chunks are in memory"
             assert snapshot.in_flight or self._chunk_timer.deadline is not None, "it will continue"
+
+
+def _has_only_entries(write: Write) -> bool:
+    return (
+        write.hard_state is None
+        and write.truncate_from is None
+        and write.chunk is None
+        and write.snapshot is None
+        and write.cluster_id is None
+    )
 
 
 def _ignore_result(_data: tuple[bytes, ...]) -> None:

@@ -1,5 +1,7 @@
 """Which steps make what durable."""
 
+from itertools import compress, product
+
 import attrs
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,8 +15,9 @@ from leto.wal.disk_ops import Delete, Rename, SyncDirectory, SyncFile, Truncate,
 from leto.wal.frames import END_MARKER, SPARE_NAME, SegmentReader, segment_name, segment_number
 from leto.wal.log import create_log, open_log
 from leto.wal.records import Owner, Position, SegmentHead
-from leto.wal.recovery import Recovered
+from leto.wal.recovery import Recovered, Recovery
 from leto.wire.values import ClusterId
+from leto_sim.systems.servers.disk import SimulatedDirectory
 
 IDENTITY = Owner(NodeId(1), "id1")
 CLUSTER = ClusterId(0xC1)
@@ -251,3 +254,23 @@ def test_on_a_full_disk_a_snapshot_gives_the_room_of_the_whole_log_back():
     # The old segment goes when the new one's head is durable.
     assert steps.index(SyncFile(TWO)) < steps.index(Delete(ONE))
     assert isinstance(perform(log, Write(seq=2, entries=(entry(2),)))[0], WriteAt)
+
+
+def test_a_power_cut_that_keeps_any_subset_of_a_group_leaves_a_prefix_of_the_log():
+    opened = create_log(Recovered(), IDENTITY, cluster_id=CLUSTER, founding=FOUNDING)
+    log, entries = opened.log, [entry(index) for index in range(1, 8)]
+    first = Write(seq=1, hard_state=HardState(1), entries=(entries[0],))
+    durable = opened.steps + perform(log, first)
+    group = [log.operations_to_append(Write(seq=2, entries=(each,))) for each in entries[1:]]
+
+    for kept in product((False, True), repeat=len(group)):
+        directory = SimulatedDirectory()
+        for step in sum(compress(group, kept), durable):
+            directory.perform(step)
+        recovery = Recovery(
+            [(file.name, file.size_bytes) for file in directory.listing()], chunk_bytes=1
+        )
+        while recovery.step:
+            recovery.feed(directory.perform(recovery.step))
+
+        assert entries[: 1 + (*kept, False).index(False)] == list(recovery.outcome.entries)

@@ -215,7 +215,8 @@ class Repairer:
         self._end_at_last_poll = log.end
 
     def _submit(self, operations: tuple[DiskOperation, ...]) -> None:
-        """Submit disk operations, if there are any. All earlier log writes finish before them."""
+        """Submit disk operations, if there are any. They also make the whole log durable."""
         if operations:
+            operations += self._log.operations_to_sync()  # appends may be waiting for a sync
             end = self._log.end
             self._host.disk_queue.submit(operations, lambda _: self._log.synced(end))

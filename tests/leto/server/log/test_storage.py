@@ -21,7 +21,7 @@ from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log.storage import Storage
 from leto.server.world import BytesReceived, DiskJob
-from leto.wal import Owner, Recovered, WriteAt, create_log
+from leto.wal import Owner, Recovered, SyncFile, WriteAt, create_log
 
 SMALL = Limits(snapshot_chunk_bytes=2_000)
 
@@ -453,3 +453,20 @@ def test_the_log_is_filled_with_zeros_ahead_of_its_writes(world):
         client.execute("SET a " + "x" * 200)
 
     assert max(machine.files.values(), key=len).endswith(bytes(1_024))
+
+
+def test_entries_that_arrive_during_a_sync_are_acknowledged_after_one_more(world):
+    leader, follower, _ = world.cluster()
+    client, first = world.client(leader), leader.raft.last_log.index + 1
+    follower.holds_disk = True
+    for _ in range(10):
+        assert OK == client.execute("SET k v")
+
+    sync_count, acknowledged = 0, set()
+    while follower.jobs:
+        sync_count += isinstance(follower.jobs[0].steps[-1], SyncFile)
+        follower.finish_disk_job()
+        progress = leader.raft.followers_by_id[follower.raft.node_id]
+        acknowledged.add((sync_count, progress.match_index))
+
+    assert {(1, first), (2, first + 9)} == acknowledged

@@ -110,6 +110,8 @@ class LogDriver:
         make_steps: Callable[[], Iterable[DiskOperation]],
         write: Write | None = None,
         then: Callable[[], None] | None = None,
+        *,
+        is_synced: bool = True,
     ) -> None:
         """Queue the disk steps of a log call, and update the model when they are durable.
 
@@ -120,6 +122,7 @@ class LogDriver:
             make_steps: The log call, which returns its disk steps.
             write: Its effect on the stored state, if any. It is acknowledged after the steps.
             then: A function to call after the steps.
+            is_synced: False if the steps lack their sync, so that nothing is acknowledged.
         """
         start, acknowledged, state_index_before = (
             self.log.end,
@@ -142,9 +145,9 @@ class LogDriver:
                     state_index_before,
                     Position(end.segment, 0),
                 )
-            elif end != start:
+            elif end != start and is_synced:
                 self._proven_by_frame, self._last_frame = acknowledged, start
-            if write is not None:
+            if write is not None and is_synced:
                 self._acknowledged_state_index = state_index_after
                 self._had_peers |= _has_peers(self._states[state_index_after])
                 self.log.synced(end)
@@ -167,9 +170,21 @@ class LogDriver:
             if then is not None:
                 then()
 
+        self._record_peers(write)
+        self.append(lambda: self.log.operations_for(write), write, on_written)
+
+    def write_without_sync(self, write: Write) -> None:
+        """Queue a write that is acknowledged only with the next `sync` or `write`."""
+        self._record_peers(write)
+        self.append(lambda: self.log.operations_to_append(write), write, is_synced=False)
+
+    def sync(self) -> None:
+        """Queue the sync of a group of writes, and acknowledge them after it."""
+        self.append(self.log.operations_to_sync, Write(seq=0))
+
+    def _record_peers(self, write: Write) -> None:
         if _has_peers(self.latest_state.after(write)):
             self.log.record_has_peers()
-        self.append(lambda: self.log.operations_for(write), write, on_written)
 
     # --- Crashes and recovery ---
 

@@ -152,17 +152,26 @@ class WalWalk(Walk):
     @action(share=1, weight=6)
     def append(self, rng: Random) -> None:
         """Append a few entries to the log, sometimes in a new term."""
-        self._append(rng, None)
+        self._driver.write(self._draw_write(rng, None))
+
+    @action(share=0.7, weight=4)
+    def append_group(self, rng: Random) -> None:
+        """Append writes that share a sync. Half of the time, other steps come before that sync."""
+        for _ in range(rng.randint(1, 5)):
+            self._driver.write_without_sync(self._draw_write(rng, None))
+        if rng.randrange(2):
+            self._driver.sync()
 
     @action(share=0.6, weight=2)
     def truncate(self, rng: Random) -> None:
         """Replace the uncommitted entries from a random index on, if there are any."""
         last_index = self._driver.latest_state.last.index
         if self._commit_index < last_index:
-            self._append(rng, rng.randint(self._commit_index + 1, last_index))
+            write = self._draw_write(rng, rng.randint(self._commit_index + 1, last_index))
+            rng.choice((self._driver.write, self._driver.write_without_sync))(write)
 
-    def _append(self, rng: Random, truncate_from: Index | None) -> None:
-        """Write some entries, possibly after a truncation and in a new term."""
+    def _draw_write(self, rng: Random, truncate_from: Index | None) -> Write:
+        """Draw a write of some entries, possibly after a truncation and in a new term."""
         write = Write(seq=0, truncate_from=truncate_from)
         if not self._term or not rng.randrange(4):
             write.hard_state = HardState(self._term + 1)
@@ -172,7 +181,7 @@ class WalWalk(Walk):
         ids = [EntryId(term, state.last.index + 1 + offset) for offset in range(count)]
         write.entries = tuple(Entry(entry_id, self._payload_of(entry_id)) for entry_id in ids)
         self._highest_index = max(self._highest_index, state.last.index + count)
-        self._driver.write(write)
+        return write
 
     def _payload_of(self, entry_id: EntryId) -> Payload:
         """Return a pseudo-random payload, which depends only on the seed and the entry's id."""

@@ -7,6 +7,7 @@ from leto.resp import OK, ErrorReply
 from leto.server.admin.health import find_conditions
 from leto.server.log.repair import file_check
 from leto.server.world import DiskJob, DiskSpaceMeasured, FilesDeleted
+from leto.wal import SyncFile, WriteAt, segment_name
 from tests.support.damage import flip_bit_in, info_fields, wait_until_repaired
 
 
@@ -127,3 +128,24 @@ def test_a_node_whose_directory_was_deleted_keeps_its_memory_and_asks_for_a_back
     assert isinstance(client.execute("SET key other"), ErrorReply)
     assert client.execute("GET key") == b"value"
     assert "take a backup" in find_conditions(machine.node.status)[0].text
+
+
+def test_a_repair_counts_no_entries_as_durable_that_wait_for_a_shared_sync(world, machines):
+    leader, follower, _ = machines
+    log = follower.server.status.member.storage.log
+    segment, client = segment_name(log.end.segment), world.client(leader)
+    follower.holds_disk = True
+    for _ in range(3):
+        assert client.execute("SET k v") == OK
+    end = log.end
+
+    follower.tell(FilesDeleted((segment_name(end.segment + 1),), False))  # noqa: FBT003
+    world.settle()
+
+    assert log.end.segment > end.segment
+    steps = [step for job in follower.jobs[:4] for step in job.steps]  # up to the repair's first
+    kinds = [type(step) for step in steps if getattr(step, "file", "") == segment]
+    assert [WriteAt, SyncFile, WriteAt, WriteAt, SyncFile] == kinds
+    follower.release_disk()
+    wait_until_repaired(follower)
+    assert_restarts_with_its_id_and_data(follower)
