@@ -8,7 +8,7 @@ The modules, in reading order:
     - Value types: `types`, `entries`, `configuration`, `messages`, `events`, `traces`, `actions`,
       `config`, `errors`.
     - Mutable state: `log`, `write_queue`, `progress`, `read_queue`, `snapshot_state`, `lag`,
-      `roles`, `state`.
+      `hand_back_delays`, `roles`, `state`.
     - Protocol rules: `dispatch`, `role_changes`, `log_updates`, `election`, `replication`,
       `commitment`, `snapshots`, `snapshot_sending`, `snapshot_receiving`, `membership`, `transfer`,
       `reads`, `leases`, `slow_disks`, `forced_recovery`, `split`, `fail_stop`.

@@ -50,7 +50,8 @@ class Member:
             it.
         role: Whether the node is a voter or a kind of learner.
         priority: The preference for this node as leader; a higher value is preferred. A node with
-            priority 0 campaigns only as a last resort; see `leto.raft.election`.
+            priority 0 campaigns only as a last resort; see `leto.raft.election`. If it alone has
+            the newest entries when the leader fails, that one failure leaves no leader.
     """
 
     node_id: NodeId

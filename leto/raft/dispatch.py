@@ -11,7 +11,6 @@ from leto.raft import (
     election,
     reads,
     replication,
-    slow_disks,
     snapshot_receiving,
     snapshot_sending,
     transfer,
@@ -47,7 +46,7 @@ _HANDLER_OF: Mapping[type[Message], Callable[..., None]] = {
     ReadIndexResponse: reads.on_read_index_response,
     InstallSnapshot: snapshot_receiving.on_install_snapshot,
     InstallSnapshotResponse: snapshot_sending.on_install_snapshot_response,
-    PreVote: election.on_pre_vote,
+    PreVote: transfer.on_pre_vote,
     PreVoteResponse: election.on_pre_vote_response,
     RequestVote: election.on_request_vote,
     RequestVoteResponse: election.on_request_vote_response,
@@ -62,7 +61,7 @@ def on_message_received(state: State, event: MessageReceived) -> None:
     if sender == state.node_id:
         return  # this node's own votes and acknowledgements come from `Written`
     write_queue = state.write_queue
-    if write_queue.written_seq < write_queue.issued_seq and slow_disks.must_ignore(state, message):
+    if write_queue.written_seq < write_queue.issued_seq and state.ignores_messages:
         # A response would have to wait for the hung disk, so drop the message.
         state.trace(MessageIgnored, sender, type(message).__name__, Reason.DISK_HANGS)
         return

@@ -357,8 +357,8 @@ class Node:
         with a higher priority (a hand-back).
         """
         state = self._state
-        slow_disks.compare_with_followers(state, leader)
-        disk_has_hung = slow_disks.must_step_down(state, leader)
+        slow_disks.update_leads(state, leader)
+        disk_has_hung = slow_disks.has_hung_alone(state, leader, state.now)
         if disk_has_hung or replication.has_lost_quorum(state, leader):
             state.trace(SteppedDown, Reason.DISK_HANGS if disk_has_hung else Reason.QUORUM_LOST)
             become_follower(state, state.current_term, None)
@@ -367,14 +367,14 @@ class Node:
         reads.expire_unconfirmed_reads(state, leader)
         transfer.abort_if_timed_out(state, leader)
         transfer.transfer_if_disk_full(state, leader)
-        if slow_disks.should_hand_over(leader):
-            transfer.transfer_from_slow_disk(state, leader)
+        transfer.transfer_if_disk_slow(state, leader)
         if state.config.hand_back_after_us:
             transfer.hand_back_if_due(state, leader)
         previous_heartbeat_at = leader.heartbeat_deadline - state.config.heartbeat_interval_us
         # Reset the timer only here. Heartbeat rounds for reads can be very frequent, and must not
         # postpone this periodic work.
         leader.heartbeat_deadline = state.now + state.config.heartbeat_interval_us
+        leader.fastest_followers = ()  # the next read asks all, in case one of these has slowed down
         membership.promote_caught_up_members(state, leader, previous_heartbeat_at)
         snapshots.take_snapshot_if_awaited(state)
         snapshot_sending.resend_lost_chunks(state, leader)
@@ -433,6 +433,7 @@ class Node:
         state, commit_index = self._state, self._state.commit_index
         if leader.may_commit:
             commitment.advance_commit_index(state, leader)
+            slow_disks.time_own_disk(state, leader)
             if state.is_traced:
                 self._trace_commit()
         if leader.is_changing_membership:

@@ -86,6 +86,7 @@ class Progress:
     is_disk_full: bool = False  # the follower has reported a full disk
     lag: LagMeter = attrs.field(factory=LagMeter)  # of `match_index`, behind the commit index
     slow_at: Micros | None = None  # the last heartbeat at which it lacked an old committed entry
+    lead_us: Micros = 0  # how much less it has been behind than the leader; see `slow_disks`
     is_lagging: bool = False  # the follower has reported that its state machine is behind
     failed_transfer_count: int = 0  # leadership transfers to this follower that were aborted
     hand_back_at: Micros | None = None  # when it gets the leadership, if it keeps up until then

@@ -53,6 +53,7 @@ class Follower:
     deferred_since: Micros | None = None  # when it let others campaign first, to apply its log
     deferred_takeover: DeferredTakeover | None = None
     pre_vote: PreVoteRound | None = None  # requested by a leader that wants to hand over
+    has_leader_given_way: bool = False  # it has asked a node of a lower priority to take over
     pre_vote_deadline: Micros = 0  # when that pre-vote times out
     name = RoleName.FOLLOWER
 
@@ -106,12 +107,13 @@ class TransferReason(Enum):
 
 
 @attrs.define
-class OvertakenWrite:
-    """A leader's write whose entries were committed without it; see `leto.raft.slow_disks`."""
+class LeaderDisk:
+    """What a leader has measured of its own disk; see `leto.raft.slow_disks`."""
 
-    seq: Seq
-    committed_after_us: Micros
-    is_counted: bool = False
+    behind_since: Micros | None = None  # None while it has stored all committed entries
+    behind_us: Micros = 0  # how long it was behind between the last heartbeat and `timed_at`
+    timed_at: Micros = 0
+    majority_us: Micros = 0  # how long recent entries were neither stored here nor committed
 
 
 @attrs.define
@@ -161,8 +163,7 @@ class Leader:
     has_sent_timeout_now: bool = False  # disables the lease for the rest of the term
     has_sought_successor: bool = False  # it was removed, and has tried to transfer its leadership
     disk_full_transfer_at: Micros | None = None  # when to transfer leadership if disks stay full
-    overtaken_write: OvertakenWrite | None = None  # the latest one
-    overtaken_count: int = 0  # the slow writes in a row that were overtaken
+    disk: LeaderDisk = attrs.field(factory=LeaderDisk)
     joint_request: RequestId | None = None  # the request to answer when C_new is committed
     name = RoleName.LEADER
 

@@ -1,8 +1,13 @@
 """The rules by which slow disks slow a cluster down, and do not stop it.
 
 A leader applies an entry only once it has stored the entry itself, so its disk sets the pace. But
-another leader helps only if other disks are faster. The evidence for that is an *overtaken* write:
-the followers have committed its entries in less than half the time that the leader has waited.
+another leader helps only if that node's disk is faster. A node is *behind* while it has not stored
+an entry that is committed. For each follower, the leader adds up how much longer it has been behind
+than that follower, and forgives a tenth of the elapsed time. When this *lead* reaches an election
+timeout, the leader transfers its leadership. It makes no difference whether the time comes from
+many slow syncs or from a few stalls, and the delays of equally bad disks cancel out.
+
+A transfer can fail. So a leader whose disk hangs also steps down, one heartbeat after it has tried.
 
 An election needs two syncs in a row, of the candidate and of the voter. Its timeouts therefore grow
 by the time that those have taken. Leases and the timeout for a silent leader never change.
@@ -10,21 +15,20 @@ by the time that those have taken. Leases and the timeout for a silent leader ne
 
 from typing import Final
 
-from leto.raft.messages import (
-    AppendEntries,
-    AppendEntriesResponse,
-    Message,
-    ReadIndex,
-    ReadIndexResponse,
-)
-from leto.raft.roles import Leader, OvertakenWrite
+from leto.raft.progress import Progress
+from leto.raft.roles import Leader
 from leto.raft.state import State
 from leto.raft.types import Micros
 
 _SLOW_WRITES_PER_TIMEOUT: Final = 5  # a write is slow if fewer fit into an election timeout
-_OVERTAKEN_IN_A_ROW_MAX: Final = 5
-_SLOW_MAJORITY_TIMEOUTS: Final = 3
 _EXTRA_TIMEOUTS_MAX: Final = 10
+_JITTER_US: Final = 1_000  # a thread's scheduling can delay any write by so much
+_FORGIVEN_PERCENT: Final = 10
+_RETRY_DOUBLINGS_MAX: Final = 6
+# Where a majority of the disks is slow, single syncs say little. These are multiples of its time.
+_LEAD_SYNCS: Final = 16
+_HUNG_SYNCS: Final = 5
+_MEMORY_TIMEOUTS: Final = 30  # the time constant with which a slow majority is forgotten
 
 
 def is_slow(state: State, write_us: Micros) -> bool:
@@ -39,66 +43,70 @@ def extra_election_us(state: State) -> Micros:
     return min(2 * slowest_us, extra_max_us) if is_slow(state, slowest_us) else 0
 
 
-def must_ignore(state: State, message: Message) -> bool:
-    """Return whether to drop a message because this node's disk has hung.
+def time_own_disk(state: State, leader: Leader) -> None:
+    """Add up the time in which the leader is behind. This runs whenever that may have changed."""
+    disk, now = leader.disk, state.now
+    if disk.behind_since is not None:
+        disk.behind_us += max(0, now - max(disk.timed_at, disk.behind_since + _JITTER_US))
+        disk.timed_at = now
+    if state.write_queue.durable_index >= state.commit_index:
+        disk.behind_since = None
+    elif disk.behind_since is None:
+        disk.behind_since = disk.timed_at = now
 
-    Heartbeats and reads continue for longer while nothing has been committed without this node. The
-    disks of a majority are then slow, and an election would only add to the pause.
+
+def update_leads(state: State, leader: Leader) -> None:
+    """Update each follower's lead, and the speed of the majority. This runs at each heartbeat.
+
+    The followers are only sampled, which costs nothing on the path of a write.
     """
-    if not state.disk_has_hung:
-        return False
-    if isinstance(message, AppendEntries) and not message.entries:
-        commit_index = message.leader_commit
-    elif isinstance(message, AppendEntriesResponse | ReadIndex | ReadIndexResponse):
-        commit_index = state.commit_index
-    else:
-        return True
-    queue, timeout_us = state.write_queue, state.config.election_timeout_min_us
-    return not (
-        message.term == state.current_term
-        and commit_index <= queue.durable_index < state.log.last.index
-        and queue.pending_us(state.now) <= _SLOW_MAJORITY_TIMEOUTS * timeout_us
-    )
+    disk, queue = leader.disk, state.write_queue
+    step_us, timeout_us = state.config.heartbeat_interval_us, state.config.election_timeout_min_us
+    time_own_disk(state, leader)
+    # If this heartbeat is late, the process was paused or busy, which is not the disk's fault.
+    gain_us = min(disk.behind_us, step_us) - step_us * _FORGIVEN_PERCENT // 100
+    disk.behind_us = 0
+    for progress in leader.progress.values():
+        loss_us = step_us if progress.match_index < state.commit_index else 0
+        lead_us = max(0, progress.lead_us + gain_us - loss_us)
+        progress.lead_us = min(lead_us, _required_lead_us(state, leader, progress))
+    disk.majority_us -= disk.majority_us * step_us // (_MEMORY_TIMEOUTS * timeout_us)
+    if state.commit_index <= queue.durable_index < state.log.last.index:
+        # It rises gradually and has a limit, so that one common stall excuses little.
+        limit_us = min(disk.majority_us + step_us // 2, timeout_us // 2)
+        disk.majority_us = max(disk.majority_us, min(queue.pending_us(state.now), limit_us))
 
 
-def compare_with_followers(state: State, leader: Leader) -> None:
-    """Record whether the leader's oldest write has been overtaken. This runs at each heartbeat."""
-    queue, overtaken = state.write_queue, leader.overtaken_write
-    seq, pending_us = queue.written_seq + 1, queue.pending_us(state.now)
-    if overtaken is None or overtaken.seq != seq:
-        if pending_us and state.commit_index > queue.durable_index:
-            leader.overtaken_write = OvertakenWrite(seq, pending_us)
-        if overtaken is not None and not overtaken.is_counted:
-            was_slow = _is_far_behind(state, overtaken, queue.last_write_us)
-            leader.overtaken_count = leader.overtaken_count + 1 if was_slow else 0
-            overtaken.is_counted = True
-        elif not is_slow(state, queue.last_write_us):
-            leader.overtaken_count = 0
+def find_faster_followers(state: State, leader: Leader, eligible: list[Progress]) -> list[Progress]:
+    """Return those of the `eligible` followers that should take over; none if the disk keeps up."""
+    if has_hung_alone(state, leader, state.now + state.config.heartbeat_interval_us):
+        return eligible
+    if not any(each.lead_us >= _required_lead_us(state, leader, each) for each in eligible):
+        return []
+    # Equally fast followers get there at slightly different times, which must not matter.
+    return [each for each in eligible if 2 * each.lead_us >= _required_lead_us(state, leader, each)]
 
 
-def _is_far_behind(state: State, overtaken: OvertakenWrite, write_us: Micros) -> bool:
-    return is_slow(state, write_us) and write_us > 2 * overtaken.committed_after_us
+def _required_lead_us(state: State, leader: Leader, progress: Progress) -> Micros:
+    """Return the lead at which a follower takes over. It doubles with each failed attempt."""
+    lead_us = max(state.config.election_timeout_min_us, _LEAD_SYNCS * leader.disk.majority_us)
+    return lead_us << min(progress.failed_transfer_count, _RETRY_DOUBLINGS_MAX)
 
 
-def must_step_down(state: State, leader: Leader) -> bool:
-    """Return whether the leader's disk has hung for an election timeout, while others work.
+def has_hung_alone(state: State, leader: Leader, at: Micros) -> bool:
+    """Return whether the leader must step down at the time `at`, unless a write completes first.
 
-    Without entries there is nothing to compare, so the disk's own recent speed decides. A leader
-    that is a quorum by itself keeps waiting, because no other node could take over.
+    Its oldest write must have taken an election timeout, and twice as long as the commit. If the
+    majority has been slow too, it gets at most as much longer as a transfer is faster than a
+    timeout. Without entries there is nothing to compare, so the disk's own recent speed decides.
     """
-    queue, overtaken = state.write_queue, leader.overtaken_write
-    pending_us = queue.pending_us(state.now)
-    if pending_us <= state.config.election_timeout_min_us:
+    queue, disk, timeout_us = state.write_queue, leader.disk, state.config.election_timeout_min_us
+    pending_us = queue.pending_us(at)
+    timeout_max_us = 2 * timeout_us - state.config.heartbeat_interval_us
+    if pending_us <= max(timeout_us, min(_HUNG_SYNCS * disk.majority_us, timeout_max_us)):
         return False
-    if overtaken is not None and overtaken.seq > queue.written_seq:
-        return _is_far_behind(state, overtaken, pending_us)
-    return (
-        queue.durable_index == state.log.last.index
-        and state.disk_has_hung
-        and not state.configuration.has_quorum(lambda node_id: node_id == state.node_id)
-    )
-
-
-def should_hand_over(leader: Leader) -> bool:
-    """Return whether the leader's disk works, but has been far slower than the others."""
-    return leader.overtaken_count >= _OVERTAKEN_IN_A_ROW_MAX
+    if disk.behind_since is not None:
+        return 2 * (at - disk.behind_since) > pending_us
+    is_own_quorum = state.configuration.has_quorum(lambda node_id: node_id == state.node_id)
+    has_stored_log = queue.durable_index == state.log.last.index
+    return has_stored_log and queue.has_hung(at, timeout_us) and not is_own_quorum

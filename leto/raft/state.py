@@ -15,6 +15,7 @@ from leto.raft.actions import Action, ReadEntries, Send, Trace
 from leto.raft.config import Config
 from leto.raft.configuration import Configuration, ConfigurationHistory
 from leto.raft.entries import HardState, SnapshotMark
+from leto.raft.hand_back_delays import HandBackDelays
 from leto.raft.lag import LagMeter
 from leto.raft.log import Log
 from leto.raft.messages import Message
@@ -70,6 +71,7 @@ class State:
     fast_failover_since: Micros | None = None  # see `leto.raft.election`; None once a node leads
     votes_requested_at: Micros = 0  # when this node's last RequestVote left
     late_vote_us: Micros = 0  # how long a vote took that came too late; 0 once a node leads
+    hand_back_delays: HandBackDelays = attrs.field(factory=HandBackDelays)
     promised_until: Micros = 0  # the lease promise: the node does not vote until then (§6.4.1)
     disk_full_since: Micros | None = None  # None while the disk has free space
     has_disk_reserve: bool = False  # commands that free space may use the reserve of a full disk
@@ -111,6 +113,11 @@ class State:
     def disk_has_hung(self) -> bool:
         """True if a write has been pending for an election timeout, and far longer than usual."""
         return self.write_queue.has_hung(self.now, self.config.election_timeout_min_us)
+
+    @property
+    def ignores_messages(self) -> bool:
+        """True if the disk has hung for so long that the node acts as if it were partitioned."""
+        return self.write_queue.has_stopped(self.now, self.config.election_timeout_min_us)
 
     @property
     def is_in_fast_failover(self) -> bool:

@@ -383,7 +383,8 @@ class Status:
     def disk_has_hung(self) -> bool:
         """True if, at the last event, a write had been pending for longer than an election timeout.
 
-        A disk that has been slow gets longer. The node ignores all messages while this lasts.
+        A disk that has been slow gets longer. If it completes nothing for three election timeouts,
+        the node also ignores all messages.
         """
         return self._state.disk_has_hung
 

@@ -20,21 +20,22 @@ Invariants:
     5. A hand-back goes only to a higher priority, so the leadership comes to rest.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
+from leto.raft import election
 from leto.raft.actions import Answer, Outcome, Refusal, Refused, Transferred, Unknown
-from leto.raft.election import start_disk_space_pre_vote, start_election
 from leto.raft.events import TransferRequested
-from leto.raft.messages import TimeoutNow
+from leto.raft.messages import PreVote, TimeoutNow
 from leto.raft.progress import Mode, Progress
 from leto.raft.replication import check_disk_space, is_caught_up, quorum_lacks_space
 from leto.raft.roles import DeferredTakeover, Follower, Leader, LeadershipTransfer, TransferReason
+from leto.raft.slow_disks import find_faster_followers
 from leto.raft.state import State
 from leto.raft.traces.cluster import TransferAsked, TransferGivenUp, TransferStarted
 from leto.raft.traces.reads import LeaseVoided
 from leto.raft.types import NodeId, RequestId
 
-_HAND_BACK_DOUBLINGS_MAX: Final = 6
 _REASONS_WITH_PRE_VOTE: Final = (
     TransferReason.DISK_FULL,
     TransferReason.SLOW_DISK,
@@ -85,19 +86,38 @@ def transfer_if_disk_full(state: State, leader: Leader) -> None:
         _start_transfer(state, leader, target, TransferReason.DISK_FULL)
 
 
-def transfer_from_slow_disk(state: State, leader: Leader) -> None:
-    """Hand over to a follower that keeps up, and whose priority is not lower."""
-    leader.overtaken_count = 0
-    own_priority = _priority_of(state, state.node_id)
-    targets = [
-        (progress.slow_at is None, progress.match_index, node_id)
-        for node_id, progress in leader.progress.items()
-        if _priority_of(state, node_id) >= own_priority
-        and not progress.failed_transfer_count
-        and _is_ready_to_take_over(state, leader, progress)
-    ]
-    if targets and not leader.is_changing_membership:
-        _start_transfer(state, leader, max(targets)[-1], TransferReason.SLOW_DISK)
+def transfer_if_disk_slow(state: State, leader: Leader) -> None:
+    """Hand over to the best follower with a faster disk, even if its priority is lower."""
+    followers = leader.progress.values()
+    eligible = [each for each in followers if _is_ready_to_take_over(state, leader, each)]
+    target = _best_among(state, leader, find_faster_followers(state, leader, eligible))
+    if target is not None:
+        leader.progress[target].lead_us = 0
+        _start_transfer(state, leader, target, TransferReason.SLOW_DISK)
+
+
+def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
+    """Answer a pre-vote, and take note if it shows that the leader is giving way to the sender."""
+    if message.needs_space and message.term == state.current_term:
+        _note_automatic_transfer(state, sender)
+    election.on_pre_vote(state, sender, message)
+
+
+def _note_automatic_transfer(state: State, target: NodeId) -> None:
+    """Delay the hand-back to this node's leader, if that has had to choose a lower priority.
+
+    Each voter keeps this record, because any of them may be the leader when a hand-back is due.
+    """
+    role = state.role
+    if not isinstance(role, Follower) or role.leader is None or role.has_leader_given_way:
+        return
+    if _priority_of(state, target) < _priority_of(state, role.leader):
+        role.has_leader_given_way = True
+        _delay_hand_back(state, role.leader)
+
+
+def _delay_hand_back(state: State, node_id: NodeId) -> None:
+    state.hand_back_delays.record_failure(node_id, state.config.hand_back_after_us, state.now)
 
 
 def hand_back_if_due(state: State, leader: Leader) -> None:
@@ -105,7 +125,8 @@ def hand_back_if_due(state: State, leader: Leader) -> None:
 
     This runs at each heartbeat. A follower's wait, which ends at `hand_back_at`, restarts whenever
     it fails to keep up, and in each term. The wait doubles with each failed transfer, because an
-    attempt stops writes for up to an election timeout, and lease reads for the rest of the term.
+    attempt stops writes for up to an election timeout, and lease reads for the rest of the term. It
+    also doubles each time that the follower has given the leadership away because of its disk.
     """
     now, config = state.now, state.config
     own_priority = _priority_of(state, state.node_id)
@@ -115,8 +136,8 @@ def hand_back_if_due(state: State, leader: Leader) -> None:
         if priority <= own_priority or not _is_ready_to_take_over(state, leader, progress):
             progress.hand_back_at = None
         elif progress.hand_back_at is None:
-            doublings = min(progress.failed_transfer_count, _HAND_BACK_DOUBLINGS_MAX)
-            progress.hand_back_at = now + (config.hand_back_after_us << doublings)
+            delay_us = state.hand_back_delays.delay_us(node_id, config.hand_back_after_us, now)
+            progress.hand_back_at = now + delay_us
         elif now >= progress.hand_back_at and not _may_have_just_failed(state, progress):
             ready_targets.append((priority, progress.match_index, node_id))
     is_changing_members = (
@@ -200,6 +221,7 @@ def abort_if_timed_out(state: State, leader: Leader) -> None:
         leader.leadership_transfer = None
         leader.disk_full_transfer_at = state.now + state.config.election_timeout_max_us
         leader.progress[transfer.to].failed_transfer_count += 1
+        _delay_hand_back(state, transfer.to)
         state.trace(TransferGivenUp, transfer.to)
         refused = Refused(Refusal.TIMED_OUT, state.leader)
         # If TimeoutNow was sent, it may only be delayed, and the target may still campaign.
@@ -231,6 +253,8 @@ def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
         or not state.configuration.is_voter(state.node_id)
     ):
         return
+    if message.needs_space:
+        _note_automatic_transfer(state, state.node_id)
     if state.has_unapplied_entries:
         deadline = state.now + state.config.election_timeout_min_us
         role.deferred_takeover = DeferredTakeover(
@@ -252,9 +276,9 @@ def on_log_applied(state: State, role: Follower) -> None:
 def _take_over(state: State, role: Follower, message: TimeoutNow) -> None:
     """Start the election, or a pre-vote among the nodes with free space if the message says so."""
     if not message.needs_space:
-        start_election(state, is_transfer=True)
+        election.start_election(state, is_transfer=True)
     elif state.has_disk_space:
-        start_disk_space_pre_vote(state, role)
+        election.start_disk_space_pre_vote(state, role)
 
 
 def _start_transfer(
@@ -282,6 +306,10 @@ def _complete_request(state: State, request_id: RequestId | None, outcome: Outco
 
 
 def _best_target(state: State, leader: Leader) -> NodeId | None:
+    return _best_among(state, leader, leader.progress.values())
+
+
+def _best_among(state: State, leader: Leader, followers: Iterable[Progress]) -> NodeId | None:
     """Return the most suitable follower to become leader, or None if none is eligible.
 
     Prefer, in this order: free disk space, a fresh response, little lag, fewer failed transfers, a
@@ -301,7 +329,7 @@ def _best_target(state: State, leader: Leader) -> NodeId | None:
             -progress.node_id,
         )
 
-    candidates = [p for p in leader.progress.values() if _can_lead(state, leader, p.node_id)]
+    candidates = [p for p in followers if _can_lead(state, leader, p.node_id)]
     return max(candidates, key=rank).node_id if candidates else None
 
 

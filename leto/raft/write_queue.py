@@ -23,13 +23,14 @@ from leto.raft.types import Index, Micros, Seq
 DELAYED_MESSAGES_MAX = 4096
 """The maximum number of messages that wait for a write.
 
-It is far more than accumulate in one election timeout, after which a node with a hung disk ignores
-incoming messages.
+It is far more than accumulate in the few election timeouts after which a node with a hung disk
+ignores incoming messages.
 """
 
 _SLOWDOWN_MAX = 3  # compared with the last write
 _TIMEOUTS_MAX = 10
 _SLOW_WRITES_MAX = 3  # outstanding at once
+_STOPPED_TIMEOUTS = 3
 
 
 @attrs.define
@@ -52,6 +53,7 @@ class WriteQueue:
     last_write_us: Micros = 0  # how long the last completed write was pending
     previous_write_us: Micros = 0  # the same for the write before it
     next_write: Write | None = None  # the write being assembled for the current event
+    _progressed_at: Micros = 0  # when the disk last completed a write, or stopped being idle
     _chunk_seq: Seq = 0  # the last write that contains a snapshot chunk
     _appended: list[Entry] = attrs.field(factory=list[Entry])
     _outstanding: deque[_OutstandingWrite] = attrs.field(factory=deque[_OutstandingWrite])
@@ -79,6 +81,16 @@ class WriteQueue:
             return True
         usual_us = min(_SLOWDOWN_MAX * self.last_write_us, _TIMEOUTS_MAX * timeout_us)
         return self.pending_us(now) > usual_us
+
+    def has_stopped(self, now: Micros, timeout_us: Micros) -> bool:
+        """Return whether the disk has hung, and has completed nothing for several timeouts.
+
+        A snapshot chunk gets no such extra time; see `has_hung`.
+        """
+        if not self.has_hung(now, timeout_us):
+            return False
+        stalled_us = now - self._progressed_at
+        return stalled_us > _STOPPED_TIMEOUTS * timeout_us or self._chunk_seq > self.written_seq
 
     def record_hard_state(self, hard_state: HardState) -> None:
         """Add a new term or vote to the next write. Later messages wait for that write."""
@@ -139,6 +151,8 @@ class WriteQueue:
         self.issued_seq = write.seq
         write.entries = tuple(self._appended)
         self._appended.clear()
+        if not self._outstanding:
+            self._progressed_at = now
         self._outstanding.append(_OutstandingWrite(write.seq, last_index, now))
         return write
 
@@ -159,6 +173,7 @@ class WriteQueue:
         while outstanding and outstanding[0].seq <= seq:
             self.durable_index = outstanding.popleft().last_index
         self.written_seq = seq
+        self._progressed_at = now
         sendable_messages: list[Action] = []
         while self._delayed_messages and self._delayed_messages[0][0] <= seq:
             sendable_messages.append(self._delayed_messages.popleft()[1])

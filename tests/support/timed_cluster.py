@@ -42,7 +42,8 @@ class TimedCluster:
         self.now, self.rng = now, random.Random(seed)
         self.config = Config(**settings)
         self.round_trip_us = round_trip_us
-        self.sync_us = defaultdict(lambda: sync_us)  # these four are keyed by node id
+        self.sync_us = defaultdict(lambda: sync_us)  # these five are keyed by node id
+        self.distance_us = Counter()  # added to the delay of each message to the node
         self.machine_us = defaultdict(lambda: 100)
         self.bytes_per_second = defaultdict(lambda: 1e10)
         self.payload_bytes = Counter()  # of the entries and chunks that were sent to each node
@@ -158,5 +159,5 @@ class TimedCluster:
         sent_at = starts_at + int(size_bytes * SECOND / self.bytes_per_second[to])
         self._busy_until[sender.id, to] = sent_at
         if receiver := self.hosts.get(to):
-            arrives_at = sent_at + self.round_trip_us // 2
+            arrives_at = sent_at + self.round_trip_us // 2 + self.distance_us[to]
             self._schedule(arrives_at, receiver, partial(receiver.receive, sender.id, message))

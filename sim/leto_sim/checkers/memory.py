@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias, cast
 import attrs
 
 from leto.raft.configuration import Configuration
+from leto.raft.hand_back_delays import REMEMBERED_NODES_MAX
 from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.world.result import PropertyViolated
 
@@ -196,6 +197,7 @@ def core_idle_bounds(core: ObservedNode) -> Bounds:
     configuration_count = sum(isinstance(entry.payload, Configuration) for entry in log)
     return {
         "ConfigurationHistory._history": 1 + configuration_count,
+        "HandBackDelays._failures": REMEMBERED_NODES_MAX,
         "Leader.progress": len(core.status.configuration.members),
         "Leader.leased_rounds": 1,  # the latest round that a quorum has promised
     }

@@ -36,7 +36,7 @@ CONSTANTS: Final[Mapping[str, str]] = {
     "LAG_THRESHOLD_ENTRIES": "leto.raft.replication:_LAG_THRESHOLD_ENTRIES",
     "FIRST_CHUNK_BYTES": "leto.raft.snapshot_sending:FIRST_CHUNK_BYTES",
     "HEARTBEATS_BEFORE_RESENDING": "leto.raft.snapshot_sending:HEARTBEATS_BEFORE_RESENDING",
-    "HAND_BACK_DOUBLINGS_MAX": "leto.raft.transfer:_HAND_BACK_DOUBLINGS_MAX",
+    "HAND_BACK_DOUBLINGS_MAX": "leto.raft.hand_back_delays:DOUBLINGS_MAX",
     "DELAYED_MESSAGES_MAX": "leto.raft.write_queue:DELAYED_MESSAGES_MAX",
     "FIELD_CHUNK_BYTES": "leto.replicated.collection_types:CHUNK_BYTES",
     "FIELD_CHUNK_ELEMENTS": "leto.replicated.collection_types:CHUNK_ELEMENTS",

@@ -3,6 +3,9 @@
 import pytest
 
 from leto.raft.actions import Committed
+from leto.raft.configuration import RemoveMember
+from leto.raft.hand_back_delays import HandBackDelays
+from leto.raft.messages import TimeoutNow
 from tests.support.timed_cluster import MS, SECOND, TimedCluster
 
 
@@ -73,3 +76,141 @@ def test_a_leader_whose_disk_alone_is_slow_hands_over():
 
     assert max(durations_us[8:]) < 50 * MS < max(durations_us) < 500 * MS
     assert term + 1 == cluster.leader.term
+
+
+def write_for(cluster, seconds):
+    """Write one entry after the other, and return the time and the winner of each election."""
+    ends_at, term, elections = cluster.now + seconds * SECOND, cluster.leader.term, []
+    while cluster.now < ends_at:
+        write(cluster)
+        cluster.run(60 * SECOND, until=lambda: cluster.leader)
+        if cluster.leader.term != term:
+            term = cluster.leader.term
+            elections.append((cluster.now, cluster.leader.id))
+    return elections
+
+
+def preferring_first(priorities, **options):
+    cluster = TimedCluster(priorities, hand_back_after_us=SECOND, **options)
+    cluster.run(5 * SECOND)
+    assert 1 == cluster.leader.id
+    return cluster
+
+
+@pytest.mark.parametrize("syncs_ms", [[10, 1, 1], [50, 20, 20], [60, 60, 10, 10, 10]])
+def test_syncs_far_below_a_heartbeat_add_up_to_one_transfer(syncs_ms):
+    cluster = cluster_with_syncs(syncs_ms)
+
+    ((_, successor),) = write_for(cluster, 4)
+
+    assert min(syncs_ms) * MS == cluster.sync_us[successor]
+
+
+def test_a_throttled_leader_hands_over():
+    cluster = cluster_with_syncs([1, 1, 1])
+    leader = cluster.leader
+
+    for sync_ms in [600, *[1] * 20] * 3:
+        cluster.sync_us[leader.id] = sync_ms * MS
+        write(cluster)
+
+    assert leader.term == cluster.leader.term
+    assert cluster.leader is not leader
+
+
+@pytest.mark.parametrize("usual_ms", [20, 100, 400])
+def test_equally_uneven_disks_cause_no_election(usual_ms):
+    cluster = cluster_with_syncs([usual_ms] * 3)
+    term = cluster.leader.term
+
+    for _ in range(150):
+        write(cluster)
+        for node_id in cluster.hosts:
+            factor = min(4, cluster.rng.lognormvariate(0, 0.7))
+            cluster.sync_us[node_id] = int(factor * usual_ms * MS)
+
+    assert term == cluster.leader.term
+
+
+@pytest.mark.parametrize("is_changing_members", [False, True])
+def test_a_hung_leader_is_replaced_without_waiting_for_another_timeout(is_changing_members):
+    cluster = TimedCluster([1] * 5)
+    leader, *followers = cluster.elect()
+    cluster.sync_us[leader.id] = 60 * SECOND
+    if is_changing_members:
+        leader.change(*[RemoveMember(each.id) for each in followers[:2]])
+
+    assert cluster.longest_outage_us(2 * SECOND) < 1100 * MS
+
+
+def test_a_hung_leader_steps_down_on_time_if_the_transfer_fails():
+    cluster = TimedCluster()
+    leader, *followers = cluster.elect()
+    for host in followers:
+        host.receive = lambda sender, message, receive=host.receive: (
+            isinstance(message, TimeoutNow) or receive(sender, message)
+        )
+    cluster.sync_us[leader.id] = 60 * SECOND
+
+    leader.propose(b"x")
+
+    assert cluster.run(5 * SECOND, until=lambda: not cluster.leader) <= 1100 * MS
+    assert cluster.run(2 * SECOND, until=lambda: cluster.leader)
+
+
+@pytest.mark.parametrize(
+    "priorities, successors", [((3, 1, 2), [3]), ((3, 0, 1), [3]), ((3, 0, 0), [])]
+)
+def test_a_slow_preferred_leader_gives_way_to_the_next_priority_above_zero(priorities, successors):
+    cluster = preferring_first(priorities)
+    cluster.sync_us[1] = 800 * MS
+
+    assert successors == [node_id for _, node_id in write_for(cluster, 5)]
+
+
+def test_hand_backs_to_a_slow_disk_become_rarer():
+    cluster = preferring_first((3, 1, 1), sync_us=30 * MS)
+    cluster.sync_us[1] = 150 * MS
+
+    times = [at for at, _ in write_for(cluster, 23)]
+
+    waits_s = [(back - away) // SECOND for away, back in zip(times[::2], times[1::2], strict=False)]
+    assert [2, 4, 8] == waits_s
+
+
+def test_the_delay_of_a_hand_back_has_a_limit_and_is_forgotten():
+    delays = HandBackDelays()
+
+    for _ in range(20):
+        delays.record_failure(1, 10, now=0)
+
+    assert [640, 10] == [delays.delay_us(1, 10, now) for now in (1279, 1280)]
+    assert 10 == delays.delay_us(2, 10, now=0)
+
+
+def test_a_distant_preferred_node_regains_the_leadership_and_keeps_it():
+    cluster = preferring_first((3, 1, 1), sync_us=15 * MS)
+    preferred = cluster.leader
+    cluster.kill(preferred, is_reported=True)
+    cluster.elect()
+    cluster.distance_us[1] = 300 * MS
+
+    cluster.restart(preferred)
+
+    assert [1] == [node_id for _, node_id in write_for(cluster, 15)]
+
+
+def test_reads_stop_relying_on_a_follower_that_has_slowed_down():
+    cluster = TimedCluster(commit_delay_us=10 * MS)
+    leader, first, second = cluster.elect()
+
+    def read():
+        request = leader.read()
+        return cluster.run(SECOND, until=lambda: request in leader.answers)
+
+    cluster.distance_us[second.id] = MS
+    read()
+    cluster.distance_us[first.id] = 8 * MS
+    cluster.run(100 * MS)
+
+    assert [2 * MS] * 2 == [read(), read()]
