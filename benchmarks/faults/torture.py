@@ -1,11 +1,11 @@
 """Check that three real nodes stay linearizable under a long series of random faults.
 
 Each round injects one fault: a node is killed, frozen, partitioned in both directions or in one,
-moved to another address or replaced by an empty node, or its disk fills up, or its clock jumps.
-Clients read and write throughout. `leto_sim.lincheck` checks the history of each round, and all
-three nodes must serve again after each fault.
+moved to another address or replaced by an empty node, or its disk fills up or slows down, or its
+clock jumps. Clients read and write throughout. `leto_sim.lincheck` checks the history of each
+round, and all three nodes must serve again after each fault.
 
-Run it as root on Linux. Clock faults need Debian's `faketime`.
+Run it as root on Linux. Clock faults need Debian's `faketime`, and slow disks need `strace`.
 """
 
 import itertools
@@ -22,10 +22,11 @@ from pathlib import Path
 import attrs
 
 from benchmarks.support.client import Client, NotSent, Refused, Unknown, fields
-from benchmarks.support.cluster import scratch_directory, voters
+from benchmarks.support.cluster import leto_command, scratch_directory, voters
 from benchmarks.support.hosts import Host, can_step_clocks, hosts
 from benchmarks.support.processes import Failure, Program, wait_until
 from benchmarks.support.report import parser, run, table
+from benchmarks.support.slow_syncs import can_slow_syncs, slow_syncs
 from leto_sim.lincheck import KeyDialect, StringKey, Verdict, check_history, read_history
 
 PORT, PEER_PORT = 5379, 15379
@@ -42,6 +43,7 @@ class Machine:
 
     host: Host
     scratch: Path
+    leto: Path | None = None  # the program of another installation
     program: Program | None = None
     last_error: str = ""  # the most recent error in `execute`
 
@@ -53,7 +55,7 @@ class Machine:
     def start(self, join: Sequence[Host]) -> None:
         """Start the node. As under systemd, a restart uses the same flags."""
         targets = ",".join(f"{host.address}:{PORT}" for host in join)
-        command = [sys.executable, "-m", "leto_adapters.command_line", "-id", self.name]
+        command = [*leto_command(self.leto), "-id", self.name]
         command += ["-raftdir", str(self.host.directory / "data"), "-join", targets]
         command += ["-advertise", self.host.address, "-diskreserve", "32mb"]
         log = self.scratch / f"{self.name}.log"
@@ -103,8 +105,11 @@ class Round:
 class Torture:
     """The state of a run: its machines, its clients and the current round."""
 
-    def __init__(self, made: Sequence[Host], scratch: Path, dice: random.Random) -> None:
+    def __init__(
+        self, made: Sequence[Host], scratch: Path, dice: random.Random, earlier: Path | None = None
+    ) -> None:
         self.machines = [Machine(host=host, scratch=scratch) for host in made]
+        self.machines[0].leto = earlier
         self._dice = dice
         self._stop = threading.Event()
         self._numbers = itertools.count(1)
@@ -198,6 +203,7 @@ class Torture:
         faults: list[Callable[[Machine, Machine], None]] = [
             *(self.kill, self.freeze, self.cut_off, self.deafen),
             *(self.fill_disk, self.move, self.replace),
+            *([self.slow_disk] if can_slow_syncs() else []),
             *([self.step_clock] if can_step_clocks() else []),
         ]
         fault = self._dice.choice(faults)
@@ -241,6 +247,17 @@ class Torture:
         victim.host.fill_disk()
         self._wait()
         victim.host.make_room()
+
+    def slow_disk(self, victim: Machine, _: Machine) -> None:
+        """Delay the node's syncs for a while, and then perhaps kill it in the middle of one."""
+        assert victim.program is not None, "the node is not running"
+        with slow_syncs(victim.program, self._dice.choice((10, 100, 1_500))):
+            self._wait()
+            is_killed = self._dice.choice((False, True))
+            if is_killed:
+                victim.end()
+        if is_killed:
+            self._start(victim)
 
     def step_clock(self, victim: Machine, _: Machine) -> None:
         """Shift the node's wall clock by up to a day, and correct it later."""
@@ -295,12 +312,14 @@ class Tortured:
         ]
 
 
-def measure(parent: Path | None, *, minutes: float, seed: int) -> Tortured:
+def measure(
+    parent: Path | None, *, minutes: float, seed: int, earlier: Path | None = None
+) -> Tortured:
     """Inject faults and check each round's history, until the time is up or a check fails."""
     ends_at = time.monotonic() + minutes * 60
     operations, violations = 0, []
     with scratch_directory(parent) as scratch, hosts(3, scratch) as made:
-        torture = Torture(made, scratch, random.Random(seed))
+        torture = Torture(made, scratch, random.Random(seed), earlier)
         try:
             torture.start()
             threads = torture.run_clients()
@@ -336,9 +355,20 @@ def main() -> int:
     flags.add_argument(
         "--seed", type=int, default=random.randrange(10**6), help="random seed for the faults"
     )
+    flags.add_argument(
+        "--earlier",
+        type=Path,
+        metavar="PATH",
+        help="let one node run this earlier release of `leto`",
+    )
     arguments = flags.parse_args()
     return run(
-        lambda: measure(arguments.directory, minutes=arguments.minutes, seed=arguments.seed),
+        lambda: measure(
+            arguments.directory,
+            minutes=arguments.minutes,
+            seed=arguments.seed,
+            earlier=arguments.earlier,
+        ),
         as_json=arguments.json,
         within_s=int(arguments.minutes * 60) + 600,
     )

@@ -163,7 +163,7 @@ def three_nodes(
     """
     ports = free_ports(2 * NODES)
     founder = ports[0]
-    command = [*launcher, *_command(leto), *flags]
+    command = [*launcher, *leto_command(leto), *flags]
     nodes = [
         _node(f"id{place + 1}", ports[place], ports[NODES + place], founder, scratch, command)
         for place in range(NODES)
@@ -188,7 +188,7 @@ def three_nodes(
 def one_node(scratch: Path, leto: Path | None = None) -> Generator[Node]:
     """Start a single-node cluster, yield its node once ready, and stop it afterwards."""
     port, peer_port = free_ports(2)
-    node = _node("id1", port, peer_port, port, scratch, _command(leto))
+    node = _node("id1", port, peer_port, port, scratch, leto_command(leto))
     node.program.start()
     try:
         wait_until("the node serves", lambda: node.serves, timeout_s=READY_WITHIN_S)
@@ -204,7 +204,7 @@ def another_node(
     """Yield a node that joins the cluster when the caller starts it, and stop it afterwards."""
     port, peer_port = free_ports(2)
     founder = cluster.leader.port
-    command = [*_command(leto), *flags]
+    command = [*leto_command(leto), *flags]
     node = _node(f"id{number}", port, peer_port, founder, scratch, command)
     try:
         yield node
@@ -239,7 +239,7 @@ def with_learners(
         yield nodes
 
 
-def _command(leto: Path | None) -> Sequence[str]:
+def leto_command(leto: Path | None) -> Sequence[str]:
     """Return the command that starts a node of the imported Leto, or of the one at `leto`."""
     if leto is None:
         return [sys.executable, "-m", "leto_adapters.command_line"]
