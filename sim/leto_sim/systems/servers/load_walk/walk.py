@@ -4,11 +4,14 @@ The other walks over servers require progress only after their faults have heale
 quorum always exists, because only one node at a time is *impaired*: it is down or catching up, or
 its disk, links or state machine are slow. So nothing justifies an error or an outage at the other
 nodes, and the walk checks that all the time. The servers have their default timeouts.
+
+Every fourth seed is a run of `sick_node` instead, which needs other settings and clients.
 """
 
 from collections.abc import Callable
+from functools import cache
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
@@ -17,6 +20,7 @@ from leto.raft.types import Micros
 from leto_sim import faults
 from leto_sim.checkers.liveness import ANSWERS_IN_TIME
 from leto_sim.checkers.traffic import BOUNDED_TRAFFIC, TrafficChecker
+from leto_sim.runs.level import Level
 from leto_sim.runs.system_under_test import KEYS_AND_VALUES, SystemUnderTest
 from leto_sim.runs.walk import Walk, action
 from leto_sim.runs.walk_scenario import WalkScenario
@@ -25,6 +29,7 @@ from leto_sim.systems.servers.key_value_system import KeyValueSystem
 from leto_sim.systems.servers.load_walk.limits import LOAD_LIMITS, VOTER_COUNT, load_scenario
 from leto_sim.systems.servers.load_walk.load import GETS_REAL_RESULT, Load
 from leto_sim.systems.servers.load_walk.mixed_load import NO_NEEDLESS_ERROR, TOTAL_MAX_US, MixedLoad
+from leto_sim.systems.servers.load_walk.sick_node import SICK_NODE_IS_HARMLESS, SickNodeWalk
 from leto_sim.systems.servers.model.clients import ModelClients
 from leto_sim.systems.servers.nemesis import ServerNemesis
 from leto_sim.systems.servers.server_walk.faults import create_servers
@@ -36,6 +41,7 @@ from leto_sim.world.time import MS, SECOND, format_duration
 CATCHES_UP: Final = "a follower catches up while the writes continue"
 BACKLOG_IS_BOUNDED: Final = "a node has no backlog soon after an overload has ended"
 IDLE_TRAFFIC_IS_LOW: Final = "an idle cluster sends few bytes"
+_SICK_NODE_INTERVAL: Final = 4  # in seeds
 _CATCH_UP_US: Final = 15 * SECOND
 _POLL_INTERVAL_US: Final = 50 * MS
 _ENTRY_BYTES_MAX: Final = 8 * KIB
@@ -56,6 +62,7 @@ class LoadWalk(Walk):
         ANSWERS_IN_TIME,
         BACKLOG_IS_BOUNDED,
         BOUNDED_TRAFFIC,
+        SICK_NODE_IS_HARMLESS,
     )
     system: KeyValueSystem
     node_counts = (VOTER_COUNT,)
@@ -71,6 +78,31 @@ class LoadWalk(Walk):
         may_wait = bool(scenario.option("requests_wait"))
         self._load = Load(self.system, self._clients, may_wait=may_wait)
         self.system.clients += (self._load, self._clients)
+
+    @classmethod
+    @cache
+    def as_level(cls) -> Level[WalkScenario]:
+        """Return the level that has the runs of this class and those of `SickNodeWalk`."""
+        usual, sick = super().as_level(), SickNodeWalk.as_level()
+        sick_names = {*SickNodeWalk.actions(), *SickNodeWalk.limit_choices} - {*cls.limit_choices}
+
+        def draw(seed: int, **options: Any) -> WalkScenario:  # noqa: ANN401 - those of `Level.draw`
+            return (usual if (seed + 1) % _SICK_NODE_INTERVAL else sick).draw(seed, **options)
+
+        def level_of(scenario: WalkScenario) -> Level[WalkScenario]:
+            names = [step.action for step in scenario.plan] + [
+                each.name for each in scenario.limits
+            ]
+            return usual if sick_names.isdisjoint(names) else sick
+
+        return attrs.evolve(
+            usual,
+            draw=draw,
+            new_run=lambda scenario, *args, **options: level_of(scenario).new_run(
+                scenario, *args, **options
+            ),
+            validate=lambda scenario: level_of(scenario).validate(scenario),
+        )
 
     def _create_system(self, scenario: WalkScenario, *, traced: bool) -> KeyValueSystem:
         settings = load_scenario(scenario)
