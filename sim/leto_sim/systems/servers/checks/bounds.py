@@ -213,6 +213,7 @@ def _idle_bounds(cluster: ServerCluster, machine: ServerMachine) -> Bounds:
         "Interpreter._functions": DEFAULT_SIZE_MAX,  # compiled Lua scripts
         "BytecodeCache._compiled": DEFAULT_SIZE_MAX,  # their bytecode
         "Sandbox._libraries": DEFAULT_SIZE_MAX,  # one per stored function library
+        "Sandbox._function_index": DEFAULT_SIZE_MAX,  # one per function of those libraries
         "Registration.functions": DEFAULT_SIZE_MAX,  # the functions of the last library used
         "BlockedClients._fairness_debts": DEFAULT_SIZE_MAX,  # keys that clients have popped from
         "PeerVersions._hellos": cluster.incarnation_count,
