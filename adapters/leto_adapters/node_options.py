@@ -140,7 +140,8 @@ class NodeKeywords(TypedDict, total=False):
     """How far back the archive reaches, such as `"12h"` or `"30d"`. The default is `"7d"`."""
     priority: int | None
     """The node's election priority, from 0 (never leads) to 100. New nodes have 1. With
-    `Config.hand_back_after_us`, the leadership returns to the highest priority."""
+    `Config.hand_back_after_us`, the leadership returns to the highest priority. With a voter of
+    priority 0, one failure can leave the cluster without a leader."""
     role: str | None
     """`"voter"`, or `"learner"` for a node that receives all data but has no vote. The node
     requests its role and priority at each start; with None, it keeps those that it has."""
