@@ -2,8 +2,7 @@
 
 1. A failed assertion that no code handles always fails the test, wherever it is raised.
 2. An injected disk error excuses only the exit that it has caused.
-3. Any other error that a task, callback or handler leaves unhandled is counted, but is no failure.
-   One that is typical of a bug causes a notice.
+3. Any other error that a task, callback or handler leaves unhandled causes only a notice.
 """
 
 import errno

@@ -9,6 +9,11 @@ from typing import Final
 _INTERNAL_PACKAGES: Final = sys.stdlib_module_names | {"leto_sim"}
 
 
+def module_of(frame: FrameType) -> str:
+    """Return the name of the module whose code runs in `frame`."""
+    return frame.f_globals.get("__name__") or ""
+
+
 def package_of(frame: FrameType) -> str:
     """Return the top-level package, or the module, whose code runs in `frame`."""
     name: str = frame.f_globals.get("__name__") or ""

@@ -1,9 +1,9 @@
 """Points: the places at which a running program can be interrupted.
 
-Every system call, lock, iteration of an event loop and traced piece of code reports its point to
-`Process.reach`. Any interruption can happen there: a fault that has waited for it (`Points`), a
-delay (`stalls`), or a signal's handler (`signals`). Faults wait only for effects, because no other
-process could tell two points between the same effects apart.
+Every system call, lock, SQL statement, iteration of an event loop and traced piece of code reports
+its point to `Process.reach`. Any interruption can happen there: a fault that has waited for it
+(`Points`), a delay (`stalls` or an `Observer`), or a signal's handler (`signals`). Faults wait only
+for effects, because no other process could tell two points between the same effects apart.
 """
 
 import io
@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from itertools import chain, filterfalse
 from traceback import walk_stack
 from types import FrameType
-from typing import Final
+from typing import Final, Protocol
 
 import attrs
 
@@ -26,6 +26,7 @@ AT_POINT: Final = simulator_step("interrupting a thread", RecursionError)
 SEND: Final = "send"
 _RECENT_SENDS: Final = 16
 _COMPILABLE_PACKAGES: Final = ("leto.", "leto_adapters.network.", "leto_adapters.runtime.")
+_CALLERS_OF_SQLITE: Final = {"leto_sim.hosts.fakes.sqlite", "leto_sim.hosts.fakes.statements"}
 _RAW_FILE_METHODS: Final = {"close", "read", "readall", "readinto", "seek", "truncate", "write"}
 
 
@@ -88,7 +89,15 @@ def is_called_by_c(frame: FrameType) -> bool:
     """Return whether a frame is a callback of SQLite, or a raw file's method below a buffer."""
     if frame.f_code.co_name in _RAW_FILE_METHODS:
         return issubclass(type(frame.f_locals.get("self")), io.RawIOBase)
-    return frame.f_globals.get("__name__") == "leto_sim.hosts.fakes.sqlite"
+    return frame.f_globals.get("__name__") in _CALLERS_OF_SQLITE
+
+
+class Observer(Protocol):
+    """A search that chooses itself where the threads of a process stop. It is called in them."""
+
+    def on_thread_started(self, thread: SimulatedThread) -> None: ...
+
+    def on_point(self, point: Point) -> None: ...
 
 
 @attrs.define(eq=False)

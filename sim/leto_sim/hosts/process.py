@@ -32,7 +32,7 @@ from leto_sim.hosts.isolation.packages import PackageWatch
 from leto_sim.hosts.locks import RealLocks
 from leto_sim.hosts.network.base import Network, SocketTable
 from leto_sim.hosts.network.polling import Descriptors
-from leto_sim.hosts.points import AT_POINT, Point, Points
+from leto_sim.hosts.points import AT_POINT, Observer, Point, Points
 from leto_sim.hosts.signals import Signals
 from leto_sim.hosts.stalls import Stalls
 from leto_sim.hosts.storage.disk import Disk
@@ -156,6 +156,7 @@ class Process(BaseProcess):
         self.file_locks: dict[tuple[str, int], Callable[[], None]] = {}
         self.receive_signal: Callable[[int], object] = self.signals.send
         self.is_killed = False
+        self.observer: Observer | None = None
         self._reported_error: BaseException | None = None
         self._directory = None if disk is None else disk.path
         self._on_exit = on_exit
@@ -296,8 +297,11 @@ class Process(BaseProcess):
 
     # --- For threads, sockets and files ---
 
-    def on_thread_started(self, thread: SimulatedThread) -> None:  # noqa: ARG002
+    def on_thread_started(self, thread: SimulatedThread) -> None:
         self.kernel.stalls.watch_current_thread(self)
+        if self.observer is not None:
+            with AT_POINT:
+                self.observer.on_thread_started(thread)
 
     def on_thread_error(self, error: BaseException) -> None:
         """End the process. Python would only print the error, and the test would fail obscurely."""
@@ -311,16 +315,18 @@ class Process(BaseProcess):
             return
         may_stall = self._stalls.is_watching(thread, kind, name)
         points = self._points if kind is PointKind.EFFECT else None
-        if not (points or may_stall or self.signals.pending):
+        if not (points or may_stall or self.observer or self.signals.pending):
             return
         point = Point(kind, name, thread, frame or sys._getframe(1), peer)  # noqa: SLF001
         if points is not None:
             with AT_POINT:
                 points.on_point(point)
         if thread.process is self and not thread.is_done:  # a socket may be another process's
-            if may_stall:
-                with AT_POINT:
+            with AT_POINT:
+                if may_stall:
                     self._stalls.on_point(point)
+                if self.observer is not None:
+                    self.observer.on_point(point)
             if self.signals.pending:
                 self.signals.on_point(point)
 

@@ -17,6 +17,9 @@ from leto_sim.reports.text import pluralize
 UNSIMULATED_FILES: Final = "files"
 """The topic of the notice that may also explain a failure."""
 
+UNHANDLED: Final = "unhandled"
+"""The start of the topic of each notice about an exception that no code has handled."""
+
 _ENTRIES_MAX: Final = 20
 _MINOR_ENTRIES_MAX: Final = 6
 _CAUSES_MAX: Final = 8

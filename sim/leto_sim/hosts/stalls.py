@@ -16,7 +16,7 @@ line of the program that has led to it.
 import dis
 import sys
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from functools import cache
 from hashlib import blake2b
 from types import FrameType
@@ -36,7 +36,7 @@ from leto_sim.hosts.threads import (
     current_thread,
     wake_all,
 )
-from leto_sim.hosts.tracing import TRACING, LineTracer
+from leto_sim.hosts.tracing import TRACING, LineTracer, Selected, find_updates
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import MS
 
@@ -146,6 +146,7 @@ class _Budget:
     recharged_at_us: float = 0
     long_stalls: int = 0
     points_within_lines: int = 0
+    statements: int = 0
 
 
 class Stalls:
@@ -179,7 +180,7 @@ class Stalls:
         self.source_lines: dict[str, str] = {}
         self.is_healed = self.has_exempt_threads = False
         self.has_long_delays, self._long_delay_max_us = bool(long_delay_max_us), long_delay_max_us
-        self.tracer = LineTracer(self._select_lines, _reach_line)
+        self.tracer = LineTracer(self._select_lines, _reach_line, _reach_update)
         self._seed, self._plan, self._record = seed, plan, record
         self._is_requested = is_requested
         self._excluded = _NEVER_STALLING if is_requested else _NEVER_STALLING | {_ADAPTERS}
@@ -241,29 +242,30 @@ class Stalls:
             return budget.has_threads
         if kind is PointKind.STEP:
             return self._long_share > 0
+        # An ORM takes many locks before its first statement, so statements are counted apart.
+        count = budget.statements if kind is PointKind.STATEMENT else budget.points_within_lines
         return self._share_within_lines > 0 and (
-            budget.points_within_lines < _POINTS_WITHIN_LINES
-            or thread.slice_count % _SAMPLE_INTERVAL == 1
+            count < _POINTS_WITHIN_LINES or thread.slice_count % _SAMPLE_INTERVAL == 1
         )
 
-    def _select_lines(self, frame: FrameType) -> Collection[int] | None:
+    def _select_lines(self, frame: FrameType) -> Selected | None:
         """Choose the lines of a frame's code at which threads may stall; see `LineTracer`."""
         code, module, package = frame.f_code, frame.f_globals.get("__name__"), package_of(frame)
         if module in _DATA_MODULES and self._share_within_lines == 1:
-            # Only the start of a function: these modules rely on where CPython switches threads.
+            # These modules rely on where CPython switches threads, which is not at each line.
             lines = (line for _, line in dis.findlinestarts(code) if line)
-            return [
-                next((line for line in lines if line != code.co_firstlineno), code.co_firstlineno)
-            ]
+            start = next((n for n in lines if n != code.co_firstlineno), code.co_firstlineno)
+            return Selected([start], find_updates(code))
         if package in self._excluded or package in sys.stdlib_module_names:
             return None
         if code.co_filename.startswith("<"):
-            return ()
-        return {
+            return Selected()
+        chosen = {
             line
             for line in {line for _, _, line in code.co_lines() if line}
             if self._is_allowed(site := f"{module}:{line}") and self._draw(site) < self._line_share
         }
+        return Selected(chosen, find_updates(code) if self._share_within_lines else ())
 
     def _is_allowed(self, site: str) -> bool:
         return self._plan.sites is None or site in self._plan.sites
@@ -284,7 +286,10 @@ class Stalls:
         elif not point.name:
             self._visit(budget, point, _site_of(point.frame), point.frame)
         elif frame := self._program_frame(point):
-            budget.points_within_lines += 1
+            if point.kind is PointKind.STATEMENT:
+                budget.statements += 1
+            else:
+                budget.points_within_lines += 1
             site = _site_of(frame)
             if self._is_chosen_within(site, point.name):
                 self._visit(budget, point, site, frame)
@@ -391,6 +396,11 @@ def _reach_line(frame: FrameType) -> None:
     if thread := current_thread():
         is_library = frame.f_globals.get("__name__") in _DATA_MODULES
         thread.process.reach(PointKind.CODE, frame.f_code.co_qualname if is_library else "", frame)
+
+
+def _reach_update(frame: FrameType) -> None:
+    if thread := current_thread():
+        thread.process.reach(PointKind.CODE, f"an assignment in {frame.f_code.co_qualname}", frame)
 
 
 def _site_of(frame: FrameType) -> str:

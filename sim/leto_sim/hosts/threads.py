@@ -43,6 +43,7 @@ class PointKind(Enum):
     EFFECT = "a call whose effect outlives the process"  # a send, a sync, or a change to files
     CALL = "another system call"
     LOCK = "the acquisition of a lock"
+    STATEMENT = "a SQL statement"
     STEP = "a step of an event loop"
     CODE = "a line or an instruction of Python"
 

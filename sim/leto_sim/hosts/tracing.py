@@ -1,10 +1,13 @@
 """The observation of the source lines that threads execute, beside coverage tools and debuggers."""
 
+import dis
 import sys
 from collections.abc import Callable, Collection
+from functools import lru_cache
+from itertools import pairwise
 from traceback import walk_stack
 from types import CodeType, FrameType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from leto_sim.hosts.aborts import simulator_step
 
@@ -12,14 +15,45 @@ from leto_sim.hosts.aborts import simulator_step
 TRACING: Final = simulator_step("tracing a thread", RecursionError)
 _MONITORING: Final[Any] = getattr(sys, "monitoring", None)  # new in Python 3.12
 _TOOL_IDS: Final = (4, 3)  # those that Python has not assigned to a kind of tool
+_STORES: Final = {"STORE_ATTR", "STORE_DEREF", "STORE_GLOBAL", "STORE_SUBSCR"}
+
+
+class Selected(NamedTuple):
+    """The lines to report in some code, and the offsets of single instructions."""
+
+    lines: Collection[int] = ()
+    offsets: Collection[int] = ()
+
+
+@lru_cache(maxsize=8_192)
+def find_updates(code: CodeType) -> Collection[int]:
+    """Return the offset after the call in each statement like `d[key] = d.get(key) + 1`.
+
+    CPython can switch threads there, between reading a shared value and writing it.
+    """
+    offsets, after_call, has_operator = set[int](), None, False
+    if dis.opmap["BINARY_OP"] not in code.co_code[::2]:  # disassembling is slow
+        return offsets
+    for instruction, following in pairwise(dis.get_instructions(code)):
+        name = instruction.opname
+        if name in {"CALL", "CALL_KW"}:
+            after_call = following.offset
+        elif name == "BINARY_OP" and instruction.argrepr != "[]":
+            has_operator = True
+        elif name.startswith(("STORE_", "POP_")):  # the end of a statement or condition
+            if name in _STORES and has_operator and after_call is not None:
+                offsets.add(after_call)
+            after_call, has_operator = None, False
+    return offsets
 
 
 class LineTracer:
     """A tracer that reports only selected lines, so that the others cost little.
 
     Args:
-        select: Returns the lines to report in a frame's code, or None to ignore its whole module.
+        select: Returns what to report in a frame's code, or None to ignore its whole module.
         on_line: Called before each such line.
+        on_instruction: Called before each such instruction.
 
     Attributes:
         is_blocked: Whether other tools have left no way to trace.
@@ -27,13 +61,14 @@ class LineTracer:
 
     def __init__(
         self,
-        select: Callable[[FrameType], Collection[int] | None],
+        select: Callable[[FrameType], Selected | None],
         on_line: Callable[[FrameType], None],
+        on_instruction: Callable[[FrameType], None],
     ) -> None:
         self.is_blocked = False
-        self._select, self._on_line = select, on_line
+        self._select, self._on_line, self._on_instruction = select, on_line, on_instruction
         self._ignored_modules: set[str | None] = set()
-        self._lines: dict[int, Collection[int]] = {}  # by the ID of the code
+        self._selected: dict[int, Selected] = {}  # by the ID of the code
         self._codes: list[CodeType] = []  # keeps these IDs valid
         self._tool_id: int | None = None
 
@@ -52,22 +87,28 @@ class LineTracer:
     def close(self) -> None:
         if self._tool_id is not None:
             _MONITORING.set_events(self._tool_id, 0)
-            _MONITORING.register_callback(self._tool_id, _MONITORING.events.LINE, None)
+            for code in self._codes:
+                if self._selected[id(code)].offsets:
+                    _MONITORING.set_local_events(self._tool_id, code, 0)
+            for event in (_MONITORING.events.LINE, _MONITORING.events.INSTRUCTION):
+                _MONITORING.register_callback(self._tool_id, event, None)
             _MONITORING.free_tool_id(self._tool_id)
-        self._lines.clear()
+        self._selected.clear()
         self._codes.clear()
 
-    def _lines_of(self, frame: FrameType) -> Collection[int]:
+    def _selected_in(self, frame: FrameType) -> Selected:
         code = frame.f_code
-        lines = self._lines.get(id(code))
-        if lines is None:
+        selected = self._selected.get(id(code))
+        if selected is None:
             with TRACING:
                 selected = self._select(frame)
             if selected is None:
                 self._ignored_modules.add(frame.f_globals.get("__name__"))
-            lines = self._lines[id(code)] = selected or ()
+            selected = self._selected[id(code)] = selected or Selected()
             self._codes.append(code)
-        return lines
+            if selected.offsets and self._tool_id is not None:
+                _MONITORING.set_local_events(self._tool_id, code, _MONITORING.events.INSTRUCTION)
+        return selected
 
     # --- With `sys.monitoring`, which switches each unselected line off ---
 
@@ -80,15 +121,25 @@ class LineTracer:
             return
         _MONITORING.use_tool_id(self._tool_id, "leto_sim")
         _MONITORING.register_callback(self._tool_id, _MONITORING.events.LINE, self._on_line_event)
+        _MONITORING.register_callback(
+            self._tool_id, _MONITORING.events.INSTRUCTION, self._on_instruction_event
+        )
         _MONITORING.restart_events()  # the previous seed has switched other lines off
         _MONITORING.set_events(self._tool_id, _MONITORING.events.LINE)
 
     def _on_line_event(self, _code: CodeType, line: int) -> object:
         frame = sys._getframe(1)  # noqa: SLF001 - documented
-        if line not in self._lines_of(frame):
+        if line not in self._selected_in(frame).lines:
             return _MONITORING.DISABLE
         with TRACING:
             self._on_line(frame)
+        return None
+
+    def _on_instruction_event(self, code: CodeType, offset: int) -> object:
+        if offset not in self._selected[id(code)].offsets:
+            return _MONITORING.DISABLE
+        with TRACING:
+            self._on_instruction(sys._getframe(1))  # noqa: SLF001 - documented
         return None
 
     # --- With `sys.settrace`, on Python 3.11 ---
@@ -97,13 +148,19 @@ class LineTracer:
         # `id` and `f_code` are slow, because each raises an audit event.
         if frame.f_globals.get("__name__") in self._ignored_modules:
             return None
-        if not (lines := self._lines_of(frame)):
+        lines, offsets = self._selected_in(frame)
+        if offsets:
+            frame.f_trace_opcodes = True
+        elif not lines:
             return None
 
         def on_event(frame: FrameType, event: str, _argument: object) -> None:
             if event == "line" and frame.f_lineno in lines:
                 with TRACING:
                     self._on_line(frame)
+            elif event == "opcode" and frame.f_lasti in offsets:
+                with TRACING:
+                    self._on_instruction(frame)
 
         return on_event
 
@@ -130,7 +187,8 @@ def _combine(other: Callable[..., Any] | None, own: Callable[..., Any] | None) -
 
     def on_event(frame: FrameType, event: str, argument: object) -> None:
         nonlocal current
-        current = current(frame, event, argument) or current
+        if event != "opcode":  # the other tool has not asked for these
+            current = current(frame, event, argument) or current
         own(frame, event, argument)
 
     return on_event

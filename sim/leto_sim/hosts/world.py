@@ -19,7 +19,7 @@ from leto_sim.hosts.current import outside
 from leto_sim.hosts.dispatcher import Dispatcher
 from leto_sim.hosts.errors import ErrorTypes, SimulationWarning, TookTooLong
 from leto_sim.hosts.execution import TEST, TEST_ADDRESS, Execution
-from leto_sim.hosts.failures import BUG_TYPES, describe_error, is_assertion
+from leto_sim.hosts.failures import describe_error, is_assertion
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.fakes.machine import default_to_utc, raise_open_file_limit
 from leto_sim.hosts.fakes.sqlite import simulate_sqlite
@@ -35,7 +35,13 @@ from leto_sim.hosts.network.base import Address, Network
 from leto_sim.hosts.page import RecordingJournal
 from leto_sim.hosts.process import Kernel
 from leto_sim.hosts.raft import GroupOf, RaftChecks
-from leto_sim.hosts.report import UNSIMULATED_FILES, Totals, describe_causes, describe_events
+from leto_sim.hosts.report import (
+    UNHANDLED,
+    UNSIMULATED_FILES,
+    Totals,
+    describe_causes,
+    describe_events,
+)
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.stalls import StallPlan, Stalls
 from leto_sim.hosts.storage.disk import TEMPORARY_DIRECTORY
@@ -435,9 +441,9 @@ class HostWorld:
             self.journal.logged_assertions.append(f"{host} logged {description}")
         elif is_assertion(error):
             self.kernel.dispatcher.fail(error)
-        elif not is_handled and isinstance(error, BUG_TYPES):
+        elif not is_handled and isinstance(error, Exception):
             traceback = "".join(format_exception(error, limit=-_FRAMES_MAX, chain=False)).rstrip()
-            self.kernel.notices[type(error).__name__] = (
+            self.kernel.notices[f"{UNHANDLED} {type(error).__name__}"] = (
                 f"with seed {self.seed}, a task, job or callback on {host} ended with an error that"
                 f" no code handled:\n{traceback}"
             )

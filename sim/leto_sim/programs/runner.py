@@ -31,7 +31,14 @@ from leto_sim.programs.fixtures import BoundTest
 from leto_sim.programs.real_world import RealWorld
 from leto_sim.programs.report import format_call_table, suppress_output
 from leto_sim.programs.trials import Trial, Trials
-from leto_sim.reports.artifacts import FOLDER, file_name, rerun_argument, write_artifact
+from leto_sim.reports.artifacts import (
+    FOLDER,
+    file_name,
+    hash_seed_advice,
+    rerun_argument,
+    with_hash_seed,
+    write_artifact,
+)
 from leto_sim.reports.notices import publish_notices
 from leto_sim.reports.text import format_commands, pluralize
 from leto_sim.search.interface import Outcome, SimulatedTest, capture_failure, find_failure
@@ -124,10 +131,12 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
                 self._count(outcome)
 
         with ExitStack() as stack:
-            if self.is_repeatable:
-                stack.enter_context(deferring_signals())
-                stack.enter_context(install_fakes())
-            if failed := find_failure(self, trials, on_passed):
+            # Shrinking is not included, because it gives a report even if a signal ends it.
+            with deferring_signals() if self.is_repeatable else nullcontext():
+                if self.is_repeatable:
+                    stack.enter_context(install_fakes())
+                failed = find_failure(self, trials, on_passed)
+            if failed:
                 raise self._report(failed)
         if selection.faults is not None:  # the user has chosen the faults, perhaps none
             self._totals.storms = 0
@@ -313,6 +322,8 @@ class ProgramTest(SimulatedTest[Trial, AnyWorld]):
         else:
             yield from (*format_call_table(failed.run.calls), "")
         yield from self._main.describe_shared_fixtures()
+        if self.is_repeatable:
+            yield from format_commands(note=hash_seed_advice())
 
     def commands(self, failed: _Outcome) -> Mapping[str, str]:
         trial, selection = failed.case, failed.case.selection
@@ -373,13 +384,18 @@ def explain_single_run(
         page = write_artifact(
             path.with_name(f"{path.name}.html"), world.draw(error, headline, command)
         )
-    lines = [headline, "", *world.explain(), *format_commands(rerun=command, view=page)]
+    lines = [
+        headline,
+        "",
+        *world.explain(),
+        *format_commands(note=hash_seed_advice(), rerun=command, view=page),
+    ]
     error.add_note("\n".join(lines))
 
 
 def _rerun_command(request: "pytest.FixtureRequest | None", number: int) -> str:
     test = [] if request is None else [rerun_argument(request.node)]
-    return shlex.join(["pytest", *test, "--leto-seeds", f"{number}..{number}"])
+    return with_hash_seed(shlex.join(["pytest", *test, "--leto-seeds", f"{number}..{number}"]))
 
 
 def _path_of(request: "pytest.FixtureRequest") -> Path:

@@ -17,6 +17,18 @@ running_test: Final[list["pytest.Item"]] = []
 """pytest's current test. The list is empty without the plugin."""
 
 
+def with_hash_seed(command: str) -> str:
+    """Return a shell command under which sets have the same order as now, if that is possible."""
+    seed = os.environ.get("PYTHONHASHSEED", "")
+    return f"PYTHONHASHSEED={seed} {command}" if seed.isdecimal() else command
+
+
+def hash_seed_advice() -> str:
+    """Return what to do if no command can repeat the order of sets, and otherwise nothing."""
+    advice = "set PYTHONHASHSEED, or a failure that depends on the order of a set may not repeat"
+    return "" if with_hash_seed("") else advice
+
+
 def rerun_argument(item: "pytest.Item") -> str:
     """Return the argument that selects a test, in the directory in which pytest was started."""
     path = os.path.relpath(item.path, item.config.invocation_params.dir)

@@ -83,11 +83,13 @@ PLACES = [
 
 
 @pytest.mark.parametrize("main", PLACES)
-def test_an_unhandled_assertion_fails_the_test_and_another_error_is_counted(main):
+def test_an_unhandled_assertion_fails_the_test_and_another_error_is_a_notice(main):
     with pytest.raises(AssertionError, match="broken"):
         run(main, AssertionError)
 
-    assert "errors      1 KeyError" in str(run(main, KeyError).totals())
+    totals = run(main, RuntimeError).totals()
+    assert "errors      1 RuntimeError" in str(totals)
+    assert "RuntimeError: broken" in "".join(totals.notices())
 
 
 def test_an_assertion_that_the_program_handles_is_no_failure():

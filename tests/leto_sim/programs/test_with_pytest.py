@@ -188,3 +188,16 @@ def test(w):
     result = run(source, f"--rootdir={pytester.path.parent}")
 
     result.stdout.fnmatch_lines(["*rerun * pytest test_it.py::test --leto-seeds*"])
+
+
+@pytest.mark.parametrize(
+    "hash_seed, line",
+    [("7", "rerun       PYTHONHASHSEED=7 pytest"), ("random", "set PYTHONHASHSEED")],
+)
+def test_a_report_says_how_to_repeat_the_order_of_sets(hash_seed, line, monkeypatch):
+    monkeypatch.setenv("PYTHONHASHSEED", hash_seed)
+
+    with pytest.raises(ZeroDivisionError) as caught:
+        world.test(hosts=1)(lambda _: 1 / 0)()
+
+    assert line in caught.value.__notes__[0]

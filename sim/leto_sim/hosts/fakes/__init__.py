@@ -2,11 +2,10 @@
 
 Each fake first checks whether a simulated program is calling, and calls the real function
 otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files`, `file_locks`,
-`sqlite` with `sqlite_memory`, `imports`, `machine` and `system`.
-
-`paths` watches changes to directories, `permissions` checks the modes of files, `unhandled` reports
-the exceptions that Python would only print, and `unsupported` rejects what cannot be simulated.
-`fake` has the wrappers, and `patching` puts them in place.
+`sqlite` with `sqlite_memory`, `imports`, `machine` and `system`.  `paths` watches changes to
+directories, `permissions` checks the modes of files, `unhandled` reports the exceptions that Python
+would only print, and `unsupported` rejects what cannot be simulated. `fake` has the wrappers, and
+`patching` puts them in place. `statements` makes each SQL statement a point.
 """
 
 import gc
@@ -29,6 +28,7 @@ from leto_sim.hosts.fakes import (
     paths,
     sockets,
     sqlite,
+    statements,
     system,
     threads,
     unhandled,
@@ -49,6 +49,7 @@ _MODULES = (
     paths,
     sockets,
     sqlite,
+    statements,
     system,
     threads,
     unhandled,
