@@ -6,6 +6,7 @@ needs it. See `docs/reference/choose-a-test.md`.
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 from contextlib import contextmanager
@@ -20,6 +21,7 @@ import pytest
 from leto_sim.dependencies import missing_dependency_error
 from leto_sim.reports.artifacts import FOLDER, file_name, rerun_argument, running_test
 from leto_sim.reports.notices import collectors
+from leto_sim.reports.progress import terminal_of, terminals
 from leto_sim.time_zone import track_restored_zone
 
 if TYPE_CHECKING:
@@ -109,6 +111,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Register the `leto` marker, whose options configure the plugin's fixtures."""
     collectors.append({})
+    terminal = terminal_of(sys.stdout)  # pytest does not capture it at this moment
+    terminals.append(None if terminal is None else os.dup(terminal))
     config.addinivalue_line(
         "markers",
         f"{MARK}({', '.join(f'{option}=' for option in _OPTIONS)}): "
@@ -119,6 +123,8 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_unconfigure() -> None:
     """Stop collecting notices."""
     del collectors[-1:]
+    if terminals and (terminal := terminals.pop()) is not None:
+        os.close(terminal)
     running_test.clear()
 
 

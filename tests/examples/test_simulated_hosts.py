@@ -54,7 +54,7 @@ def test_the_tutorial_shows_the_report_that_pytest_prints(run, pytester, name):
 
 @pytest.mark.thorough
 def test_the_example_of_the_reference_passes(run, pytester):
-    page = (ROOT / "docs" / "reference" / "simulated-hosts.md").read_text()
+    page = (ROOT / "docs" / "reference" / "check-class.md").read_text()
     pytester.makepyfile(block(page, "test_queue.py"))
 
     run().assert_outcomes(passed=1)

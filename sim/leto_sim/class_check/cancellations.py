@@ -8,12 +8,11 @@ the same point each time.
 """
 
 import asyncio
-import inspect
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import Final
 
 from leto_sim.class_check.case import (
@@ -25,6 +24,7 @@ from leto_sim.class_check.case import (
     Outcome,
     Result,
     Violation,
+    call_in_task,
     describe_place,
     finish_async,
     outcome_or_failure,
@@ -35,13 +35,13 @@ from leto_sim.hosts.fakes.patching import patch_method
 from leto_sim.hosts.hangs import stack_of_task
 
 _TASK_CALLS: Final = (0, 1, 0)  # by their position in the case
-_HOLD_S: Final = 0.002
 _VISITS_MAX: Final = 6  # of steps while all tasks wait at the same places
 _ITEMS_MAX: Final = 20  # of an async generator
 _REPETITIONS: Final = 100
 _REPETITION_TIMEOUTS: Final = 5  # no repetition begins after this multiple of `timeout_s`
 _SUCCEEDS: Final = Result("succeeds")
 _CANCELLED: Final = Result("is cancelled")
+_call: Final = partial(call_in_task, items_max=_ITEMS_MAX)
 
 
 def find_cancellation_bug(case: Case) -> Violation | None:
@@ -64,6 +64,12 @@ def find_cancellation_bug(case: Case) -> Violation | None:
                 place=run.place,
                 outcome=outcome,
                 allowed=[(without[victim], "without that task")],
+            )
+        if run.is_swallowed:
+            case.subject.notices.setdefault(
+                f"swallowed {call.name}",
+                f"{call.label} swallows its cancellation, which defeats a timeout around it. It was"
+                f" cancelled at {''.join(run.place[:1])}",
             )
         # This need not be a bug: a pool may close the connection of a cancelled query.
         if run.state not in (whole.state, partial_runs[victim].state):
@@ -94,19 +100,6 @@ def _find_leak(case: Case, first_trial: int) -> Violation | None:
 
 def _has_new_failure(outcome: Outcome, excused: Outcome) -> bool:
     return any(result != _SUCCEEDS and (label, result) not in excused for label, result in outcome)
-
-
-async def _use(function: Function, subject: object) -> object:
-    """Make a call. If it gives a context manager, such as a lock, hold that for a moment."""
-    value = function(subject)
-    if not isinstance(value, AbstractAsyncContextManager):
-        value = await resolve(value)
-    if isinstance(value, AbstractAsyncContextManager):
-        async with value:
-            await asyncio.sleep(_HOLD_S)
-        return None
-    # An awaitable that a call has returned, such as a task, is the caller's to wait for.
-    return value if inspect.isawaitable(value) else await finish_async(value, _ITEMS_MAX)
 
 
 def _result_of(task: asyncio.Task[object]) -> Result:
@@ -157,7 +150,7 @@ class _Run(ABC):
         await finish_async(functions.prepare(subject))
 
         async def run_alone(function: Function) -> asyncio.Task[object]:
-            task = asyncio.create_task(_use(function, subject))
+            task = asyncio.create_task(_call(function, subject))
             await asyncio.wait([task], timeout=timeout_s)
             return task
 
@@ -205,14 +198,25 @@ class _ConcurrentRun(_Run):
 
     def __init__(self, case: Case, *, point: int | None = None, absent: int | None = None) -> None:
         super().__init__(case, point)
+        self.is_swallowed = False  # whether the cancelled task has gone on as if it were not
         self._absent = absent
+        self._cancelled: list[asyncio.Task[object]] = []
+
+    async def _main(self) -> None:
+        await super()._main()
+        if self._cancelled:
+            task = self._cancelled.pop()
+            await asyncio.wait([task], timeout=self._case.subject.timeout_s)  # for its clean-up
+            self.is_swallowed = _result_of(task) in {_SUCCEEDS, NEVER_RETURNS}
 
     async def _make_calls(self, functions: Functions, subject: object) -> None:
-        tasks = [asyncio.create_task(_use(functions.calls[n], subject)) for n in _TASK_CALLS]
+        tasks = [asyncio.create_task(_call(functions.calls[n], subject)) for n in _TASK_CALLS]
         await self._watch(tasks, self._absent)
         for number, result in enumerate(map(_result_of, tasks)):  # before a later call wakes one
             label = f"task {number + 1}, {self._case.calls[_TASK_CALLS[number]].label}"
             self._outcome.append((label, _CANCELLED if number == self._victim else result))
+        if self._victim is not None:
+            self._cancelled.append(tasks[self._victim])
 
 
 class _RepeatedRun(_Run):
@@ -240,7 +244,10 @@ class _RepeatedRun(_Run):
     async def _make_calls(self, functions: Functions, subject: object) -> None:
         deadline_s = time.monotonic() + _REPETITION_TIMEOUTS * self._case.subject.timeout_s
         for duration_s in self._durations_min_s:
-            began_s, task = time.monotonic(), asyncio.create_task(_use(functions.calls[0], subject))
+            began_s, task = (
+                time.monotonic(),
+                asyncio.create_task(_call(functions.calls[0], subject)),
+            )
             await self._watch([task])
             if _result_of(task) == NEVER_RETURNS or time.monotonic() > deadline_s:
                 return

@@ -1,5 +1,6 @@
 """A case: one or two calls on a new object. Each run of it has a simulated host of its own."""
 
+import asyncio
 import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import (
@@ -17,6 +18,7 @@ from typing import Any, Final, TypeAlias
 import attrs
 
 from leto_sim.class_check.calls import Call
+from leto_sim.class_check.instructions import is_user_code
 from leto_sim.hosts import (
     Deadlock,
     Host,
@@ -31,13 +33,16 @@ from leto_sim.hosts.frames import describe_line, describe_location, is_internal,
 from leto_sim.hosts.isolation.marshalling import is_user_module, pack_each, unpack_each
 from leto_sim.hosts.isolation.modules import make_private
 from leto_sim.hosts.journal import mask_root
-from leto_sim.hosts.report import UNSIMULATED_FILES
+from leto_sim.hosts.report import UNHANDLED, UNSIMULATED_FILES
 from leto_sim.lincheck.values import ITEMS_MAX, consume, describe, describe_class_variables
 from leto_sim.programs.report import suppress_output
+from leto_sim.reports.progress import StatusLine
 
 STATE: Final = "state"
 _TIMEOUTS_PER_RUN: Final = 20
 _FRAMES_MAX: Final = 3
+_HOLD_S: Final = 0.002
+_VALUE_COLUMNS_MAX: Final = 300
 
 Function: TypeAlias = Callable[[Any], Any]
 
@@ -75,6 +80,16 @@ class Result:
     def raised(cls, error: BaseException) -> "Result":
         return cls(f"raises {type(error).__name__}", RaisedInSimulation(error))
 
+    @property
+    def is_failure(self) -> bool:
+        return self.error is not None or self == NEVER_RETURNS
+
+
+def shorten(text: str) -> str:
+    half = _VALUE_COLUMNS_MAX // 2
+    is_long = len(text) > _VALUE_COLUMNS_MAX
+    return f"{text[:half]}…{text[-half:]} ({len(text):,} characters)" if is_long else text
+
 
 def _mask_paths(text: str) -> str:
     return mask_root(text.encode()).decode().replace("\0", "X")
@@ -109,6 +124,8 @@ class Subject:
     """The class under test, as `check_class` has got it, and what its runs have shown so far.
 
     Attributes:
+        call_count: The number of calls that the user has given.
+        uses_tasks: Whether calls race in tasks, because some function needs an event loop.
         trial_count: The number of runs that were interrupted at a point.
         failures: For each call, how it has failed in every uninterrupted run; None if it has not.
     """
@@ -119,6 +136,10 @@ class Subject:
     is_durable: bool
     timeout_s: float
     private_packages: Collection[str]
+    library_points: int | None
+    call_count: int
+    uses_tasks: bool = False
+    status: StatusLine = attrs.Factory(StatusLine)
     trial_count: int = 0
     failures: dict[str, Result | None] = attrs.Factory(dict)
     notices: dict[str, str] = attrs.Factory(dict)
@@ -137,7 +158,7 @@ class Subject:
                 f"the content of the {type_name} in the result of {name} is not compared; return"
                 " plain data"
             )
-        if result.error is None and result != NEVER_RETURNS:
+        if not result.is_failure:
             self.failures[name] = None
         else:
             self.failures.setdefault(name, result)
@@ -159,6 +180,7 @@ class Case:
 
     Attributes:
         only_trial: The number of the one interruption to try, to repeat a failure.
+        title: Its name in the status line.
     """
 
     def __init__(
@@ -166,6 +188,7 @@ class Case:
     ) -> None:
         self.subject, self.calls, self.earlier_calls = subject, calls, earlier_calls
         self.only_trial: int | None = None
+        self.title = ""
         functions = [call.function for call in (*earlier_calls, *calls)]
         with make_private(subject.private_packages):  # together, because they may share variables
             self._packed = pack_each(
@@ -200,9 +223,14 @@ class Case:
         count = len(self.earlier_calls)
         return Functions(create, prepare, state, calls[:count], calls[count:])
 
-    def select(self, trials: Iterable[int]) -> Iterator[int]:
-        """Yield the numbers of the interruptions to try."""
-        return (trial for trial in trials if self.only_trial in {None, trial})
+    def select(self, trials: Collection[int]) -> Iterator[int]:
+        """Yield the numbers of the interruptions to try, and show the progress."""
+        labels = " and ".join(call.label for call in self.calls)
+        for number, trial in enumerate(trials, 1):
+            if self.only_trial is None:
+                self.subject.status.show(f"{self.title}, run {number} of {len(trials)}: {labels}")
+            if self.only_trial in {None, trial}:
+                yield trial
 
     def simulate(self, test: Callable[[Host], object], seed: int = 0) -> HostWorld:
         """Run `test` with a new host. Time and randomness are the same in all runs of a seed."""
@@ -222,8 +250,9 @@ class Case:
                 if not isinstance(error, Deadlock):
                     error.add_note("For check_class, the limit follows from timeout_s.")
                 raise
-        if notice := world.kernel.notices.get(UNSIMULATED_FILES):
-            self.subject.notices[UNSIMULATED_FILES] = notice
+        for topic, text in world.kernel.notices.items():
+            if topic.startswith((UNSIMULATED_FILES, "unsimulated", UNHANDLED)):
+                self.subject.notices.setdefault(topic, text)
         return world
 
 
@@ -296,6 +325,19 @@ async def finish_async(value: object, items_max: int = ITEMS_MAX) -> object:
     return items
 
 
+async def call_in_task(function: Function, subject: object, items_max: int = ITEMS_MAX) -> object:
+    """Make a call. If it gives a context manager, such as a lock, hold that for a moment."""
+    value = function(subject)
+    if not isinstance(value, AbstractAsyncContextManager):
+        value = await resolve(value)
+    if isinstance(value, AbstractAsyncContextManager):
+        async with value:
+            await asyncio.sleep(_HOLD_S)
+        return None
+    # An awaitable that a call has returned, such as a task, is the caller's to wait for.
+    return value if inspect.isawaitable(value) else await finish_async(value, items_max)
+
+
 async def resolve(value: object) -> Any:  # noqa: ANN401 - the user's
     return await value if inspect.isawaitable(value) else value
 
@@ -304,8 +346,11 @@ def describe_place(stack: Iterable[FrameType]) -> list[str]:
     """Describe the innermost frames of a stack, preferably outside the standard library."""
     frames = [frame for frame in stack if package_of(frame) not in {"leto_sim", "threading"}]
     own = [frame for frame in frames if not is_internal(frame)]
+    shown = (own or frames)[:_FRAMES_MAX]
+    if not any(map(is_user_code, shown)):  # they are deep inside a library
+        shown += list(filter(is_user_code, own))[:1]
     with outside():
-        lines = list(map(describe_line, (own or frames)[:_FRAMES_MAX]))
+        lines = list(map(describe_line, shown))
     if own and is_internal(frames[0]):
         lines.append(f"(inside the standard library, at {describe_location(frames[0])})")
     return lines

@@ -5,15 +5,17 @@ import shlex
 import sys
 import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from functools import partial
-from itertools import product
+from itertools import count, product
 from typing import Any, Final, NamedTuple
 
 import attrs
 
+from leto_sim.class_check.callers import needs_event_loop
 from leto_sim.class_check.calls import Call, has_strategy, is_strategy, name_of, to_call
 from leto_sim.class_check.cancellations import find_cancellation_bug
-from leto_sim.class_check.case import STATE, Case, Outcome, Subject, Violation
+from leto_sim.class_check.case import STATE, Case, Outcome, Subject, Violation, shorten
 from leto_sim.class_check.crashes import find_crash_bug
 from leto_sim.class_check.races import find_race
 from leto_sim.hosts import SimulationWarning
@@ -21,13 +23,17 @@ from leto_sim.hosts.aborts import deferring_signals
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.process import current_process
 from leto_sim.hosts.world import package_names
-from leto_sim.reports.artifacts import rerun_argument, running_test
+from leto_sim.reports.artifacts import (
+    hash_seed_advice,
+    rerun_argument,
+    running_test,
+    with_hash_seed,
+)
 from leto_sim.reports.notices import publish_notices
 
 _VARIABLE: Final = "LETO_POINT"
 _LABEL_COLUMNS: Final = 13
 _COLUMNS: Final = 100
-_VALUE_COLUMNS_MAX: Final = 300
 
 
 class _Kind(NamedTuple):
@@ -38,7 +44,7 @@ class _Kind(NamedTuple):
 
 _NO_EFFECTS: Final = "changes a file below the working directory; use relative paths"
 _KINDS: Final = {
-    "threads": _Kind(find_race, 2, "runs any Python code"),
+    "threads": _Kind(find_race, 2, "runs Python code in a thread, or waits in an await"),
     "kill": _Kind(partial(find_crash_bug, cuts_power=False), 1, _NO_EFFECTS),
     "power": _Kind(partial(find_crash_bug, cuts_power=True), 1, _NO_EFFECTS),
     "cancel": _Kind(find_cancellation_bug, 2, "waits in an await"),
@@ -61,6 +67,7 @@ def check_class(
     examples: int = 30,
     timeout_s: float = 60.0,
     private_packages: Collection[str] = (),
+    library_points: int | None = 100,
 ) -> dict[str, int]:
     """Interrupt the calls of a class at each point, and compare with uninterrupted runs.
 
@@ -73,8 +80,9 @@ def check_class(
             an argument may be a strategy of Hypothesis.
         state: Returns what a user could see of the object. Only `"cancel"` does not need it.
         against: What the class promises to withstand, or a list of these. `"threads"`: two calls in
-            two threads have the outcome of one of their sequential orders. `"kill"` and `"power"`:
-            after a kill or a power cut, the state is that from before or after the call.
+            two threads have the outcome of one of their sequential orders; if any function is
+            async, the calls run in two tasks instead. `"kill"` and `"power"`: after a kill or a
+            power cut, the state is that from before or after the call.
             `"cancel"`: after an asyncio task is cancelled, other tasks and later calls succeed.
         prepare: Gets the new object, and brings it into the state in which the calls begin.
         durable: Whether a call that has returned must survive a crash.
@@ -83,6 +91,9 @@ def check_class(
         timeout_s: The simulated time after which a call counts as one that never returns.
         private_packages: Installed packages that keep state in their modules, so that each process
             must import its own copy.
+        library_points: If a call has more points than this in one library, `"threads"` tries only
+            that many of them, and its locks, system calls and SQL statements. None tries all. Your
+            own code and the package of the object's class have no limit.
 
     Returns:
         The number of interrupted runs, for each item of `against`.
@@ -92,6 +103,7 @@ def check_class(
         ValueError: An argument is invalid, the calls have no point at which to interrupt them,
             their results differ even without an interruption, or the runs share state.
         TypeError: A call has none of the forms above.
+        SimulatorError: The simulator itself has failed.
     """
     if current_process() is not None:
         raise ValueError(
@@ -107,6 +119,9 @@ def check_class(
         raise TypeError("create, state and prepare must be functions or classes")
     if examples < 1 or timeout_s <= 0:
         raise ValueError("examples and timeout_s must be positive")
+    if library_points is not None and (type(library_points) is not int or library_points < 0):
+        raise ValueError(f"library_points must be a count or None, but is {library_points!r}")
+    given = _list_calls(calls)
     subject = Subject(
         create=create,
         prepare=prepare,
@@ -114,10 +129,12 @@ def check_class(
         is_durable=durable,
         timeout_s=timeout_s,
         private_packages=package_names(private_packages),
+        library_points=library_points,
+        call_count=len(given),
     )
-    given = _list_calls(calls)
     check = _Check(subject, given, _name_pairs(accept, given), examples)
-    with deferring_signals(), install_fakes():
+    with deferring_signals(), install_fakes(), closing(subject.status):
+        subject.uses_tasks = "threads" in kinds and check.needs_event_loop()
         for kind in kinds:
             check.repeat_failure(kind)
         counts = {kind: check.search(kind) for kind in kinds}
@@ -166,11 +183,26 @@ class _Check:
     _accepted: Collection[frozenset[str]]
     _examples: int
 
+    def needs_event_loop(self) -> bool:
+        """Return whether any function is async. Only calling it can tell, as it may be a lambda."""
+        answers: dict[str, bool] = {}  # by the name of the call
+
+        def try_call(calls: Sequence[Call], _earlier: Sequence[Call], _key: str) -> None:
+            if calls[0].name not in answers and not any(answers.values()):
+                case = Case(self._subject, calls)
+                answers[calls[0].name] = needs_event_loop(case)
+                case.check_isolation()
+
+        self._for_each_case(1, try_call)
+        return any(answers.values())
+
     def repeat_failure(self, kind: str) -> None:
         """Try the interruption that the environment names, if it belongs to this check."""
         prefix, *position = os.environ.get(_VARIABLE, "").split(":")
         match position:
-            case [key, trial] if prefix == self._prefix(kind) and trial.isdecimal():
+            case [key, trial] if (
+                prefix == self._prefix(kind) and trial.removeprefix("-").isdecimal()
+            ):
                 self._try_cases(kind, key, int(trial))
 
     def search(self, kind: str) -> int:
@@ -186,8 +218,10 @@ class _Check:
                 raise ValueError(text) from result.error
             subject.notices[name] = text
         if subject.failures and not subject.trial_count:
-            reasons = [f"there is nothing to interrupt: no call {_KINDS[kind].without_points}"]
-            raise ValueError("\n".join([*reasons, *subject.notices.values()]))
+            reason = f"there is nothing to interrupt: no call {_KINDS[kind].without_points}"
+            if kind != "threads":
+                raise ValueError("\n".join([reason, *subject.notices.values()]))
+            subject.notices[kind] = reason  # such calls are atomic, which is a way to be correct
         return subject.trial_count
 
     def _prefix(self, kind: str) -> str:
@@ -195,7 +229,18 @@ class _Check:
         return f"{kind}-{zlib.crc32(name_of(self._subject.create).encode()) % 1000}"
 
     def _try_cases(self, kind: str, only: str | None = None, trial: int | None = None) -> None:
-        call_count, try_case = _KINDS[kind].call_count, partial(self._try_case, kind, trial)
+        call_count = _KINDS[kind].call_count
+        fixed_count = sum(not has_strategy(call) for _, call in self._calls)
+        total = fixed_count**call_count + self._examples * (fixed_count < len(self._calls))
+        titles = (f"leto: {kind}, case {min(number, total)} of {total}" for number in count(1))
+        self._for_each_case(call_count, partial(self._try_case, kind, trial, titles), only)
+
+    def _for_each_case(
+        self,
+        call_count: int,
+        try_case: Callable[[Sequence[Call], Sequence[Call], str], None],
+        only: str | None = None,
+    ) -> None:
         fixed = [to_call(call, name) for name, call in self._calls if not has_strategy(call)]
         for number, calls in enumerate(product(fixed, repeat=call_count)):
             if only in {None, str(number)}:
@@ -208,13 +253,19 @@ class _Check:
             )
 
     def _try_case(
-        self, kind: str, trial: int | None, calls: Sequence[Call], earlier: Sequence[Call], key: str
+        self,
+        kind: str,
+        trial: int | None,
+        titles: Iterator[str],
+        calls: Sequence[Call],
+        earlier: Sequence[Call],
+        key: str,
     ) -> None:
-        names = tuple(call.name for call in calls)
+        names, title = tuple(call.name for call in calls), next(titles)
         if len(names) > 1 and frozenset(names) in self._accepted:
             return
         case = Case(self._subject, calls, earlier)
-        case.only_trial = trial
+        case.only_trial, case.title = trial, title
         try:
             violation = _KINDS[kind].find_violation(case)
         finally:  # shared state also explains why results differ between runs
@@ -228,6 +279,7 @@ class _Check:
             *(("allowed", _describe_outcome(*allowed)) for allowed in violation.allowed),
             *violation.details,
             ("if harmless", f"accept=[{names!r}]" * (len(names) > 1)),
+            ("note", hash_seed_advice()),
             ("rerun", _rerun_command(f"{self._prefix(kind)}:{key}:{violation.trial}")),
         ]
         usual = {item for outcome, _ in violation.allowed for item in outcome}
@@ -237,15 +289,9 @@ class _Check:
 
 
 def _describe_outcome(outcome: Outcome, remark: str = "") -> str:
-    parts = [f"{label} → {_shorten(result.text)}" for label, result in outcome]
+    parts = [f"{label} → {shorten(result.text)}" for label, result in outcome]
     is_short = sum(len(part) + 2 for part in parts) <= _COLUMNS - 2 * _LABEL_COLUMNS
     return ("; " if is_short else "\n").join(parts) + f"  ({remark})" * bool(remark)
-
-
-def _shorten(text: str) -> str:
-    half = _VALUE_COLUMNS_MAX // 2
-    is_long = len(text) > _VALUE_COLUMNS_MAX
-    return f"{text[:half]}…{text[-half:]} ({len(text):,} characters)" if is_long else text
 
 
 def _format_rows(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
@@ -257,4 +303,4 @@ def _format_rows(rows: Iterable[tuple[str, str]]) -> Iterator[str]:
 def _rerun_command(point: str) -> str:
     tests = list(map(rerun_argument, running_test))
     words = ["pytest", *tests] if tests else ["python", *sys.orig_argv[1:]]
-    return f"{_VARIABLE}={shlex.quote(point)} {shlex.join(words)}"
+    return with_hash_seed(f"{_VARIABLE}={shlex.quote(point)} {shlex.join(words)}")

@@ -1,161 +1,236 @@
-"""Two calls in two threads must have the outcome of one of their two sequential orders.
+"""Two calls must have the outcome of one of their two sequential orders.
 
-The first call stops at one point, and the second runs there until it returns or has to wait.
+A thread or task stops at one point, and the second call runs there until it returns or has to wait.
+The first call is stopped at each of its points, and then each worker (see `race_runs`).
+
+Workers go on after a call has returned, so even sequential calls can have several outcomes:
+
+1. The sequential orders run both back to back, and with time for the workers between the calls.
+   The state is read when the workers have settled.
+2. If that state still depends on the timing, it is not compared, and a notice says so.
+3. A call may see that a worker is half done. So once the first call has returned, an unusual result
+   of the second is only a notice, unless it is an exception or a hang.
 """
 
-import inspect
-import threading
-import time
-from collections.abc import Callable
-from functools import partial
-from traceback import walk_stack
-from types import FrameType
-from typing import Final
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from typing import Any, Final
+
+import attrs
+from attrs import evolve
 
 from leto_sim.class_check.case import (
-    NEVER_RETURNS,
     STATE,
     Case,
     Outcome,
-    Result,
     Violation,
     check_repeatable,
-    describe_place,
-    finish,
-    is_async,
     outcome_or_failure,
-    run_process,
+    shorten,
 )
-from leto_sim.class_check.switch_points import SwitchPoints
+from leto_sim.class_check.race_runs import MOMENT_S, RaceRun, Schedule, Target, TaskRun, ThreadRun
+from leto_sim.class_check.switch_points import Rank, choose_points
+from leto_sim.hosts import SimulatorError
+from leto_sim.hosts.failures import describe_error
 
-_SETTLE_S: Final = 0.005  # for the threads that a call has woken
 _FREE_THREADED: Final = "with the GIL, CPython does not switch threads here; without it, it does"
+_ORDERS: Final = ((0, 1), (1, 0))
+_WORKERS: Final = "the object's own threads or tasks"
 
 
 def find_race(case: Case) -> Violation | None:
-    """Interrupt the case's first call at each point with its second."""
-    first, second = case.calls
-    warm_up, backwards = _Run(case), _Run(case, is_reversed=True)
-    other_seed, reversed_outcome = warm_up.simulate(seed=1), backwards.simulate()
-    forwards = _Run(case, is_traced=True)
-    allowed = [forwards.simulate(), reversed_outcome]
-    for outcome in allowed:
-        for name, (_, result) in zip((first.name, second.name, STATE), outcome, strict=True):
-            case.subject.on_uninterrupted(name, result)
-    check_repeatable(other_seed, allowed[0])
-    # The second call may sleep or sync. If it takes much longer, it waits for the first.
-    switch_s = 3 * max(run.second_duration_s for run in (warm_up, forwards, backwards)) + _SETTLE_S
-    with_gil = forwards.points.with_gil
-    for point in case.select(sorted(range(len(with_gil)), key=lambda point: not with_gil[point])):
-        case.subject.trial_count += 1
-        run = _Run(case, is_traced=True, point=point, switch_s=switch_s)
-        if (outcome := outcome_or_failure(run.simulate)) not in allowed:
-            return Violation(
-                headline=f"{first.label} races with {second.label} in another thread",
-                trial=point,
-                place=run.place,
-                outcome=outcome,
-                allowed=[(allowed[0], "in this order"), (allowed[1], "in reverse order")],
-                details=[] if with_gil[point] else [("note", _FREE_THREADED)],
+    """Interrupt the case's first call, and then the workers, at each point with its second call."""
+    search = _Search(case)
+    return search.interrupt_first_call() or search.interrupt_workers()
+
+
+@attrs.frozen
+class _Settled:
+    """The uninterrupted runs in which the workers have time to finish.
+
+    Attributes:
+        listing: The run that has listed the workers' points.
+        outcomes: The outcomes of all these runs. The first two are those of the two orders.
+        has_stable_state: Whether the state is independent of the timing.
+    """
+
+    listing: RaceRun[Any]
+    outcomes: Sequence[Outcome]
+    has_stable_state: bool
+
+
+class _Search:
+    """The runs of one case. Creating it makes those of the two sequential orders."""
+
+    def __init__(self, case: Case) -> None:
+        self._case, self._subject = case, case.subject
+        self._first, self._second = case.calls
+        schedules = Schedule(seed=1), Schedule(order=(1, 0)), Schedule(target=Target.FIRST_CALL)
+        runs = list(map(self._new_run, schedules))  # the first two also fill the libraries' caches
+        other_seed, backwards, forwards = (run.simulate() for run in runs)
+        self._listing, self._allowed = runs[-1], [forwards, backwards]
+        names = self._first.name, self._second.name, STATE
+        for outcome in self._allowed:
+            for name, (_, result) in zip(names, outcome, strict=True):
+                self._subject.on_uninterrupted(name, result)
+        check_repeatable(other_seed, forwards)
+        # The second call may sleep or sync. If it takes much longer, it waits for the first.
+        self._stop_s = 3 * max(run.second_duration_s for run in runs) + MOMENT_S
+
+    def interrupt_first_call(self) -> Violation | None:
+        uses_tasks = self._subject.uses_tasks
+        for trial, run, outcome in self._interrupt(self._listing):
+            if outcome in self._allowed or self._has_only_not_settled(run, outcome):
+                continue
+            if not (uses_tasks and self._is_caused_by_delay(run, outcome)):
+                where = f"in another {'task' if uses_tasks else 'thread'}"
+                headline = f"{self._first.label} races with {self._second.label} {where}"
+                return _violation(headline, trial, run, outcome, self._allowed)
+        return None
+
+    def interrupt_workers(self) -> Violation | None:
+        if (settled := self._settled) is None:
+            return None
+        for trial, run, outcome in self._interrupt(settled.listing):
+            if self._is_harmful(settled, run, outcome) and not self._is_caused_by_delay(
+                run, outcome
+            ):
+                assert run.schedule.point is not None, "the run was interrupted"
+                worker = "task" if run.schedule.point.rank is Rank.AWAIT else "thread"
+                when = "after" if run.schedule.point.is_after_return else "during"
+                headline = (
+                    f"{self._second.label} races with the object's own {worker}, {when}"
+                    f" {self._first.label}"
+                )
+                return _violation(headline, trial, run, outcome, settled.outcomes)
+        return None
+
+    def _new_run(self, schedule: Schedule) -> RaceRun[Any]:
+        return (TaskRun if self._subject.uses_tasks else ThreadRun)(self._case, schedule)
+
+    def _outcome(self, schedule: Schedule) -> Outcome:
+        return outcome_or_failure(self._new_run(schedule).simulate)
+
+    def _interrupt(self, listing: RaceRun[Any]) -> Iterator[tuple[int, RaceRun[Any], Outcome]]:
+        """Repeat a run with a stop at each of its points; yield the trials with their numbers."""
+        subject, points = self._subject, sorted(listing.points.found, key=lambda point: point.rank)
+        numbers, sampled = choose_points(
+            points, subject.library_points, subject.call_count, self._second.label
+        )
+        for package in sampled:
+            subject.notices[f"sample {package}"] = (
+                f"{package} was interrupted at its locks, system calls and SQL statements, but only"
+                " at a sample of its other points; pass library_points=None to try them all"
             )
-    return None
+        # The workers' trials have negative numbers, which do not depend on the first call's points.
+        of_workers = listing.schedule.target is Target.WORKERS
+        trials = {-1 - number if of_workers else number: points[number] for number in numbers}
+        for trial in self._case.select(trials):
+            run = self._new_run(evolve(listing.schedule, point=trials[trial], stop_s=self._stop_s))
+            outcome = outcome_or_failure(run.simulate)
+            subject.trial_count += bool(run.place)
+            if not run.place and trials[trial].rank is not Rank.LIBRARY:
+                subject.notices["unreached"] = (
+                    f"some points of {self._first.label} were not reached again, so they were not"
+                    " tried; if a package keeps state in its modules, list it in private_packages"
+                )
+            yield trial, run, outcome
 
+    # --- Workers ---
 
-class _AsyncCall(TypeError):
-    """A call has returned a coroutine, which no thread would run."""
-
-
-class _Caller:
-    """A call in a thread of its own, because it may never return."""
-
-    def __init__(self, call: Callable[[], object]) -> None:
-        self.duration_s = 0.0
-        self._call, self._thread = call, threading.Thread(target=self._run)
-        self._describe: Callable[[], Result] = lambda: NEVER_RETURNS
-
-    def wait(self, timeout_s: float) -> None:
-        """Start the call unless it has started, and wait until it returns or the time is up."""
-        if self._thread.ident is None:
-            self._thread.start()
-        self._thread.join(timeout_s)
-
-    def result(self) -> Result:
-        """Describe the result as it is now, because it may be a live part of the object."""
-        return self._describe()
-
-    def _run(self) -> None:
-        began_s = time.monotonic()
+    @cached_property
+    def _settled(self) -> _Settled | None:
         try:
-            self._describe = partial(Result.of, self._call())
-        except _AsyncCall:
+            return self._let_workers_settle() if self._listing.has_workers else None
+        except SimulatorError:
             raise
-        except Exception as error:  # noqa: BLE001 - it is the result
-            self._describe = partial(Result.raised, error)
-        self.duration_s = time.monotonic() - began_s
+        except Exception as error:  # noqa: BLE001 - a worker may need a server that the host lacks
+            self._subject.notices["workers fail"] = (
+                f"{_WORKERS} were not interrupted, because they fail some time after the calls even"
+                f" without that: {describe_error(error)}"
+            )
+            return None
+
+    def _let_workers_settle(self) -> _Settled:
+        timing = self._new_run(Schedule(gap_s=None, settle_s=None))
+        timing.simulate()
+        if timing.has_distant_timer:
+            self._subject.notices["distant timer"] = (
+                f"{_WORKERS} wait for longer than timeout_s; raise it to check what they do then"
+            )
+        settle_s = 2 * timing.work_s + self._stop_s  # the work of both calls may be left
+        apart = Schedule(gap_s=timing.work_s, settle_s=settle_s)
+        together = Schedule(is_back_to_back=True, settle_s=settle_s)
+        listing = self._new_run(evolve(apart, target=Target.WORKERS))
+        later = evolve(apart, settle_s=settle_s + timing.work_s, seed=1)
+        forwards = [run.simulate() for run in (listing, *map(self._new_run, (together, later)))]
+        backwards = [self._new_run(evolve(s, order=(1, 0))).simulate() for s in (apart, together)]
+        states = list(dict.fromkeys(outcome[-1][1] for outcome in forwards))
+        if len(states) > 1:
+            self._subject.notices.setdefault(
+                "unstable state",
+                f"after {self._first.label} and {self._second.label}, the state is"
+                f" {shorten(states[0].text)} or {shorten(states[1].text)}, depending on when"
+                f" {_WORKERS} run. If both are right, let state return only what does not depend on"
+                " that, or Leto cannot find the races that damage it",
+            )
+        return _Settled(listing, [forwards[0], *backwards, *forwards[1:]], len(states) == 1)
+
+    def _is_harmful(self, settled: _Settled, run: RaceRun[Any], outcome: Outcome) -> bool:
+        """Return whether the outcome of a run that has stopped a worker is wrong."""
+        unusual = [
+            (label, result)
+            for position, (label, result) in enumerate(outcome)
+            if all(usual[position] != (label, result) for usual in settled.outcomes)
+        ]
+        if any(result.is_failure for _, result in unusual):
+            return True
+        if settled.has_stable_state and outcome[-1] in unusual:
+            return True
+        if any(usual[:-1] == outcome[:-1] for usual in settled.outcomes):
+            return False
+        if run.schedule.point is None or not run.schedule.point.is_after_return:
+            return settled.has_stable_state
+        self._subject.notices.setdefault(
+            f"half done {self._second.name}",
+            f"after {self._first.label}, {self._second.label} gives {shorten(outcome[1][1].text)}"
+            f" only while one of {_WORKERS} is at {''.join(run.place[:1])}\n"
+            "If that result is wrong, assert so in the call.",
+        )
+        return False
+
+    def _has_only_not_settled(self, run: RaceRun[Any], outcome: Outcome) -> bool:
+        """Return whether an outcome is that of a sequential order, once the workers are done."""
+        if (settled := self._settled) is None:
+            return False
+        schedule = evolve(run.schedule, settle_s=settled.listing.schedule.settle_s)
+        if (later := self._outcome(schedule)) not in settled.outcomes:
+            return False
+        # If the state is as without any call, the workers may have erased the damage too.
+        return later == outcome or later[-1] != self._outcome(evolve(schedule, order=()))[-1]
+
+    def _is_caused_by_delay(self, run: RaceRun[Any], outcome: Outcome) -> bool:
+        """Return whether a long stop alone has this outcome, as it has if a timeout expires."""
+        delayed = evolve(run.schedule, only_delays=True, stop_s=run.stopped_s)
+        outcomes = (self._outcome(evolve(delayed, order=order)) for order in _ORDERS)
+        if run.stopped_s < 3 * MOMENT_S or outcome not in outcomes:
+            return False
+        self._subject.notices[f"delay {self._first.name}"] = (
+            f"{self._first.label} has another outcome, which is not reported as a race, if it is"
+            f" merely delayed by {run.stopped_s:.2g} s at {''.join(run.place[:1])}"
+        )
+        return True
 
 
-def _call(function: Callable[[object], object], subject: object) -> object:
-    return finish(_reject_async(function(subject)))
-
-
-def _reject_async(value: object) -> object:
-    if inspect.iscoroutine(value):
-        value.close()
-    elif inspect.isawaitable(value) or not is_async(value):  # a future runs without an await
-        return value
-    name = getattr(value, "__qualname__", "a call")
-    raise _AsyncCall(f'{name} is async, so check it with against="cancel"')
-
-
-class _Run:
-    """One run of both calls, in which the second begins at a `point` of the first, or after it."""
-
-    def __init__(
-        self,
-        case: Case,
-        *,
-        is_reversed: bool = False,
-        is_traced: bool = False,
-        point: int | None = None,
-        switch_s: float = 0.0,
-    ) -> None:
-        self.points = SwitchPoints(point, self._switch)
-        self.place: list[str] = []
-        self.second_duration_s = 0.0
-        self._case, self._switch_s = case, switch_s
-        self._is_reversed, self._is_traced = is_reversed, is_traced
-        self._callers: list[_Caller] = []
-        self._results: list[Result] = []
-
-    def simulate(self, seed: int = 0) -> Outcome:
-        self._case.simulate(lambda host: run_process(host, self._main), seed)
-        labels = [*(call.label for call in self._case.calls), STATE]
-        return tuple(zip(labels, self._results, strict=True))
-
-    def _main(self) -> None:
-        functions, timeout_s = self._case.load(), self._case.subject.timeout_s
-        subject = _reject_async(functions.create())
-        _call(functions.prepare, subject)
-        for earlier in functions.earlier_calls:
-            _Caller(partial(_call, earlier, subject)).wait(timeout_s)
-        first, second = (partial(_call, call, subject) for call in functions.calls)
-        if self._is_traced:
-            first = partial(self.points.trace, first)
-            second = partial(SwitchPoints(None, self._switch).trace, second)  # it may spin
-        callers = self._callers = [_Caller(first), _Caller(second)]
-        try:
-            leading, following = callers[::-1] if self._is_reversed else callers
-            for caller in (leading, following, leading):  # one call may wait for the other
-                caller.wait(timeout_s + self._switch_s)
-            time.sleep(_SETTLE_S)
-            self._results = [caller.result() for caller in callers]
-            self.second_duration_s = callers[1].duration_s
-            reader = _Caller(partial(_call, functions.state, subject))
-            reader.wait(timeout_s)
-            self._results.append(reader.result())
-        finally:
-            self._callers = []  # so that the object is finalized within the simulation
-
-    def _switch(self, frame: FrameType) -> None:
-        self.place = describe_place(caller for caller, _ in walk_stack(frame))
-        self._callers[1].wait(self._switch_s)
+def _violation(
+    headline: str, trial: int, run: RaceRun[Any], outcome: Outcome, allowed: Sequence[Outcome]
+) -> Violation:
+    point = run.schedule.point
+    return Violation(
+        headline=headline,
+        trial=trial,
+        place=run.place,
+        outcome=outcome,
+        allowed=[(allowed[0], "in this order"), (allowed[1], "in reverse order")],
+        details=[("note", _FREE_THREADED)] if point and point.rank is Rank.WITHOUT_GIL else [],
+    )

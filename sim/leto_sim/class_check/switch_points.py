@@ -1,132 +1,183 @@
-"""The points in a call at which another thread can run.
+"""The points at which a thread or task can be stopped, so that the other call runs.
 
-CPython with the GIL switches threads at the start of a function, at a backward jump, and in or
-after a call, which includes every lock and system call. Installed packages and the standard library
-may rely on that. The user's own code also has a point before each line and each assignment to a
-shared variable, as it would in a free-threaded Python.
-
-A long loop takes simulated time here, because it may be waiting for the other thread.
-
-`hosts.tracing` cannot find these points: it reports only whole lines, to keep random runs fast.
+A point is an instruction, an `await`, a lock, a system call or a SQL statement. One run lists them,
+and each later run stops at one. A point is identified by its place and the number of its visit, and
+not by counting all points, so that a later run has to look only at that place.
 """
 
-import dis
+import asyncio
 import sys
-import time
-from collections import Counter
-from collections.abc import Callable
-from functools import lru_cache
-from itertools import pairwise
+from collections import Counter, defaultdict
+from collections.abc import Callable, Sequence
+from enum import IntEnum
+from itertools import filterfalse, takewhile
+from traceback import walk_stack
 from types import CodeType, FrameType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
-from leto_sim.hosts.current import outside
-from leto_sim.hosts.frames import package_of
-from leto_sim.hosts.isolation.marshalling import is_user_module
-from leto_sim.hosts.points import is_called_by_c
+import attrs
 
-_Tracer: TypeAlias = Callable[[FrameType, str, Any], Any]
+from leto_sim.class_check.instructions import is_user_code
+from leto_sim.hosts.current import CURRENT
+from leto_sim.hosts.frames import is_internal, package_of
+from leto_sim.hosts.hangs import stack_of_task
+from leto_sim.hosts.points import Point
+from leto_sim.hosts.threads import PointKind
+from leto_sim.world.randomness import stream
 
-_IS_PYTHON_3_12: Final = sys.version_info[:2] == (3, 12)
-_VISITS_MAX: Final = 3  # of one point from one caller, so that loops stay cheap
-_ROUNDS_PER_SLEEP: Final = 1_000
-_SLEEP_STEP_S: Final = 0.0001  # by which each sleep of a loop is longer than the previous one
-_OPAQUE_PACKAGES: Final = {"_frozen_importlib", "importlib", "leto_sim", "threading"}
-_CALLS: Final = {"BEFORE_WITH", "CALL", "CALL_FUNCTION_EX", "CALL_KW", "RESUME"}
-_STORES: Final = {"STORE_ATTR", "STORE_DEREF", "STORE_GLOBAL", "STORE_SLICE", "STORE_SUBSCR"}
+_VISITS_MAX: Final = 3  # of one place from one caller, so that loops stay cheap
+# In the object's own threads, these only pass jobs on.
+_WORKER_PACKAGES: Final = {"asyncio", "concurrent", "queue", "selectors"}
 
 
-class SwitchPoints:
-    """The points of one call.
+class Rank(IntEnum):
+    """The kinds of points, in the order in which they are tried."""
 
-    Args:
-        wanted: The number of the point at which to call `switch`, if any.
-        switch: Lets the other thread run. It gets the interrupted frame.
+    OWN_CODE = 0  # the user's, or that of the checked class's package
+    AWAIT = 1
+    STATEMENT = 2
+    SYSTEM_CALL = 3  # or a lock
+    WITHOUT_GIL = 4  # in the user's code
+    LIBRARY = 5
+
+
+@attrs.frozen
+class SwitchPoint:
+    """A point of a run.
 
     Attributes:
-        with_gil: For each point so far, whether CPython with the GIL can switch there.
+        function: For an instruction, the file and first line of its code.
+        place: What tells it from the other points of its rank and function.
+        is_after_return: Whether the first call has already returned.
+        library: The package against whose limit it counts, if any.
     """
 
-    def __init__(self, wanted: int | None, switch: Callable[[FrameType], None]) -> None:
-        self.with_gil: list[bool] = []
-        self._wanted, self._switch = wanted, switch
-        self._visits = Counter[tuple[object, ...]]()
-        self._sleep_count = 0
-
-    def trace(self, call: Callable[[], object]) -> object:
-        """Make the call. Meanwhile, a coverage tool does not see this thread."""
-        other = sys.gettrace()
-        if _IS_PYTHON_3_12:  # it reports opcodes only if some frame has asked before `settrace`
-            _finished_frame().f_trace_opcodes = True
-        sys.settrace(_guarded(self._on_call))
-        try:
-            return call()
-        finally:
-            sys.settrace(other)
-
-    def _on_call(self, frame: FrameType, _event: str, _argument: object) -> Any:  # noqa: ANN401
-        caller = frame.f_back
-        if caller is None or package_of(frame) in _OPAQUE_PACKAGES or is_called_by_c(frame):
-            return None
-        is_outermost = str(caller.f_globals.get("__name__")).startswith("leto_sim.class_check.")
-        if caller.f_trace is None and not is_outermost:  # something opaque has called it
-            return None
-        module = str(frame.f_globals.get("__name__"))
-        with outside():
-            points = _points_of(frame.f_code, is_own=module == "__main__" or is_user_module(module))
-        call_site = frame.f_code, caller.f_code, caller.f_lasti
-
-        def on_event(frame: FrameType, event: str, _argument: object) -> None:
-            if event == "opcode" and (offset := frame.f_lasti) in points:
-                self._visits[call_site, offset] += 1
-                if self._visits[call_site, offset] <= _VISITS_MAX:
-                    self.with_gil.append(points[offset])
-                    if len(self.with_gil) - 1 == self._wanted:
-                        self._switch(frame)
-                elif self._visits[call_site, offset] // _ROUNDS_PER_SLEEP > self._sleep_count:
-                    self._sleep_count += 1
-                    time.sleep(self._sleep_count * _SLEEP_STEP_S)
-
-        frame.f_trace, frame.f_trace_opcodes = _guarded(on_event), True
-        return frame.f_trace
+    rank: Rank
+    function: tuple[str, int] | None
+    place: tuple[object, ...]
+    is_after_return: bool
+    visit: int
+    library: str = attrs.field(default="", eq=False)
 
 
-def _guarded(tracer: _Tracer) -> _Tracer:
-    """Return a tracer whose frames stop asking for opcodes before they can run without it.
+@attrs.define(eq=False)
+class SwitchPoints:
+    """The points of one run.
 
-    Python 3.12 crashes in such a frame if another thread is traced. A generator can move to
-    another thread, and Python removes a thread's tracer once it has raised.
+    Args:
+        wanted: The point at which to stop; None to list them all.
+        stop_thread: Lets the other call run. It gets the stack of the calling thread.
+        of_workers: Whether the points are those of the object's own threads and tasks.
+
+    Attributes:
+        is_active: Whether the run is in the part that has points.
+        class_package: The package of the checked class.
     """
-    if not _IS_PYTHON_3_12:
-        return tracer
 
-    def on_event(frame: FrameType, event: str, argument: object) -> object:
-        if event == "return":
-            frame.f_trace_opcodes = False
-        try:
-            return tracer(frame, event, argument)
-        except BaseException:
-            caller: FrameType | None = frame
-            while caller is not None:  # without calls, because the stack may be full
-                caller.f_trace_opcodes = False
-                caller = caller.f_back
-            raise
+    _wanted: SwitchPoint | None
+    _stop_thread: Callable[[Sequence[FrameType]], None]
+    _of_workers: bool
+    found: list[SwitchPoint] = attrs.Factory(list)
+    is_active: bool = False
+    is_after_return: bool = False
+    class_package: str = ""
+    _visits: Counter[object] = attrs.Factory(Counter)
 
-    return on_event
+    def wants_instructions(self, code: CodeType) -> bool:
+        return self._wanted is None or self._wanted.function == _identify(code)
+
+    def on_instruction(self, frame: FrameType, *, with_gil: bool) -> None:
+        if not self.is_active or CURRENT.thread is None or frame.f_back is None:
+            return
+        if self._is_own(frame):
+            rank = Rank.OWN_CODE if with_gil else Rank.WITHOUT_GIL
+        elif self._of_workers and package_of(frame) in _WORKER_PACKAGES:
+            return
+        else:
+            rank = Rank.LIBRARY
+        place = CURRENT.thread.number, frame.f_lasti, _position(frame.f_back)
+        if self._visit(rank, place, frame):
+            self._stop_thread(_stack(frame))
+
+    def on_system_call(self, point: Point) -> None:
+        """Handle a library's lock, system call or statement. Own code has a point there anyway."""
+        rank = Rank.STATEMENT if point.kind is PointKind.STATEMENT else Rank.SYSTEM_CALL
+        if not self._looks_for(rank) or point.thread.import_depth or point.is_inside_c:
+            return
+        stack = _stack(sys._getframe())  # noqa: SLF001 - documented
+        if not stack or self._is_own(stack[0]) or package_of(stack[0]) in _WORKER_PACKAGES:
+            return
+        frames = stack[0], *filter(self._is_own, stack)
+        if self._visit(rank, (point.thread.number, point.name, *map(_position, frames))):
+            self._stop_thread(stack)
+
+    def stops_task(self, task: asyncio.Task[Any]) -> bool:
+        """Return whether a task that is about to continue has reached the wanted point."""
+        return self._looks_for(Rank.AWAIT) and self._visit(
+            Rank.AWAIT, tuple(map(_position, stack_of_task(task)))
+        )
+
+    def _looks_for(self, rank: Rank) -> bool:
+        return self.is_active and (self._wanted is None or self._wanted.rank is rank)
+
+    def _is_own(self, frame: FrameType) -> bool:
+        return package_of(frame) == self.class_package or is_user_code(frame)
+
+    def _library_of(self, frame: FrameType) -> str:
+        """Return the library that own code has called, and on whose behalf `frame` runs."""
+        frames = [*takewhile(lambda caller: not self._is_own(caller), _stack(frame))]
+        return package_of(([*filterfalse(is_internal, frames)] or frames)[-1])
+
+    def _visit(self, rank: Rank, place: tuple[object, ...], frame: FrameType | None = None) -> bool:
+        """Count a visit, and return whether it is the wanted point."""
+        function = None if frame is None else _identify(frame.f_code)
+        site = rank, function, place, self.is_after_return
+        visit = self._visits[site] = self._visits[site] + 1
+        if self._wanted is not None:
+            self.is_active = SwitchPoint(*site, visit) != self._wanted
+        elif visit <= _VISITS_MAX:
+            library = self._library_of(frame) if frame and rank is Rank.LIBRARY else ""
+            self.found.append(SwitchPoint(*site, visit, library))
+        return not self.is_active
 
 
-def _finished_frame() -> FrameType:
-    return sys._getframe()  # noqa: SLF001 - documented
+def choose_points(
+    points: Sequence[SwitchPoint], limit: int | None, case_count: int, case_name: str
+) -> tuple[list[int], list[str]]:
+    """Return the positions of the points to try, and the libraries of which some are left out.
+
+    Args:
+        points: The points of a case.
+        limit: The number of points of one library that a call may use; None for all.
+        case_count: The number of cases that interrupt the same call. If a library exceeds the
+            limit, each tries its share of it.
+        case_name: Decides the sample, so that those cases try different points.
+    """
+    by_package = defaultdict[str, list[int]](list)
+    for number, point in enumerate(points):
+        if point.rank is Rank.LIBRARY:
+            by_package[point.library].append(number)
+    skipped, sampled = set[int](), []
+    for package, numbers in by_package.items():
+        if limit is not None and len(numbers) > limit:
+            sample = stream(0, case_name).sample(numbers, -(-limit // case_count))
+            skipped |= set(numbers) - set(sample)
+            sampled.append(package)
+    if not sampled:  # an instruction just before each system call is tried
+        skipped = {number for number, point in enumerate(points) if point.rank is Rank.SYSTEM_CALL}
+    return [number for number in range(len(points)) if number not in skipped], sampled
 
 
-@lru_cache(maxsize=4_096)
-def _points_of(code: CodeType, *, is_own: bool) -> dict[int, bool]:
-    """Return the offset of each point in some code, and whether the GIL allows a switch there."""
-    points = dict.fromkeys((offset for offset, _ in dis.findlinestarts(code) if is_own), False)
-    for previous, instruction in pairwise(dis.get_instructions(code)):
-        name = instruction.opname
-        if previous.opname in _CALLS or "JUMP_BACKWARD" in name:
-            points[instruction.offset] = True
-        elif is_own and name in _STORES:
-            points[instruction.offset] = False
-    return points
+def _identify(code: CodeType) -> tuple[str, int]:
+    """Return what stays the same when the code's module is imported again."""
+    return code.co_filename, code.co_firstlineno
+
+
+def _position(frame: FrameType) -> tuple[object, ...]:
+    """Return where a frame waits. Its offset would change when Python specializes the call."""
+    return frame.f_code.co_filename, frame.f_lineno
+
+
+def _stack(innermost: FrameType) -> list[FrameType]:
+    frames = (frame for frame, _ in walk_stack(innermost))
+    return [frame for frame in frames if package_of(frame) not in {"leto_sim", "threading"}]

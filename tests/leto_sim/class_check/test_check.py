@@ -5,13 +5,12 @@ import gc
 import os
 import queue
 import re
-import shlex
 import sqlite3
 import threading
 import time
 import uuid
 import weakref
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -20,18 +19,7 @@ from hypothesis import strategies as st
 
 from leto_sim import ClassBroken, check_class
 from leto_sim.class_check.case import Case
-from leto_sim.reports.notices import collectors
-
-
-def report_of(*arguments, **options):
-    with pytest.raises(ClassBroken) as caught:
-        check_class(*arguments, **options)
-    return str(caught.value)
-
-
-def take_notices():
-    return "\n".join(collectors[-1].popitem()[1])
-
+from tests.leto_sim.class_check.reports import choose_point, report_of, take_notices
 
 # --- Threads ---
 
@@ -102,13 +90,13 @@ def test_a_queue_passes_although_its_calls_block(size):
 )
 def test_the_printed_command_repeats_only_the_failure(calls, options, line, monkeypatch):
     report = report_of(Stock, calls, count, **options)
-    monkeypatch.setenv(*shlex.split(report.splitlines()[-1])[1].split("=", 1))
+    choose_point(report, monkeypatch)
     runs, simulate = [], Case.simulate
     monkeypatch.setattr(Case, "simulate", lambda *rest: runs.append(0) or simulate(*rest))
 
     assert line in report
     assert report == report_of(Stock, calls, count, **options)
-    assert 3 + 1 == len(runs)
+    assert len(calls) + 3 + 1 == len(runs)  # each call alone, the sequential orders, the failure
 
 
 def test_a_thread_that_spins_lets_the_interrupted_one_continue():
@@ -275,7 +263,7 @@ def test_a_leak_is_found_in_a_large_pool(call, monkeypatch):
         return asyncio.Semaphore(100)
 
     report = report_of(create, [call], against="cancel")
-    monkeypatch.setenv(*shlex.split(report.splitlines()[-1])[1].split("=", 1))
+    choose_point(report, monkeypatch)
 
     assert "repeatedly breaks a later call" in report
     assert report == report_of(create, [call], against="cancel")
@@ -300,6 +288,17 @@ def test_a_state_that_only_a_cancellation_leaves_causes_a_notice():
     assert "leaves the state -1, and not 0" in take_notices()
 
 
+def test_a_swallowed_cancellation_causes_a_notice():
+    async def retry(_):
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(20)
+        await asyncio.sleep(20)
+
+    check_class(Stock, [retry], against="cancel")
+
+    assert "retry swallows its cancellation" in take_notices()
+
+
 def test_the_loop_of_an_async_test_keeps_running():
     async def test():
         loop = asyncio.get_running_loop()
@@ -315,6 +314,7 @@ def test_the_loop_of_an_async_test_keeps_running():
 )
 def test_the_classes_of_asyncio_survive_cancellations(create, calls):
     assert check_class(create, calls, against="cancel")["cancel"] > 10
+    assert "" == take_notices()
 
 
 @pytest.mark.parametrize("against", ["threads", "kill", "cancel"])
@@ -351,8 +351,7 @@ def test_no_object_is_left_to_be_finalized_in_the_real_directory(against, monkey
         (["take"], {"accept": [("take", "give")]}, "accept names 'give'"),
         (["take"], {"against": "kill"}, "no call changes a file"),
         (["take"], {"against": "cancel"}, "no call waits"),
-        ([hold_carelessly], {}, "hold_carelessly is async"),
-        ([stream_carelessly], {}, "stream_carelessly is async"),
+        (["take"], {"library_points": -1}, "library_points must be"),
         (["take"], {"state": lambda s: s.audit}, "state must return data"),
         (["take"], {"state": lambda _: asyncio.Queue()}, "state must return data"),
         (["take"], {"prepare": lambda _: time.sleep(100), "against": "kill"}, "within timeout_s"),
