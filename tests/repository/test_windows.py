@@ -48,6 +48,8 @@ check_machine(Counter, examples=2, seeds=[])
         "from leto_adapters.launcher import main; main()",
         "from leto_adapters.demo import main; main()",
         "import leto_adapters.driving.disk",
+        "from leto_adapters.database import connect",
+        "import sqlalchemy; sqlalchemy.create_engine('sqlite+leto:///data')",
         (
             "from leto_adapters.replicated import Counter, replicate_blocking\n"
             "with replicate_blocking(Counter(), name='a', directory='a', address='127.0.0.1:1'): pass"

@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from tests.repository.test_windows import LIKE_WINDOWS
+
 SETTINGS = """
 import multiprocessing
 multiprocessing.set_start_method("fork", force=True)  # Django 5 cannot use Python 3.14's default
@@ -108,7 +110,7 @@ def test_the_test_runner_starts_no_node(run, tmp_path, test_settings):
 def test_the_test_runner_needs_no_module_that_windows_lacks(run):
     result = run(
         "-c",
-        "import sys; sys.modules.update(fcntl=None, resource=None, pwd=None)\n"
+        f"{LIKE_WINDOWS}"
         "from django.core.management import execute_from_command_line\n"
         "execute_from_command_line(['manage.py', 'test'])",
         OPTIONS={"address": "127.0.0.1:1", "secret_file": "absent", "priority": 2},

@@ -21,3 +21,7 @@ Modules, in reading order:
 - `proposals`: replicates a commit, and `reserve`: one that frees space on full disks
 - `maintenance`: finds damaged pages, and reclaims disk space
 """
+
+from leto.platforms import require_posix
+
+require_posix("The replicated database")
