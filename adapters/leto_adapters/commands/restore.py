@@ -9,6 +9,7 @@ from leto.archive.histories import Medium
 from leto.archive.replay import Cutoff
 from leto.kv.sharding.changes import HeldSlots
 from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range, parse_slots
+from leto.lineage import merge_ends
 from leto_adapters.cluster_client.info import ALL_SLOTS
 from leto_adapters.commands import subcommand
 from leto_adapters.commands.restore_flags import (
@@ -46,6 +47,11 @@ def main(arguments: Sequence[str]) -> int:
     )
     add_history_flag(parser)
     add_replaces_flag(parser)
+    parser.add_switch(
+        "--replaces-source",
+        "like --replaces, for the history in PATH up to its last entry; `leto recover` adds this flag"
+        " if it has seen only a copy",
+    )
     add_new_node_flags(parser)
     parser.add_argument(
         "--slot",
@@ -100,6 +106,9 @@ def _restore_sources(options: Namespace) -> int:
         is_loss_accepted=options.accept_loss,
     )
     state = select_state(selection, print_warning)
+    replaced, source = options.replaces, state.source
+    if options.replaces_source:
+        replaced = merge_ends([*replaced, (source.history_id, source.received_index)])
     with create_empty_directory(options.raftdir):
         pass  # fail before the replay
     # The disk of the new directory is meant to hold this much data.
@@ -112,7 +121,7 @@ def _restore_sources(options: Namespace) -> int:
             options.id,
             slot=options.slot,
             slots=options.slots,
-            replaced=options.replaces,
+            replaced=replaced,
         )
     if state.source.medium is not Medium.BACKUP:
         print(

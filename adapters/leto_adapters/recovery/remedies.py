@@ -382,9 +382,9 @@ class Remedies:
                 " directory with --node NAME=DIR"
             )
         nodes = shard.nodes if first in shard.nodes else (*shard.nodes, first)
-        stops = [
+        stops = [  # the first node comes last, so that its files show where the history has ended
             Stop(self._place(node))
-            for node in nodes
+            for node in sorted(nodes, key=lambda node: node == first)
             if (running := observations.running_named(node.name)) is not None
             and (running.state is not NodeState.EMPTY or node == first)
         ]

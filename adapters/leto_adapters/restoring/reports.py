@@ -110,13 +110,27 @@ def describe_passed_over(
             or other.cluster_id == chosen.cluster_id
             or (chosen.names_as_ancestor(other) and other.slots == chosen.slots)
         )
-        and (difference := _describe_difference(chosen, other))
+        and (difference := _describe_difference(chosen, other, histories))
     ]
 
 
-def _describe_difference(chosen: History, other: History) -> str:
+def _find_inherited_index(chosen: History, other: History, histories: Sequence[History]) -> Index:
+    """Like `find_kept_index`, through the shard that was split off `other` and then recovered."""
+    parent_ids = {branch.parent_id for branch in chosen.lineage}
+    return max(
+        [
+            min(find_kept_index(chosen, parent), find_kept_index(parent, other))
+            for parent in histories
+            if parent.history_id in parent_ids and parent.has_fewer_slots_than(other)
+        ],
+        default=0,
+    )
+
+
+def _describe_difference(chosen: History, other: History, histories: Sequence[History]) -> str:
     """Name the writes that only one of two histories has, unless a record accounts for them."""
-    kept_index, name = find_kept_index(chosen, other), chosen.names[0]
+    kept_index = find_kept_index(chosen, other) or _find_inherited_index(chosen, other, histories)
+    name = chosen.names[0]
     given_up = [dict(b.replaced)[other.history_id] for b in find_replacements(other, [chosen])]
     has_own_writes = chosen.last_write.entry_index > kept_index
     if other.last_write.entry_index > max([kept_index, *given_up]):

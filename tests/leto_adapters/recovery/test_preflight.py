@@ -79,6 +79,23 @@ def test_another_machine_restores_from_its_own_archive_or_gets_the_copy(new_site
     assert plan["losses"][-1].endswith("are lost, as are any later ones")
 
 
+def test_the_writes_between_the_copy_and_the_stop_are_recorded_as_given_up(new_site):
+    site = new_site(1)
+    site.local_names, site.retention_ms = set(), 10**15
+    moment, (machine,) = pass_moment(site), site.machines
+    machine.node.status.archive_folder = str(site.folder_of(machine).path)
+    copies = site.paths = [str(shutil.copytree(site.archive, site.root / "copy"))]
+    site.run("--before", moment)
+    site.write(0, 4)
+    site.archive_all()
+    site.stop(machine)
+    site.paths = copies
+
+    assert "recovered" == site.recover("--before", moment)["result"]
+
+    assert [] == site.plan(str(site.archive))["notes"]
+
+
 def test_the_plan_names_a_flush_that_it_would_undo_in_only_one_shard(new_site):
     site = new_site(1, 1)
     pass_moment(site)
@@ -127,13 +144,10 @@ def test_a_folder_that_ends_at_a_split_does_not_stand_in_for_a_remote_archive(sp
     assert "pass archive-of-id1 to this command" in plan["needs"][0]
 
 
-@pytest.mark.parametrize("other_name", ["id1", "id2", "none"])
-def test_after_a_rollback_the_state_before_a_split_is_not_offered(split_site, other_name):
+def test_after_a_rollback_the_state_before_a_split_is_not_offered(split_site):
     site = split_site
     assert "recovered" == site.recover("--before", pass_moment(site))["result"]
-    site.archive_all()
-    for folder in site.archive.glob(f"{other_name}-*"):
-        shutil.rmtree(folder)
-    site.local_names.discard(other_name)
+
+    site.paths, site.local_names = list(map(str, site.archive.glob("id2-*"))), set()
 
     assert [] == site.plan()["notes"]
