@@ -33,7 +33,7 @@ from leto_sim.hosts.frames import describe_line, describe_location, is_internal,
 from leto_sim.hosts.isolation.marshalling import is_user_module, pack_each, unpack_each
 from leto_sim.hosts.isolation.modules import make_private
 from leto_sim.hosts.journal import mask_root
-from leto_sim.hosts.report import UNHANDLED, UNSIMULATED_FILES
+from leto_sim.hosts.report import UNHANDLED, UNSIMULATED, UNSIMULATED_FILES
 from leto_sim.lincheck.values import ITEMS_MAX, consume, describe, describe_class_variables
 from leto_sim.programs.report import suppress_output
 from leto_sim.reports.progress import StatusLine
@@ -251,7 +251,7 @@ class Case:
                     error.add_note("For check_class, the limit follows from timeout_s.")
                 raise
         for topic, text in world.kernel.notices.items():
-            if topic.startswith((UNSIMULATED_FILES, "unsimulated", UNHANDLED)):
+            if topic.startswith((UNSIMULATED_FILES, UNSIMULATED, UNHANDLED)):
                 self.subject.notices.setdefault(topic, text)
         return world
 

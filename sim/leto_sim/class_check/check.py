@@ -44,7 +44,9 @@ class _Kind(NamedTuple):
 
 _NO_EFFECTS: Final = "changes a file below the working directory; use relative paths"
 _KINDS: Final = {
-    "threads": _Kind(find_race, 2, "runs Python code in a thread, or waits in an await"),
+    "threads": _Kind(
+        find_race, 2, "runs Python code in a thread, or awaits anything but another call"
+    ),
     "kill": _Kind(partial(find_crash_bug, cuts_power=False), 1, _NO_EFFECTS),
     "power": _Kind(partial(find_crash_bug, cuts_power=True), 1, _NO_EFFECTS),
     "cancel": _Kind(find_cancellation_bug, 2, "waits in an await"),

@@ -17,6 +17,9 @@ from leto_sim.reports.text import pluralize
 UNSIMULATED_FILES: Final = "files"
 """The topic of the notice that may also explain a failure."""
 
+UNSIMULATED: Final = "unsimulated"
+"""The start of the topic of each notice about something real that a program has used."""
+
 UNHANDLED: Final = "unhandled"
 """The start of the topic of each notice about an exception that no code has handled."""
 

@@ -326,7 +326,8 @@ def _connect(
 @lru_cache(maxsize=16)
 def _with_lock(base: Any) -> type:
     """Return a subclass of a connection or cursor class whose methods hold a simulated lock."""
-    cursor_class = sys.modules["_sqlite3"].Cursor
+    sqlite = sys.modules["_sqlite3"]
+    cursor_class = sqlite.Cursor
     is_cursor = issubclass(base, cursor_class)
 
     def locking(method: Function) -> Function:
@@ -343,6 +344,10 @@ def _with_lock(base: Any) -> type:
         factory = factory or cursor_class
         return base.cursor(self, _with_lock(factory) if isinstance(factory, type) else factory)
 
+    def close_without_warning(self: Any) -> None:
+        with suppress(sqlite.Error):  # it has never been opened
+            sqlite.Connection.close(self)
+
     def through_cursor(name: str) -> Function:
         return lambda self, *arguments: getattr(self.cursor(), name)(*arguments)
 
@@ -354,6 +359,9 @@ def _with_lock(base: Any) -> type:
             name: through_cursor(name) for name in _EXECUTE_METHODS if name not in overridden
         }
         methods["cursor"] = cursor
+        if "__del__" not in overridden:
+            # A package's registry can keep a dead process's pool until some later test runs.
+            methods["__del__"] = close_without_warning
     return type(base.__name__, (base,), methods)
 
 
