@@ -332,7 +332,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
 
     def close_if_outage(self, request: Request, reply: Reply) -> None:
         """Close the connection if a node's reply to a held request says that it cannot serve."""
-        if isinstance(reply, ErrorReply) and errors.is_outage(reply) and self.holds(request):
+        if not (isinstance(reply, ErrorReply) and errors.is_outage(reply) and self.holds(request)):
+            return
+        # `close_instead_of_rejecting` lets a graceful stop send the earlier replies first.
+        is_draining = self.closes_for_shutdown and len(self.pending) > 1
+        if not (is_draining and reply == errors.STOPPING):
             self.close_for_outage(reply.message)
 
     def close_for_outage(self, reason: str) -> None:

@@ -96,10 +96,10 @@ def is_retriable(error: ErrorReply) -> bool:
 def is_outage(error: ErrorReply) -> bool:
     """Return whether an error of a node, not of a script, means that it cannot serve just now.
 
-    A script that is too slow would fail again. A stopping node has its own way to close clients.
+    A script that is too slow would only fail again.
     """
     is_transient = error.message.startswith(("CLUSTERDOWN ", "UNKNOWN ", "LOADING ", "BUSY "))
-    return is_transient and error not in (SCRIPT_TOO_SLOW, STOPPING)
+    return is_transient and error != SCRIPT_TOO_SLOW
 
 
 def is_out_of_space(reply: Reply) -> bool:

@@ -166,6 +166,18 @@ def test_a_script_that_is_lost_with_its_leader_closes_the_connection_and_ends_it
     assert 0 == world.client(machine).execute("DBSIZE")
 
 
+def test_a_node_that_exits_because_its_disk_has_failed_sends_no_error(world):
+    machine = start(world)[0]
+    machine.holds_disk = True
+    clients = connect(world, machine, *WAITING, ["BLPOP jobs 0"])
+    world.run(10)
+
+    machine.fail_disk()
+
+    assert machine.has_ended
+    assert [] == errors_of(clients)
+
+
 def test_an_error_that_a_script_returns_reaches_its_client(world):
     client = world.client(start(world)[1])
 
