@@ -25,6 +25,11 @@ from leto_sim.checkers.observed_node import node_violation
 from leto_sim.reports.trace import Journal
 from leto_sim.systems.servers.checks.client_sockets import ClientConnectionChecker
 from leto_sim.systems.servers.checks.key_comparison import ReplyComparer
+from leto_sim.systems.servers.checks.outages import (
+    OutageChecker,
+    closes_in_outages,
+    closing_deadline_us,
+)
 from leto_sim.systems.servers.checks.reply_checker import ReplyChecker
 from leto_sim.systems.servers.checks.server_log import DURABLE_IS_RECOVERED, DurableLog, read_record
 from leto_sim.systems.servers.damage import DamageableMachine, check_damage_detected
@@ -135,6 +140,11 @@ class ServerIncarnation:
             may_close_any=scenario.writes is WriteMode.READONLY,
             is_enabled=scenario.workload.clients > 0,  # not for a user's own requests
         )
+        if closes_in_outages(scenario.limits):
+            deadline_us = closing_deadline_us(scenario.limits, scenario.config)
+            self.connection_checker.outages = OutageChecker(self, deadline_us)
+        # True if it has been a member without a leader after the wait for one at its start.
+        self.may_serve_snapshot = False
         # The name of the log segment that was last written, and the decoder of its records.
         self._log_file: tuple[str, SegmentReader] = ("", SegmentReader(0))
         self._status: Status | None = None  # None until the Raft node has started
@@ -265,6 +275,7 @@ class ServerIncarnation:
             self._checkers.check_state_change(self)
             if status.committed_configuration is not self._committed_configuration:
                 self._check_members()
+            self._observe_leader(status)
             if self._unchecked_entries:
                 self._check_applied()
             is_restored = status.last_applied > max(self._applied_until, self._restored_until)
@@ -281,6 +292,17 @@ class ServerIncarnation:
         self._cluster.event_recorder.after_turn(process)
         if self.server.status.turn.number % INVARIANTS_INTERVAL_TURNS == 0:
             self._check_invariants()
+
+    def _observe_leader(self, status: Status) -> None:
+        """Record whether the server has found no leader in time, or needs none but itself."""
+        if status.leader is None and not self.may_serve_snapshot:
+            wait_us = self._cluster.scenario.limits.reply_within_us * 3 // 4
+            self.may_serve_snapshot = (
+                self.server.status.uptime_us >= wait_us and status.was_admitted
+            )
+        outages = self.connection_checker.outages
+        if outages is not None and status.configuration.voters == (self.node_id,):
+            outages.on_contact()
 
     def _check_invariants(self) -> None:
         try:

@@ -21,6 +21,7 @@ from leto_sim.checkers import Checkers
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.state_machine import format_bytes
+from leto_sim.systems.servers.checks.outages import OutageChecker, uses_data
 from leto_sim.systems.servers.checks.server_log import UNLIMITED
 from leto_sim.systems.servers.clients.redis_client import is_push
 from leto_sim.world.time import MS, SECOND, format_duration
@@ -52,6 +53,8 @@ class _Client:
     may_be_closed: bool = False  # after SENTINEL by a leader change; after AUTH by a new password
     has_subscribed: bool = False  # the server may close it if it could have missed a message
     is_tracking: bool = False  # it has asked for invalidations
+    expects_pushes: bool = False  # its subscription or tracking is confirmed, and has not ended
+    waiting_us: Micros = 0  # for how long it has been blocked or has expected pushes
     is_proxy: bool = False  # another node, which has yet to pass the replies on to its client
     has_quit: bool = False  # it sent QUIT or a protocol error; later input is ignored
     queued: list[tuple[Request, Reply]] | None = None  # since MULTI; None outside a transaction
@@ -67,6 +70,22 @@ class _Client:
             or (_access_kind_of(request) is Kind.WRITE and not blocking_timeout_us(request))
             for request in self.pending
         )
+
+    @property
+    def depends_on_log(self) -> bool:
+        """True if it is an application that a server which cannot serve may have to close."""
+        is_waiting = self.is_tracking or self.has_subscribed or any(map(uses_data, self.pending))
+        return is_waiting and not self.is_proxy
+
+    def on_success(self, request: Request) -> None:
+        """Update `expects_pushes` after a request has got a reply that is no error."""
+        words = [word.upper() for word in request[:3]]
+        if words[0] in _SUBSCRIBE_COMMANDS:
+            self.expects_pushes = b"+switch-master" not in request
+        elif words[:2] == [b"CLIENT", b"TRACKING"]:
+            self.expects_pushes = words[2] == b"ON" and self.queued is None
+        elif words[0] == b"RESET" or words[0].endswith(b"UNSUBSCRIBE"):
+            self.expects_pushes = False
 
     def on_request_data(self, data: bytes, now: Micros) -> None:
         """Parse data from the client, and add its requests to `pending`.
@@ -129,6 +148,7 @@ class ClientConnectionChecker:
     _may_requests_wait: Callable[[], bool] = bool  # for as long as the node is busy
     _ends_tracking_at_split: bool = False
     _simulated_now: Callable[[], Micros] = int
+    outages: OutageChecker | None = None  # only for a server that closes connections in outages
     proxy_broke_at: Micros = 0  # the simulated time at which a proxy's connection was last reset
     # A tighter limit for key commands, set once all nodes are healthy.
     key_command_timeout_us: float = inf
@@ -151,6 +171,8 @@ class ClientConnectionChecker:
                     if was_idle and client.pending and client.pending[0][:1] == (b"LEAVE",):
                         index = self.checkers.configurations.last_committed_index()
                         client.configuration_index_at_leave = index
+                elif self.outages is not None:
+                    self.outages.on_contact()
             case world.OutputBacklog(connection=connection, unsent_bytes=unsent_bytes):
                 if client := self._clients.get(connection):
                     client.unsent_bytes, client.silent_since = unsent_bytes, now
@@ -205,6 +227,11 @@ class ClientConnectionChecker:
                 (request, reply.message) if isinstance(reply, ErrorReply) else None
             )
             if request:
+                if self.outages is not None and not client.is_proxy:
+                    queued = [command for command, _ in client.queued or ()]
+                    self.outages.check_reply(request, queued, reply)
+                    if not isinstance(reply, ErrorReply):
+                        client.on_success(request)
                 self._check_reply(client, request, reply)
             if reply == OK and request and request[0] in {b"JOIN", b"LEAVE"}:
                 self._acknowledged_changes.append((client, request))
@@ -255,6 +282,8 @@ class ClientConnectionChecker:
             return
         if self._ends_tracking_at_split and (client.is_tracking or client.has_subscribed):
             return
+        if self.outages is not None and client.depends_on_log:
+            return
         if client.pending or not (client.has_quit or client.has_subscribed):
             message = f"closes client connection {connection}, whose last command was {client.last_command}"
             raise node_violation(NEVER_CLOSED_WITHOUT_REPLY, self._node, message)
@@ -272,7 +301,11 @@ class ClientConnectionChecker:
         if now < self._next_check_at:
             return
         self._has_skipped_check = now > self._next_check_at + SECOND and not self._has_skipped_check
+        # A longer gap between two checks is a pause of the server.
+        running_us = _CHECK_INTERVAL_US + min(now - self._next_check_at, _CHECK_INTERVAL_US)
         self._next_check_at = now + _CHECK_INTERVAL_US
+        if self.outages is not None:
+            self._check_waiting_clients(self.outages, running_us)
         if self._may_requests_wait():
             for client in self._clients.values():
                 client.silent_since = now
@@ -286,7 +319,10 @@ class ClientConnectionChecker:
             key_timeout_us = (
                 inf if _access_kind_of(client.pending[0]) is None else self.key_command_timeout_us
             )
-            if silent_us > min(key_timeout_us, self._limits.reply_within_us + SECOND) + blocking_us:
+            if (
+                silent_us
+                > min(key_timeout_us, self._reply_timeout_us(client) + SECOND) + blocking_us
+            ):
                 if blocking_us and not client.has_grace_period:
                     # A server that was paused notices only now that the timeout has expired.
                     client.has_grace_period, client.silent_since = True, now - int(blocking_us)
@@ -294,6 +330,21 @@ class ClientConnectionChecker:
                 request_text = format_bytes(b" ".join(client.pending[0]))
                 message = f"has not replied to {request_text} for {format_duration(silent_us)}"
                 raise node_violation(REPLIES_IN_TIME, self._node, message)
+
+    def _reply_timeout_us(self, client: _Client) -> Micros:
+        """Return how long a client may wait. A held request may first need a read barrier."""
+        is_held = self.outages is not None and client.depends_on_log
+        return self._limits.reply_within_us + self._limits.leader_wait_us * is_held
+
+    def _check_waiting_clients(self, outages: OutageChecker, running_us: Micros) -> None:
+        """Check the clients that have been blocked, or have expected pushes, for a second."""
+        outages.advance(running_us)
+        for client in self._clients.values():
+            is_blocked = client.pending and blocking_timeout_us(client.pending[0])
+            is_waiting = (client.expects_pushes or is_blocked) and client.depends_on_log
+            client.waiting_us = client.waiting_us + _CHECK_INTERVAL_US if is_waiting else 0
+            if client.waiting_us > SECOND:
+                outages.check_waiting_client(client.last_command)
 
     def _check_members(self, client: _Client, request: Request) -> None:
         """Check that an acknowledged JOIN or LEAVE is reflected in a committed configuration.

@@ -11,6 +11,7 @@ Invariants:
     6. A subscriber receives the channel's messages in order, without gaps.
     7. A read does not see a key that had expired when the read was sent.
     8. A cached value that its node has changed is invalidated before any later request is answered.
+    9. A stale read sees all that its node had applied earlier, also before a restart or a repair.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -42,6 +43,7 @@ from leto_sim.world.result import PropertyViolated
 
 REPLY_MATCHES_REFERENCE: Final = "each reply matches a reference model at its log index"
 READS_ARE_CURRENT: Final = "a read sees all writes committed before it was sent"
+STALE_READS_ADVANCE: Final = "a restart or repair does not take stale reads back in time"
 WATCH_ISOLATES: Final = "a transaction is not executed after its watched key has changed"
 ACCESS_CONTROLLED: Final = "commands are allowed only by the user's current ACL rules"
 PUSHES_ARRIVE: Final = "client caches are invalidated, and subscribers miss no message"
@@ -94,11 +96,25 @@ class Expectations:
         model: The reference model.
         logs: The committed logs that it follows.
         orders_across_shards: False once the cluster may have `independent-shards`.
+        applied_positions: The latest position that each machine was seen to have applied.
     """
 
     model: ReferenceModel
     logs: ShardLogs
     orders_across_shards: bool = True
+    applied_positions: dict[str, int] = attrs.field(factory=dict[str, int])
+
+    def observe_applied_position(self, machine: ServerMachine) -> int:
+        """Return the position that a machine's server has applied, and remember the latest."""
+        position = self.logs.log_of(machine.incarnation).position_at(_applied_index_of(machine))
+        positions = self.applied_positions
+        positions[machine.name] = max(position, positions.get(machine.name, 0))
+        return position
+
+
+def _applied_index_of(machine: ServerMachine) -> int:
+    node = machine.incarnation
+    return node.status.last_applied if node and node.has_started else 0
 
 
 @attrs.define
@@ -111,6 +127,7 @@ class _Attempt:
     is_logged_script: bool = False  # it goes through the log, even if it only reads
     committed_position: int = 0
     node_applied_position: int = 0  # what the client's node had applied
+    machine_applied_position: int = 0  # the same, including the machine's earlier processes
     node_slots: range | None = None  # the slots that the node had, if it knew of any split
     # The node has started with a grant of access that it has not applied. Only for stale reads.
     has_unapplied_grant: bool = False
@@ -279,13 +296,10 @@ class ModelClient:
         before it answers.
         """
         incarnation = self._machine.incarnation
-        applied_index = (
-            incarnation.status.last_applied if incarnation and incarnation.has_started else 0
-        )
+        applied_index = _applied_index_of(self._machine)
         attempt.committed_position, attempt.node_slots = self._model.position, self._node_slots
-        attempt.node_applied_position = self._expectations.logs.log_of(incarnation).position_at(
-            applied_index
-        )
+        attempt.node_applied_position = self._expectations.observe_applied_position(self._machine)
+        attempt.machine_applied_position = self._expectations.applied_positions[self._machine.name]
         attempt.outdated = self._outdated_since(attempt.node_applied_position)
         has_restarted = self._machine.incarnation_count > 1
         if (
@@ -424,6 +438,9 @@ class ModelClient:
         oldest_allowed = max(committed_min, self._earlier_position(attempt))
         position = next(filter(matches_results, range(oldest_allowed, len(states))), None)
         if position is not None:
+            since_restart = range(max(position, attempt.machine_applied_position), len(states))
+            if not any(map(matches_results, since_restart)):
+                self._check_may_go_back(operation, results)
             self._check_expiry(attempt, filter(matches_results, range(position, len(states))))
             self._advance_position(operation, position)
             return position
@@ -439,6 +456,14 @@ class ModelClient:
             f"{results}, which has been stale since entry {states[newest_match + 1].index}"
         )
         raise self._violation(rule, operation, explanation)
+
+    def _check_may_go_back(self, operation: ModelOperation, results: Sequence[Reply]) -> None:
+        """Fail unless the node may show a state that is older than one that it has had."""
+        node = self._cluster.incarnation_with(self.connection.peer_sockets)
+        if node is None or not node.may_serve_snapshot:
+            explanation = f"{results}, although it had newer data before its restart"
+            raise self._violation(STALE_READS_ADVANCE, operation, explanation)
+        self._cluster.journal.count_exemption(Exemption.SNAPSHOT_WITHOUT_LEADER)
 
     def _check_expiry(self, attempt: _Attempt, positions: Iterable[int]) -> None:
         """Check that a read has not returned a key that had expired when the read was sent.

@@ -38,6 +38,7 @@ _SESSION_OPERATIONS_MAX: Final = 30  # the server keeps all their replies
 _STALE_READS_PER_PIPELINE: Final = 3
 _RETRY_US: Final = 50 * MS
 _STEADY_OPERATION_COUNT: Final = 10
+_RECONNECT_DELAYS_US: Final = (0, 5 * MS, 15 * MS, 40 * MS)
 _PUSH_DELAY_MAX_US: Final = 5_000 * MS  # a client may stop reading for 1.5 s
 
 
@@ -232,6 +233,20 @@ class ModelClients(ClientGroup):
         self._sending_until = max(
             self._sending_until, scheduler.now + _STEADY_OPERATION_COUNT * interval_us
         )
+
+    def keep_reading_locally(self, rng: Random, machine: ServerMachine) -> None:
+        """Send stale reads to `machine` a few times, each time on a new connection."""
+        scheduler = self._cluster.scheduler
+
+        def read() -> None:
+            client = self.connect(machine, self._workload.db_indexes[0], [Feature.STALE_READS])
+            for _ in range(_STALE_READS_PER_PIPELINE):
+                self.queue_operation(rng, client, Wrapping.PLAIN, writes=False)
+
+        self._expectations.observe_applied_position(machine)
+        for delay_us in _RECONNECT_DELAYS_US:
+            scheduler.after(delay_us, read)
+        self._sending_until = max(self._sending_until, scheduler.now + _RECONNECT_DELAYS_US[-1])
 
     def queue_watched_transaction(self, rng: Random, client: ModelClient) -> None:
         """Queue WATCH, a read of the watched key, and a random MULTI/EXEC transaction.

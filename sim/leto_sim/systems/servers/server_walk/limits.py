@@ -8,7 +8,7 @@ import attrs
 from leto.kv.sharding.slots import SLOT_COUNT
 from leto.levels import COMMAND_LEVEL
 from leto.raft import Config
-from leto.server import Limits, ReadMode, WriteMode
+from leto.server import Limits, OverloadPolicy, ReadMode, WriteMode
 from leto_sim.runs.cluster_walk import HEARTBEAT_US
 from leto_sim.runs.walk_scenario import WalkScenario
 from leto_sim.systems.servers.clients.redis_client import ClientBehaviour
@@ -20,7 +20,7 @@ from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.systems.servers.sharding.splits import PlannedSplit
 from leto_sim.systems.servers.work import WorkCosts
 from leto_sim.world.randomness import stream
-from leto_sim.world.time import MS
+from leto_sim.world.time import MS, SECOND
 
 _CONFIG: Final = Config(
     heartbeat_interval_us=HEARTBEAT_US,
@@ -154,6 +154,7 @@ _KEY_VALUE_LIMITS: Final[_Choices] = {
     "load_percent": (None, 3, 8),  # of the turns, before which some client sends more
     "write_mode": (*[None] * 7, 1, 2, 3),  # an index into `_WRITE_MODES`
     "is_standalone": (None, None, None, 1),
+    "closes_in_outages": (*[None] * 5, 1),  # the settings that the manual recommends
     # The effects of a few scripts then fill an entry, so that a batch is logged only in part.
     "server.write_bytes_max": (None, None, None, 500),
     "hang_up_percent": (None, None, 15),  # of the clients that have just sent something
@@ -240,6 +241,12 @@ def server_scenario(walk: WalkScenario) -> ServerScenario:
     is_careful = walk.option("loses_data") and not walk.option("keeps_two_voters")
     may_join_all = is_careful and walk.nodes > 1 and not older_level
     writes = _WRITE_MODES[walk.option("write_mode")]
+    # A calm walk keeps the rule that no connection is closed.
+    if walk.option("closes_in_outages") and not (older_level or walk.option("is_calm")):
+        writes = WriteMode.FORWARD
+        limits = attrs.evolve(
+            limits, overload_policy=OverloadPolicy.WAIT, leader_wait_us=6 * SECOND
+        )
     return ServerScenario(
         seed=walk.seed,
         nodes=walk.nodes,

@@ -20,10 +20,11 @@ from leto_sim.runs.walk import Frequency, action
 from leto_sim.runs.walk_scenario import WalkScenario
 from leto_sim.systems.servers.checks import duties
 from leto_sim.systems.servers.checks.eviction import draw_cache_writes, draw_eviction_command
+from leto_sim.systems.servers.checks.outages import closes_in_outages, closing_deadline_us
 from leto_sim.systems.servers.clients.groups import Fuzzers, KeyClients
 from leto_sim.systems.servers.cluster import ServerMachine
 from leto_sim.systems.servers.key_value_system import KeyValueSystem
-from leto_sim.systems.servers.model.client import ModelClient
+from leto_sim.systems.servers.model.client import Feature, ModelClient
 from leto_sim.systems.servers.model.clients import ModelClients
 from leto_sim.systems.servers.model.connection import ClientCall, words
 from leto_sim.systems.servers.model.one_store import SharedLibraries, SharedUsers
@@ -44,7 +45,7 @@ from leto_sim.systems.servers.server_walk.parameters import ParameterChanges
 from leto_sim.systems.servers.sharding.system import ShardedSystem
 from leto_sim.systems.servers.system import NODES_TO_OUTVOTE_ONE, ServerSystem
 from leto_sim.world.randomness import stream
-from leto_sim.world.time import MS
+from leto_sim.world.time import MS, SECOND
 
 # Commands whose replies only the general rules judge: there is one, and it comes in time.
 _OTHER_COMMANDS: Final = (
@@ -118,6 +119,8 @@ class ServerWalk(ServerClusterWalk):
     def finish(self) -> None:
         """Heal all faults, and run the final checks. Some damage shows only after a restart."""
         system = self.system
+        if closes_in_outages(system.scenario.limits):
+            self._cause_outage(stream(self.scenario.seed, "outage"))
         system.recover()
         duties.await_eviction(system)
         duties.await_compaction(system, self._write_to_all_shards)
@@ -132,6 +135,22 @@ class ServerWalk(ServerClusterWalk):
         if not self._cluster.reply_checker.has_forced_recovery:
             self._await_shared_state()
         self._damage_quorum()
+
+    def _cause_outage(self, rng: Random) -> None:
+        """Keep a server with all kinds of clients from serving, until it must have closed them."""
+        settings, machines = self._cluster.scenario, self._cluster.machines
+        self.heal(rng)
+        self.system.run_for(settings.config.election_timeout_max_us)
+        index = rng.randrange(len(machines))
+        for feature in Feature.SUBSCRIPTION, Feature.BROADCAST_CACHE:
+            self._clients.connect(machines[index], features=[feature])
+        self._clients.pop_job(rng, machines[index])
+        self._keep_busy(rng, rng.choice(machines))
+        self.system.run_for(rng.randrange(5 * MS))
+        for_us = closing_deadline_us(settings.limits, settings.config) + SECOND
+        isolation = faults.Isolate(index, faults.Direction.BOTH, for_us)
+        self._inject_fault(isolation if rng.randrange(4) else faults.StallDisk(index, for_us))
+        self.system.run_for(for_us)
 
     def _write_to_all_shards(self) -> None:
         for leader in self.system.leaders():
@@ -182,6 +201,14 @@ class ServerWalk(ServerClusterWalk):
     def _keep_busy(self, rng: Random, machine: ServerMachine) -> None:
         """Start a client that sends steadily to `machine`."""
         self._clients.keep_sending(rng, machine)
+
+    @action(share=0.25)
+    def read_across_restart(self, rng: Random) -> None:
+        """Restart a server, or destroy its disk, while a client with stale reads reconnects."""
+        machine = self._choose_damageable(rng)
+        index = self._cluster.machines.index(machine)
+        self._clients.keep_reading_locally(rng, machine)
+        self._inject_fault(faults.Kill(index, 1) if rng.randrange(4) else faults.LoseDisk(index))
 
     @action(share=0.5)
     def resume_client(self, rng: Random) -> None:

@@ -26,7 +26,6 @@ NOT_DRAWN = {
         "has_initial_state": BY_RAFT_WALK,
     },
     Limits: {
-        "overload_policy": BY_CONFIG_SET,
         "memory_max_bytes": BY_CONFIG_SET,
         "derives_memory_max": "a simulated process has no resident size",
         "clients_max": ENDS_CONNECTIONS,

@@ -5,8 +5,11 @@ from random import Random
 import attrs
 import pytest
 
+from leto.server.clients.outages import OutageMonitor
+from leto_sim import faults
 from leto_sim.levels import level_named
 from leto_sim.runs.walk_scenario import Limit, WalkScenario
+from leto_sim.systems.servers.model.connection import ClientCall, words
 from leto_sim.systems.servers.server_walk.stray_server import draw_stray_settings
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
@@ -108,3 +111,16 @@ def test_a_lost_job_is_excused_only_by_a_fault_that_has_hit_a_pop():
     assert [b"job-0"] == clients._queue.unexplained_losses(clients._logs)
     cluster.kill(popper)
     assert not clients._queue.unexplained_losses(clients._logs)
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("command", ["SUBSCRIBE news", "CLIENT TRACKING ON", "BLPOP none 0"])
+def test_a_node_that_is_cut_off_must_not_keep_a_waiting_client(monkeypatch, command):
+    monkeypatch.setattr(OutageMonitor, "start", lambda _: None)
+    walk = started_walk(closes_in_outages=1)
+    walk._clients.send_call(ClientCall([words(command)]), walk._cluster.machines[1])
+
+    walk._inject_fault(faults.Isolate(1, faults.Direction.BOTH, 15 * SECOND))
+
+    with pytest.raises(PropertyViolated, match="keeps a waiting client"):
+        walk.system.run_for(11 * SECOND)
