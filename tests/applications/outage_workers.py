@@ -1,0 +1,54 @@
+"""Celery and RQ with the manual's settings: `python outage_workers.py LIBRARY QUEUE` is a worker.
+
+A job creates the file that it is given. The environment variable LETO has the node's URL.
+"""
+
+import json
+import os
+import sys
+import time
+from pathlib import Path
+
+import redis
+import rq
+from celery import Celery
+from kombu.transport.redis import QoS
+from redis.backoff import ConstantBackoff
+from redis.retry import Retry
+
+
+def create_file(path):
+    time.sleep(0.2)
+    Path(path).touch()
+
+
+def celery_app(url):
+    app = Celery(broker=url, set_as_current=False)
+    app.conf.broker_transport_options = {"global_keyprefix": "{celery}"}  # for shards
+    app.task(name="create_file")(create_file)
+    return app
+
+
+def record_deliveries():
+    """Create a file for each job that Celery has popped, before it stores the job as unacked."""
+    store = QoS.append
+
+    def record_and_store(qos, message, delivery_tag):
+        if message.headers.get("task"):
+            Path(f"{json.loads(message.body)[0][0]}.delivered").touch()
+        store(qos, message, delivery_tag)
+
+    QoS.append = record_and_store
+
+
+def connect(url):
+    return redis.Redis.from_url(url, socket_timeout=None, retry=Retry(ConstantBackoff(0.5), 120))
+
+
+if __name__ == "__main__":
+    library, queue = sys.argv[1:]
+    if library == "celery":
+        record_deliveries()
+        celery_app(os.environ["LETO"]).worker_main(["worker", "-c1", "-Q", queue, "-n", queue])
+    else:
+        rq.Worker([queue], connection=connect(os.environ["LETO"])).work()

@@ -1,0 +1,179 @@
+"""With the recommended settings, busy and idle workers survive a cluster without a leader."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+import redis
+import rq
+
+from leto.resp import OK
+from leto_adapters.processes import wait_until
+from tests.applications.outage_workers import celery_app, connect
+from tests.support.real_nodes import start
+
+pytestmark = pytest.mark.thorough
+
+HERE = Path(__file__).parent
+FLAGS = (
+    "-standalone=yes",
+    "-overload-policy=wait",
+    "-leader-wait=6s",
+    "-secret=only for this test",
+)
+PASSWORD = "only-a-test"
+OUTAGES_S = (5, 15, 45)
+BACKLOG = 30  # jobs, which keep a worker busy for six seconds
+RESUME_WITHIN_S = 150  # BullMQ repeats an interrupted job after about a minute
+
+
+class Worker:
+    """A worker process with a queue of its own, and the jobs that the queue has acknowledged."""
+
+    def __init__(self, name, url, directory):
+        self.name, self.url, self.jobs = f"{type(self).__name__}-{name}", url, []
+        self.log = directory / f"{self.name}.log"
+        self.options = {"cwd": HERE, "env": os.environ | {"LETO": url, "C_FORCE_ROOT": "1"}}
+
+    def __enter__(self):
+        with self.log.open("w") as log:
+            self.process = subprocess.Popen(
+                self.command(), stdout=log, stderr=log, process_group=0, **self.options
+            )
+        return self
+
+    def __exit__(self, *_):
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
+    def add_jobs(self, count):
+        paths = [f"{self.log}.{len(self.jobs) + number}" for number in range(count)]
+        self.enqueue(paths)
+        self.jobs += paths
+
+    def undone_jobs(self):
+        return {path for path in self.jobs if not Path(path).exists()}
+
+    def interrupted_jobs(self):
+        """Return the jobs that this worker would not run soon after a crash of Redis either."""
+        return set()
+
+    def assert_works(self):
+        """Assert that the worker does a new job, and that no earlier one is lost."""
+        self.add_jobs(1)
+
+        def missing_jobs():
+            assert self.process.poll() is None, self.log.read_text()
+            time.sleep(0.3)
+            return self.undone_jobs() - (self.interrupted_jobs() - {self.jobs[-1]})
+
+        assert wait_until(lambda: not missing_jobs(), RESUME_WITHIN_S), missing_jobs()
+
+
+class Celery(Worker):
+    def command(self):
+        return [sys.executable, "outage_workers.py", "celery", self.name]
+
+    def enqueue(self, paths):
+        with celery_app(self.url) as app, app.connection_for_write() as connection:
+            for path in paths:
+                app.send_task("create_file", [path], queue=self.name, connection=connection)
+
+    def interrupted_jobs(self):
+        """Return the jobs that the worker has received.
+
+        It repeats them after the visibility timeout, or loses one if it could not store it.
+        """
+        return {path for path in self.jobs if Path(f"{path}.delivered").exists()}
+
+
+class Rq(Worker):
+    def command(self):
+        return [sys.executable, "outage_workers.py", "rq", self.name]
+
+    def enqueue(self, paths):
+        with connect(self.url) as client:
+            jobs = [rq.Queue.prepare_data("outage_workers.create_file", [path]) for path in paths]
+            rq.Queue(self.name, connection=client).enqueue_many(jobs)
+
+    def interrupted_jobs(self):
+        """Return the jobs whose move has lost its reply. RQ later lists them as failed."""
+        with connect(self.url) as client:
+            queue = rq.Queue(self.name, connection=client)
+            return {
+                queue.fetch_job(each).args[0] for each in queue.intermediate_queue.get_job_ids()
+            }
+
+
+class BullMq(Worker):
+    def command(self):
+        return ["node", "outage_workers.mjs", self.name]
+
+    def enqueue(self, paths):
+        subprocess.run([*self.command(), *paths], check=True, timeout=60, **self.options)
+
+
+def url_of(node):
+    return f"redis://:{PASSWORD}@127.0.0.1:{node.port}"
+
+
+def make_leader(node):
+    def is_leading():
+        with connect(url_of(node)) as client, suppress(redis.ResponseError):
+            return client.execute_command("RAFT", "TRANSFER", node.name)
+
+    assert wait_until(is_leading, timeout_s=60)
+
+
+@pytest.fixture
+def nodes(new_node, place):
+    """Three voters with a password. For a proxy, a fourth node is a shard with one unused slot."""
+    nodes = [new_node("id1", *FLAGS)]
+    address = f"127.0.0.1:{nodes[0].port}"
+    names = ["id2", "id3", "id4"] if place == "proxy" else ["id2", "id3"]
+    nodes += [new_node(name, *FLAGS, "-join", address) for name in names]
+    for node in nodes:
+        start(node)
+    if place == "proxy":
+        split = ["split", "id4", "--slot", "16383", "--address", address]
+        subprocess.run([Path(sys.executable).with_name("leto"), *split], check=True, input="")
+    assert OK == nodes[0].execute("CONFIG", "SET", "requirepass", PASSWORD)
+    yield nodes
+    for node in nodes:
+        node.kill()
+
+
+@pytest.mark.usefixtures("node_js")
+@pytest.mark.parametrize("place", ["follower", "leader", "proxy"])
+def test_workers_survive_outages_and_lose_no_job(nodes, place, tmp_path):
+    url, frozen = url_of(nodes[-1]), nodes[:2]
+    kinds = (BullMq, Celery) if place == "proxy" else (BullMq, Celery, Rq)  # RQ needs one shard
+    with ExitStack() as stack:
+        busy = [stack.enter_context(kind("busy", url, tmp_path)) for kind in kinds]
+        idle = [stack.enter_context(kind("idle", url, tmp_path)) for kind in kinds]
+        for worker in busy + idle:
+            worker.assert_works()
+
+        for outage_s in OUTAGES_S:
+            make_leader(nodes[2] if place == "leader" else nodes[0])
+            for worker in busy:
+                worker.add_jobs(BACKLOG)
+            time.sleep(0.5)
+            for node in frozen:
+                node.signal(signal.SIGSTOP)
+            time.sleep(outage_s)
+            for node in frozen:
+                node.signal(signal.SIGCONT)
+            with connect(url) as client:
+                client.set("is back", 1)
+
+            for worker in busy + idle:
+                worker.assert_works()
+
+    assert "closing connections that cannot be served" in nodes[-1].log.read_text()
