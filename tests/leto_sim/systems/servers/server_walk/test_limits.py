@@ -42,6 +42,7 @@ NOT_DRAWN = {
         "master_name": ONLY_REPORTED,
         "numsub_per_node": ONLY_REPORTED,
         "version": ONLY_REPORTED,
+        "wording": ONLY_REPORTED,
         "unix_socket": NO_SUCH_SOCKET,
         "unix_socket_mode": NO_SUCH_SOCKET,
         "protected_mode": "it would reject all simulated clients, which are on other hosts",
