@@ -150,8 +150,8 @@ class SickNodeWalk(Walk):
                 self._sicken(rng, sicknesses, period_us)
                 system.run_for(period_us)
         self._sicken(rng, sicknesses, _WARM_UP_US + self._measured_us)
-        system.run_for(_WARM_UP_US)
         is_excused = victim.is_leader and not _ONLY_MEASURED_AT_LEADER.isdisjoint(sicknesses)
+        system.run_for(_WARM_UP_US)
         with_sick = self._clients.measure(self._measured_us)
         with_dead = self._measure_without_victim()
 
