@@ -61,7 +61,7 @@ def on_message_received(state: State, event: MessageReceived) -> None:
     if sender == state.node_id:
         return  # this node's own votes and acknowledgements come from `Written`
     write_queue = state.write_queue
-    if write_queue.written_seq < write_queue.issued_seq and state.ignores_messages:
+    if write_queue.written_seq < write_queue.issued_seq and _is_blocked_by_disk(state, message):
         # A response would have to wait for the hung disk, so drop the message.
         state.trace(MessageIgnored, sender, type(message).__name__, Reason.DISK_HANGS)
         return
@@ -74,6 +74,14 @@ def on_message_received(state: State, event: MessageReceived) -> None:
     if isinstance(message, _LEADER_MESSAGES) and not _accept_leader(state, sender, message):
         return
     _HANDLER_OF[type(message)](state, sender, message)
+
+
+def _is_blocked_by_disk(state: State, message: Message) -> bool:
+    """Return whether to ignore a message because the disk hangs.
+
+    Pre-votes are ignored first: they would encourage candidates for which this node cannot vote.
+    """
+    return state.disk_has_hung if type(message) is PreVote else state.ignores_messages
 
 
 def _respond_to_stale_term(state: State, sender: NodeId, message: Message) -> None:

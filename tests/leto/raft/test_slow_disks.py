@@ -5,7 +5,7 @@ import pytest
 from leto.raft.actions import Committed
 from leto.raft.configuration import RemoveMember
 from leto.raft.hand_back_delays import HandBackDelays
-from leto.raft.messages import TimeoutNow
+from leto.raft.messages import PreVote, TimeoutNow
 from tests.support.timed_cluster import MS, SECOND, TimedCluster
 
 
@@ -166,6 +166,18 @@ def test_a_slow_preferred_leader_gives_way_to_the_next_priority_above_zero(prior
     cluster.sync_us[1] = 800 * MS
 
     assert successors == [node_id for _, node_id in write_for(cluster, 5)]
+
+
+def test_a_node_whose_disk_hangs_encourages_no_candidate():
+    cluster = cluster_with_syncs([1, 60_000, 1])
+    leader, hung, other = cluster.elect()
+    write(cluster)
+    cluster.run(1200 * MS)
+    request = PreVote(term=leader.term, round=1, last=leader.status.last_log, needs_space=True)
+
+    hung.receive(other.id, request)
+
+    assert not hung.outbox
 
 
 def test_hand_backs_to_a_slow_disk_become_rarer():
