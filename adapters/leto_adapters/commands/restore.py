@@ -19,6 +19,7 @@ from leto_adapters.commands.restore_flags import (
     add_replaces_flag,
     print_warning,
 )
+from leto_adapters.recovery.directories import DirectoryReader
 from leto_adapters.restoring.bases import slots_in
 from leto_adapters.restoring.reports import describe_entry
 from leto_adapters.restoring.restore import restore, restore_empty
@@ -47,10 +48,11 @@ def main(arguments: Sequence[str]) -> int:
     )
     add_history_flag(parser)
     add_replaces_flag(parser)
-    parser.add_switch(
-        "--replaces-source",
-        "like --replaces, for the history in PATH up to its last entry; `leto recover` adds this flag"
-        " if it has seen only a copy",
+    parser.add_path(
+        "--replaces-log",
+        "like --replaces, for the whole log in this data directory of a stopped node;"
+        " `leto recover` adds this flag for a directory on another machine",
+        metavar="DIR",
     )
     add_new_node_flags(parser)
     parser.add_argument(
@@ -106,9 +108,9 @@ def _restore_sources(options: Namespace) -> int:
         is_loss_accepted=options.accept_loss,
     )
     state = select_state(selection, print_warning)
-    replaced, source = options.replaces, state.source
-    if options.replaces_source:
-        replaced = merge_ends([*replaced, (source.history_id, source.received_index)])
+    stored = DirectoryReader().read([options.replaces_log] if options.replaces_log else [])
+    logs = [node.log for node in stored if node.cluster_id and not node.is_set_aside]
+    replaced = merge_ends([*options.replaces, *[(log.history_id, log.last_index) for log in logs]])
     with create_empty_directory(options.raftdir):
         pass  # fail before the replay
     # The disk of the new directory is meant to hold this much data.

@@ -113,7 +113,7 @@ def _rebuild_arguments(step: Rebuild) -> list[str]:
     if order.state.source.medium is not Medium.BACKUP:
         flags += ["--before-index", str(order.state.index + 1)]
     if step.own_folder and order.state.source.cutoff_index is not None:
-        flags.append("--replaces-source")  # it has grown since the copy, until the stop
+        flags += ["--replaces-log", step.place.directory]  # it has grown until the stop
     if order.slots is not None:
         flags += ["--slots", format_slot_range(order.slots)]
     return paths + flags

@@ -88,11 +88,13 @@ def test_the_writes_between_the_copy_and_the_stop_are_recorded_as_given_up(new_s
     site.run("--before", moment)
     site.write(0, 4)
     site.archive_all()
+    site.write(0, 5)  # only the data directory has this one
     site.stop(machine)
     site.paths = copies
 
     assert "recovered" == site.recover("--before", moment)["result"]
 
+    site.local_names = {machine.name}
     assert [] == site.plan(str(site.archive))["notes"]
 
 
