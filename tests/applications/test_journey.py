@@ -1,0 +1,186 @@
+"""The life of the manual's installation, with Celery workers that are never restarted.
+
+Each node has its own machine, archive and certificate. The operator types what Leto prints.
+"""
+
+import re
+import shlex
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from leto_adapters.processes import wait_until
+from tests.support.installations import (
+    TIMEOUT_S,
+    Network,
+    can_create_machines,
+    unpack_previous_release,
+)
+
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(2400)]
+
+TODAY = Path(__file__).parents[2]
+
+
+@pytest.fixture
+def network(tmp_path):
+    if not can_create_machines():
+        pytest.skip("this needs Linux with user namespaces, iproute2 and openssl")
+    with Network(tmp_path) as network:
+        yield network
+
+
+class Shop:
+    """A producer and a worker, which know only one node."""
+
+    def __init__(self, machine, node, tag):
+        self._machine, self._node, self._tag = machine, node, tag
+        self._processes = {
+            role: machine.spawn(self._command(role), f"{tag}.{role}", C_FORCE_ROOT="1")
+            for role in ("producer", "worker")
+        }
+
+    def _command(self, role):
+        program = Path(__file__).with_name("journey_shop.py")
+        return shlex.join([sys.executable, str(program), role, self._node.host, self._tag])
+
+    def recorded(self, name):
+        path = self._machine.path(f"{self._tag}.{name}")
+        return set(map(int, path.read_text().split())) if path.exists() else set()
+
+    def read_orders(self):
+        reply = self._node.run(f"leto send SMEMBERS {{{self._tag}}}orders")
+        return set(map(int, re.findall(r"(?m)\d+$", reply)))
+
+    def await_new_job(self):
+        newest = max(self.recorded("stored"), default=0)
+
+        def is_shipped():
+            for role, process in self._processes.items():
+                assert process.poll() is None, self._machine.path(
+                    f"{self._tag}.{role}"
+                ).read_text()[-3000:]
+            return max(self.recorded("shipped"), default=0) > newest
+
+        assert wait_until(is_shipped, timeout_s=TIMEOUT_S)
+
+
+def assert_working(shops):
+    for shop in shops:
+        shop.await_new_job()
+        acknowledged = shop.recorded("stored")
+        assert set() == acknowledged - shop.read_orders()
+
+
+def await_health(machine, node_count):
+    def is_healthy():
+        status = machine.run("sh -c 'until leto status >status 2>&1; do sleep 1; done; cat status'")
+        return node_count == len(re.findall(r"(?m)^leto\d +(leader|follower) ", status))
+
+    assert wait_until(is_healthy, timeout_s=TIMEOUT_S)
+
+
+def install(machines, checkout, join):
+    for machine in machines:
+        machine.install(checkout)
+        machine.configure(checkout, join)
+    with ThreadPoolExecutor() as terminals:
+        list(terminals.map(lambda machine: machine.run("systemctl start leto"), machines))
+
+
+def restart_each(machines, change):
+    for machine in machines:
+        change(machine)
+        machine.run("systemctl stop leto")
+        machine.run("systemctl start leto")
+        await_health(machine, len(machines))
+
+
+def recover(here, command):
+    """Run `leto recover`, and do what it says until it is done. Return all that it has printed."""
+    transcript = ""
+    for _ in range(15):
+        output = here.run(command, exit_codes=(0, 1, 3))
+        transcript += output
+        if "The cluster has recovered" in output:
+            return transcript
+        if copy := re.search(r"(?s)Needed:.*run `(scp .+?)`, and pass (\S+)", output):
+            here.run(copy[1])
+            command += f" {copy[2]}"
+        elif earlier := re.search(r"does not undo .* (--before \S+)", output):
+            command = re.sub(r"--before \S+", earlier[1], command)
+        elif consent := re.search(
+            r"(?m)^Nothing more was changed.* (?:with|add) (--.*yes)", output
+        ):
+            command += f" {consent[1]}"
+        else:
+            assert "Your next steps:" in output
+            steps, command = output.split("Your next steps:\n")[1].split("Then continue here:")
+            command = command.strip()
+            for host, lines in re.findall(r"On (.+):\n((?:    .+\n)+)", steps):
+                machine = here if host == "this host" else here.network.machines[host]
+                for line in lines.splitlines():
+                    machine.run(line.strip())
+    raise AssertionError("the recovery does not end")
+
+
+def lose_majority(survivor, *others):
+    """The survivor leads, so that it has every acknowledged write."""
+    if "raft_role:leader" not in survivor.run("sh -c 'leto send INFO raft | grep raft_role'"):
+        survivor.run(f"leto send RAFT TRANSFER {survivor.name}")
+    for machine in others:
+        machine.lose_data_disk()
+    time.sleep(15)  # longer than any request waits for a leader
+    assert "leto recover shows what to do" in survivor.run("leto status", exit_codes=(1,))
+
+
+def undo_flush(machine):
+    """Roll back to the time in this machine's archive, which is that of only one shard."""
+    search = (
+        "sh -c 'until leto inspect /backups/archive --find flushall | grep Z; do sleep 1; done'"
+    )
+    moment = re.search(r"(\S+Z) FLUSHALL", machine.run(search))[1]
+    return recover(machine, f"leto recover --before {moment}")
+
+
+def test_workers_outlive_an_upgrade_a_split_a_lost_majority_and_a_rollback(network, tmp_path):
+    nodes = [network.add_machine(f"leto{number}", number) for number in range(1, 7)]
+    first, lower, upper = nodes[0], nodes[:3], nodes[3:]
+    install(lower, unpack_previous_release(tmp_path), join=lower)
+    await_health(first, 3)
+    # The split will move the tag "a" away from its shop's node.
+    application = network.add_machine("application", 100)
+    shops = [Shop(application, nodes[0], "b"), Shop(application, nodes[1], "a")]
+    assert_working(shops)
+
+    restart_each(lower, lambda machine: machine.install(TODAY))
+    first.run("leto upgrade")
+    restart_each(lower, lambda machine: machine.configure(TODAY, join=lower))
+    assert_working(shops)
+
+    install(upper, TODAY, join=lower)
+    await_health(first, 6)
+    first.run("leto split leto4 leto5 leto6 --slot 8192")
+    for machine in nodes:
+        machine.configure(TODAY, join=nodes if machine in lower else upper + lower)
+    assert_working(shops)
+
+    lose_majority(*lower)
+    transcript = recover(first, "leto recover")
+    await_health(first, 6)
+    assert_working(shops)
+
+    before_flush = [shop.recorded("stored") for shop in shops]
+    first.run("leto send FLUSHALL")
+    first.run("leto send SET after-the-flush 1")
+    transcript += undo_flush(upper[0])
+    await_health(first, 6)
+    for shop, orders in zip(shops, before_flush, strict=True):
+        shop.await_new_job()
+        assert set() == orders - shop.read_orders()
+    assert first.run("leto send EXISTS after-the-flush").strip().endswith("0")
+    transcript += upper[0].run("leto recover") + first.run("leto recover")
+    assert [] == re.findall(r".*(?:127\.0\.0\.1|--history).*", transcript)
