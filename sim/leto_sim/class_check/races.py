@@ -30,11 +30,12 @@ from leto_sim.class_check.case import (
 )
 from leto_sim.class_check.race_runs import MOMENT_S, RaceRun, Schedule, Target, TaskRun, ThreadRun
 from leto_sim.class_check.switch_points import Rank, choose_points
-from leto_sim.hosts import SimulatorError
+from leto_sim.hosts import SimulatorError, Stuck
 from leto_sim.hosts.failures import describe_error
 
 _FREE_THREADED: Final = "with the GIL, CPython does not switch threads here; without it, it does"
 _ORDERS: Final = ((0, 1), (1, 0))
+_STUCK: Final = "workers are stuck"  # finding that out takes too long to do it for each case
 _WORKERS: Final = "the object's own threads or tasks"
 
 
@@ -140,12 +141,14 @@ class _Search:
 
     @cached_property
     def _settled(self) -> _Settled | None:
+        if not self._listing.has_workers or _STUCK in self._subject.notices:
+            return None
         try:
-            return self._let_workers_settle() if self._listing.has_workers else None
+            return self._let_workers_settle()
         except SimulatorError:
             raise
         except Exception as error:  # noqa: BLE001 - a worker may need a server that the host lacks
-            self._subject.notices["workers fail"] = (
+            self._subject.notices[_STUCK if isinstance(error, Stuck) else "workers fail"] = (
                 f"{_WORKERS} were not interrupted, because they fail some time after the calls even"
                 f" without that: {describe_error(error)}"
             )

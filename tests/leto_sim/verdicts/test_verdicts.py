@@ -79,7 +79,14 @@ TABLE = [
     (failovers, with_redis.eternal_lock, "harm"),
 ]
 SLOW_FAULTS = {with_redis.lost_job, with_redis.eternal_lock, with_an_orm.orm_workers}
-SLOW_REPAIRS = {*SLOW_FAULTS, with_an_orm.Shop, with_files.Uploads, with_threads.Bank}
+# A repair takes all runs of its recipe, so CI has only those with the most rules: the races.
+SLOW_REPAIRS = {program for recipe, program, _ in TABLE if recipe is not races}
+SLOW_REPAIRS |= {
+    with_an_orm.Shop,
+    with_files.Uploads,
+    with_threads.Bank,
+    with_threads.PeriodicBatcher,
+}
 
 
 def rows(slow):
