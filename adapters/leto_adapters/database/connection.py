@@ -26,7 +26,7 @@ from contextlib import closing, suppress
 from functools import cache, partial, wraps
 from typing import Any, Final, Self, TypeVar, cast
 
-from leto_adapters.database.aborts import Abort
+from leto_adapters.database.aborts import Abort, Savepoints
 from leto_adapters.database.blob import Blob
 from leto_adapters.database.callbacks import guard, shows_rows_to_application
 from leto_adapters.database.errors import Conflict, NotCommitted, OutcomeUnknown
@@ -99,6 +99,7 @@ class Connection(sqlite3.Connection):
         # Not a part of the file, which lives until the connection is freed: the error's traceback
         # refers to the connection.
         self._leto_abort: Abort | None = None
+        self._leto_savepoints = Savepoints()
         self._leto_last_state = [0, 0]  # the last known `in_transaction` and `total_changes`
         super().__init__(*arguments, **keywords)
 
@@ -170,13 +171,14 @@ class Connection(sqlite3.Connection):
         with suppress(sqlite3.ProgrammingError):  # the call has closed the connection
             if self._leto_abort is None and not _is_sqlite_in_transaction(self):
                 control = parse_control(self._leto_file.transaction.first_sql)
-                self._leto_abort = Abort(error, is_savepoint=control is Control.SAVEPOINT)
+                savepoints = self._leto_savepoints if control is Control.SAVEPOINT else None
+                self._leto_abort = Abort(error, savepoints)
 
-    def _leave_abort(self, control: Control | None) -> None:
+    def _leave_abort(self, control: Control | None, sql: str = "") -> None:
         """Put an aborted transaction behind before such a statement, or reject the statement."""
         if self._leto_abort is None:
             return
-        self._leto_abort.check(control)
+        self._leto_abort.check(control, sql)
         # With `autocommit=False`, `sqlite3` relies on a transaction that is always open.
         needs_transaction = control is Control.ROLLBACK or (
             control is not Control.BEGIN and getattr(self, "autocommit", None) is False
@@ -383,7 +385,7 @@ class Cursor(sqlite3.Cursor):
         connection = self.connection
         with connection._leto_lock:
             if connection._leto_abort is not None:
-                connection._leave_abort(parse_control(sql))
+                connection._leave_abort(parse_control(sql), sql)
             attempts_left = 1 if _is_sqlite_in_transaction(connection) else _ATTEMPTS_MAX
             while True:
                 try:
@@ -408,7 +410,9 @@ class Cursor(sqlite3.Cursor):
                 control = parse_control(script)
                 if control is Control.ROLLBACK:  # `sqlite3` would commit an earlier BEGIN
                     control, script = Control.BEGIN, f"begin; {script}"
-                connection._leave_abort(control)
+                elif script == connection._leto_abort.script:
+                    control = Control.COMMIT
+                connection._leave_abort(control, script)
             self._run_script(script)
             connection._leto_has_other_databases |= may_add_database(script)
         return self
@@ -416,8 +420,11 @@ class Cursor(sqlite3.Cursor):
     def _run_script(self, script: str) -> None:
         connection = self.connection
         commits_first = not isinstance(getattr(connection, "autocommit", None), bool)
-        if commits_first or not connection.in_transaction:
+        if commits_first and connection.in_transaction:
+            self._commit_before(script)
+        if not connection.in_transaction:
             connection._leto_file.transaction.first_sql = script
+            connection._leto_savepoints.on_executed(script, was_in_transaction=False)
         try:
             connection._call(_READ, super().executescript, script)
         except (NotCommitted, OutcomeUnknown) as error:
@@ -428,6 +435,14 @@ class Cursor(sqlite3.Cursor):
             abort = connection._leto_abort
             if abort is not None and (commits_first or Control.COMMIT in guess_controls(script)):
                 abort.on_caused_by(Control.COMMIT)
+
+    def _commit_before(self, script: str) -> None:
+        """Perform the commit with which `sqlite3` begins a script, to tell its failure apart."""
+        try:
+            self.connection._commit_by(super().executescript, script[:0])  # checks its type first
+        finally:
+            if (abort := self.connection._leto_abort) is not None:
+                abort.script = script
 
     def _run(
         self,
@@ -469,6 +484,8 @@ class Cursor(sqlite3.Cursor):
             self._commit_statement(intent)
         elif file.is_locked and self.description is not None:
             connection._leto_unfinished[id(self)] = weakref.ref(self)
+        elif _is_sqlite_in_transaction(connection) and (kind is _READS or not is_in_transaction):
+            connection._leto_savepoints.on_executed(sql, was_in_transaction=is_in_transaction)
         return self
 
     def _commit_statement(self, intent: Intent) -> None:

@@ -32,6 +32,7 @@ _CONTROL: Final = re.compile(
     r"|(?P<ROLLBACK>rollback)|(?P<SAVEPOINT>savepoint)|(?P<RELEASE>release))\b",
     _FLAGS,
 )
+_SAVEPOINT_NAME: Final = re.compile(rf"{_SPACE}(?:savepoint\b{_SPACE})?({_NAME})", _FLAGS)
 
 
 class Control(Enum):
@@ -76,6 +77,13 @@ def parse_control(sql: object) -> Control | None:
     """Return how the first statement of a text controls the transaction; None if it does not."""
     match = _CONTROL.match(sql) if isinstance(sql, str) else None
     return Control[match.lastgroup] if match and match.lastgroup else None
+
+
+def parse_savepoint(sql: str) -> str:
+    """Return the name after SAVEPOINT, RELEASE or ROLLBACK TO, in lower case and without quotes."""
+    control = _CONTROL.match(sql)
+    name = control and _SAVEPOINT_NAME.match(sql, control.end())
+    return name[1].strip("\"'`[]").lower() if name else ""
 
 
 def guess_controls(script: str) -> list[Control]:

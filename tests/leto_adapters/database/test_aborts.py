@@ -48,7 +48,8 @@ def abort(cluster, fail_once):
         """Return a connection whose transaction has changed `t`, and then failed."""
         cluster.connect().execute("create table u (v)")
         db = cluster.connect(**options)
-        db.execute(begin)
+        for statement in begin.split(";"):
+            db.execute(statement)
         db.execute(INCREMENT)
         fail_once("_send_overlay" if at == "commit" else "_page")
         with pytest.raises(Conflict):
@@ -141,6 +142,36 @@ def test_a_program_that_uses_only_savepoints_can_go_on(abort):
         db.execute("rollback to s")
 
     assert [0, 0, 0] == values(db)
+
+
+@pytest.mark.parametrize("inner, error_type", [("i", Conflict), ("o", TransactionFailed)])
+def test_only_the_outermost_savepoint_ends_the_failed_transaction(abort, inner, error_type):
+    begin = f"savepoint o; savepoint o; rollback to o; release o; savepoint {inner}"
+    db = abort("statement", begin=begin)
+
+    with pytest.raises(Conflict):
+        db.execute(f"rollback to {inner}")
+    with pytest.raises(TransactionFailed):
+        db.execute(INCREMENT)
+    with pytest.raises(error_type):
+        db.execute('rollback to savepoint "O"')
+
+    assert [0, 0, 0] == values(db)
+
+
+def test_a_script_does_not_run_without_the_transaction_that_it_failed_to_commit(cluster, fail_once):
+    db = cluster.connect(isolation_level="")
+    db.execute(INCREMENT)
+    fail_once("_send_overlay")
+    with pytest.raises(Conflict):
+        db.executescript(INCREMENT)
+
+    with pytest.raises(TransactionFailed):
+        db.executescript(INCREMENT)
+    db.execute(INCREMENT)
+    db.executescript(INCREMENT)
+
+    assert [2, 2, 2] == values(db)
 
 
 def test_a_commit_fails_if_an_unfinished_cursor_aborts_the_transaction(cluster, fail_once):

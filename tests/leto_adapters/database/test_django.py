@@ -157,3 +157,36 @@ def test_a_system_check_warns_of_atomic_requests(run, tmp_path):
 
     assert "(leto.W001) With ATOMIC_REQUESTS" in result.stderr
     assert not (tmp_path / "data").exists()
+
+
+ABORTS = """
+from unittest.mock import patch
+import django
+from django.db import InternalError, OperationalError, connection, transaction
+from leto_adapters.database import Conflict
+from leto_adapters.database.file import DatabaseFile
+from leto_adapters.database.storage.store import Snapshot
+Snapshot.begin_native_reads = lambda *arguments, **options: None
+django.setup()
+connection.force_debug_cursor = True
+cursor = connection.cursor()
+try:
+    with transaction.atomic():
+        cursor.execute("update t set v = 1")
+        try:
+            with transaction.atomic(), patch.object(DatabaseFile, "_page", side_effect=Conflict):
+                cursor.execute("insert into u values (%s)", [1])
+        except OperationalError as error:
+            print(type(error.__cause__).__name__)
+except InternalError as error:
+    print(type(error.__cause__).__name__)
+print(*cursor.execute("select sum(v) from t").fetchone())
+"""
+
+
+def test_an_abort_raises_in_the_inner_and_the_outer_block_even_with_debug(run, cluster):
+    cluster.connect().execute("create table u (v)")
+
+    result = run("-c", ABORTS, NAME=str(cluster.directories[1]), OPTIONS={"cluster_timeout": 60})
+
+    assert ("Conflict\nTransactionFailed\n0\n", "") == (result.stdout, result.stderr)

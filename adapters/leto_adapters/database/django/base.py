@@ -15,7 +15,8 @@ import inspect
 import sqlite3
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import wraps
 from typing import Any, Final
 
@@ -23,8 +24,8 @@ import django
 from django.core import checks, signals
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError
-from django.db import connections
-from django.db.backends.sqlite3 import base, client, creation
+from django.db import DatabaseError, connections
+from django.db.backends.sqlite3 import base, client, creation, operations
 from django.db.backends.sqlite3._functions import register as register_functions
 from django.utils.asyncio import async_unsafe
 
@@ -59,11 +60,23 @@ class DatabaseCreation(creation.DatabaseCreation):
         return {**settings, "TEST": {**settings["TEST"], "NAME": settings["NAME"]}}
 
 
+class DatabaseOperations(operations.DatabaseOperations):
+    """The backend's generator of SQL."""
+
+    def last_executed_query(self, cursor: object, sql: str, params: object) -> str:
+        """Return a statement for the debug log, without hiding the error that it has raised."""
+        try:
+            return str(super().last_executed_query(cursor, sql, params))
+        except database.TransactionFailed:  # Django quotes the parameters with a query
+            return sql
+
+
 class DatabaseWrapper(base.DatabaseWrapper):
     """One thread's connection to the replicated database."""
 
     client_class = DatabaseClient
     creation_class = DatabaseCreation
+    ops_class = DatabaseOperations
     is_in_request = False
 
     def get_connection_params(self) -> dict[str, Any]:
@@ -90,6 +103,27 @@ class DatabaseWrapper(base.DatabaseWrapper):
         for statement in self.init_commands:
             connection.execute(statement)
         return connection
+
+    def _savepoint_rollback(self, sid: str) -> None:
+        with self._leaving_abort_to_commit():
+            super()._savepoint_rollback(sid)
+
+    def _savepoint_commit(self, sid: str) -> None:
+        with self._leaving_abort_to_commit():
+            super()._savepoint_commit(sid)
+
+    @contextmanager
+    def _leaving_abort_to_commit(self) -> Iterator[None]:
+        """Let an inner `atomic()` end in an aborted transaction, whose commit then raises.
+
+        After an error here, Django would roll the outer block back, and let it return normally.
+        """
+        try:
+            yield
+        except DatabaseError as error:
+            aborts = (database.NotCommitted, database.PageDamaged, database.TransactionFailed)
+            if not (isinstance(error.__cause__, aborts) and self.connection.in_transaction):
+                raise
 
     def is_usable(self) -> bool:
         """Return whether a persistent connection still works, as it does not after a restore."""
