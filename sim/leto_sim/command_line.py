@@ -12,7 +12,6 @@ from importlib import import_module
 from io import TextIOWrapper
 from typing import Final, NoReturn, Protocol, cast
 
-from leto.platforms import UnsupportedSystem
 from leto_sim.commands import CommandLineError
 from leto_sim.dependencies import missing_dependency_error
 
@@ -69,9 +68,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         exit_code = _run(subcommand_name, args)
         sys.stdout.flush()
-    except (CommandLineError, UnsupportedSystem) as error:
+    except CommandLineError as error:
         print(f"leto-sim {subcommand_name}: {error}", file=sys.stderr)
         return EXIT_USAGE
+    except ModuleNotFoundError as error:
+        if isinstance(error, import_module("leto.platforms").UnsupportedSystem):
+            sys.exit(f"leto-sim {subcommand_name}: {error}")
+        raise
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     except BrokenPipeError:

@@ -1,15 +1,15 @@
 """The error for a missing third-party package, which only `leto[sim]` installs."""
 
-from leto.platforms import UnsupportedSystem
+import sys
 
 
 def missing_dependency_error(error: ModuleNotFoundError) -> ModuleNotFoundError:
     """Return an error that explains how to install a missing third-party package.
 
-    If the missing module is part of Leto or of POSIX, return `error` unchanged.
+    If the missing module is part of Leto or of Python, return `error` unchanged.
     """
     package = str(error.name).partition(".")[0]
-    if package in {"leto", "leto_sim"} or isinstance(error, UnsupportedSystem):
+    if package in {"leto", "leto_sim"} or package in sys.stdlib_module_names:
         return error
     return ModuleNotFoundError(
         f"the package {package} is missing: in a checkout of Leto, run"
