@@ -316,13 +316,12 @@ def test_neither_an_unrelated_cluster_nor_a_trial_restore_supersedes_a_cluster(
     assert "Name one of these folders" in capsys.readouterr().err
 
 
+@pytest.mark.root
 def test_root_gives_the_new_files_to_the_owner_of_the_directory(archive, tmp_path, monkeypatch):
     fill(archive)
     (tmp_path / "new").mkdir()
-    if os.geteuid() == 0:
-        os.chown(tmp_path / "new", 65534, 65534)
+    os.chown(tmp_path / "new", 65534, 65534)
     owners = {}
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(os, "chown", lambda name, user, _group, **_: owners.update({name: user}))
 
     assert 0 == restore.main([str(archive), f"-raftdir={tmp_path / 'new'}", "-id=a"])

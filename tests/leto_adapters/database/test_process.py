@@ -242,7 +242,7 @@ def test_the_command_explains_wrong_flags(directory, capsys):
     assert "--peers needs --address" in capsys.readouterr().err
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.root
 def test_root_leaves_no_lock_file_that_the_application_cannot_open(tmp_path):
     os.chown(tmp_path, 1234, 1234)
 
