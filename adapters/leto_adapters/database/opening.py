@@ -3,6 +3,7 @@
 import math
 import os
 import sqlite3
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, Unpack
 
@@ -12,13 +13,24 @@ from leto_adapters.database.file import DatabaseFile
 from leto_adapters.database.forks import notice_fork, register_fork_handlers
 from leto_adapters.database.node.hosting import current_hosts, stop_hosts
 from leto_adapters.database.node.link import Link
+from leto_adapters.database.node.owners import describe_wrong_owner
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.database.vfs import calls, uri_for
-from leto_adapters.node_options import NODE_ARGUMENTS, NodeArguments
+from leto_adapters.node_options import NODE_ARGUMENTS, SWITCH, NodeArguments
 
 # The file itself waits for the write lock, but SQLite must repeat a write with an old snapshot.
 _BUSY_TIMEOUT_MIN_S: Final = 0.01
 _BUSY_TIMEOUT_MAX_S: Final = 2e6
+_SQLITE_ARGUMENTS: Final = frozenset(
+    {
+        "autocommit",
+        "cached_statements",
+        "check_same_thread",
+        "detect_types",
+        "isolation_level",
+        "uri",
+    }
+)
 
 register_fork_handlers()
 
@@ -66,6 +78,9 @@ def connect(
         if not (isinstance(seconds, int | float) and 0 <= seconds < math.inf):  # type: ignore[redundant-expr]  # from a settings file
             raise InvalidSettings(f"{name}={seconds!r:.200}: it must be a number of seconds")
     node_arguments: Any = {name: arguments.pop(name) for name in NODE_ARGUMENTS & arguments.keys()}
+    # A misspelt secret must not leave a node running. Another factory may take further arguments.
+    if factory is Connection and (unknown := arguments.keys() - _SQLITE_ARGUMENTS):
+        raise TypeError(f"connect() got an unexpected keyword argument {min(unknown)!r}")
     settings = NodeSettings.of(directory, **node_arguments)
     busy_timeout_s = min(max(timeout, _BUSY_TIMEOUT_MIN_S), _BUSY_TIMEOUT_MAX_S)
     arguments |= {"uri": True, "timeout": busy_timeout_s, "factory": combine(Connection, factory)}
@@ -74,12 +89,22 @@ def connect(
     with hosts.lock:
         uri = uri_for(settings.directory)
         link = Link(hosts.start(settings), cluster_timeout, timeout, idle_timeout)
-        calls.opening = DatabaseFile(settings.directory, link, is_stale=bool(stale))
+        calls.opening = DatabaseFile(settings.directory, link, is_stale=_is_on(stale))
         try:
             connection: Connection = sqlite3.connect(uri, **arguments)
+        except sqlite3.OperationalError as error:
+            error.args = (f"{error}{describe_wrong_owner(settings.directory)}",)
+            raise
         finally:
             calls.opening = None
     return connection
+
+
+def _is_on(value: object) -> bool:
+    """Return the truth of a value, which may be the text of a variable, such as "no"."""
+    with suppress(ValueError):
+        value = SWITCH.parse(str(value))
+    return bool(value)
 
 
 def start_node(directory: str | os.PathLike[str], **arguments: Unpack[NodeArguments]) -> None:

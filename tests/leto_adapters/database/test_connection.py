@@ -398,3 +398,13 @@ def test_a_rollback_works_whether_the_journal_is_small_or_large(cluster, journal
         db.execute(update, [count])
         db.rollback()
         assert rows == values(db)
+
+
+@pytest.mark.parametrize("text, expected", [("no", "BARRIER"), ("yes", "STALE")])
+def test_stale_may_be_the_text_of_a_variable(cluster, monkeypatch, text, expected):
+    sent, request = set(), Link.request
+    monkeypatch.setattr(Link, "request", lambda *args: sent.add(args[1].name) or request(*args))
+
+    values(cluster.connect(stale=text))
+
+    assert {expected} == sent

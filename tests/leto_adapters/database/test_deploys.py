@@ -65,10 +65,15 @@ def test_the_node_that_root_starts_runs_as_the_owner_of_the_directory(users_dire
 
 @pytest.mark.root
 @pytest.mark.parametrize(
-    "reason", ["it has exited", pytest.param("Permission denied", marks=pytest.mark.thorough)]
+    "option, reason",
+    [
+        ("secret_file", "it has exited"),
+        pytest.param("secret_file", "Permission denied", marks=pytest.mark.thorough),
+        pytest.param("initial", "Permission denied", marks=pytest.mark.thorough),
+    ],
 )
 def test_root_is_refused_if_the_node_cannot_run_as_the_owner(
-    users_directory, tmp_path, monkeypatch, reason
+    users_directory, tmp_path, monkeypatch, option, reason
 ):
     (secret := tmp_path / "secret").write_text("only root can read this")
     secret.chmod(0o600)
@@ -76,7 +81,7 @@ def test_root_is_refused_if_the_node_cannot_run_as_the_owner(
         monkeypatch.setattr(launcher, "_find_python", lambda: shutil.which("false"))
 
     with pytest.raises(NotCommitted, match=f"belongs to user {USER}.*{reason}"):
-        write_once(users_directory, address=f"127.0.0.1:{free_ports(1)[0]}", secret_file=secret)
+        write_once(users_directory, address=f"127.0.0.1:{free_ports(1)[0]}", **{option: secret})
 
     assert ["processes"] == [path.name for path in users_directory.iterdir()]
     assert {(USER, USER)} == owners_in(users_directory)
@@ -114,6 +119,16 @@ def test_the_command_that_root_runs_becomes_the_owner(users_directory):
             command.terminate()
 
     assert (0, {(USER, USER)}) == (command.returncode, owners_in(users_directory))
+
+
+@pytest.mark.root
+@pytest.mark.thorough
+def test_the_application_is_told_that_root_has_created_its_directory(users_directory):
+    (users_directory / "data").mkdir(mode=0o700)
+    code = f"os.setuid({USER}); connect(sys.argv[1]).execute({CREATE!r})"
+
+    with start_program(code, users_directory / "data") as program:
+        assert "Its files belong to root" in program.communicate()[1]
 
 
 # Once the release is gone, this records each import in the node's process, even of Python's own.

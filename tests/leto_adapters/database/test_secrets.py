@@ -4,12 +4,15 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from leto_adapters.commands import status
+from leto_adapters.database import connect
 from leto_adapters.replicated import Counter, replicate_blocking
+from leto_sim.hosts import HostWorld
 from tests.leto_adapters.database.conftest import wait_for
 from tests.support.database_processes import info_of, node_pid
 from tests.support.real_nodes import free_ports
@@ -75,3 +78,23 @@ def test_the_command_with_a_wrong_name_is_told_of_its_flag(new_cluster):
     )
 
     assert result.stderr.endswith(b"start it with --name first, or choose another directory\n")
+
+
+def test_a_misspelt_secret_starts_no_node(directory):
+    with pytest.raises(TypeError, match="secretfile"):
+        connect(directory, secretfile="secret")
+
+    assert not directory.exists()
+
+
+def test_a_database_that_other_machines_can_open_warns(monkeypatch):
+    def application():
+        with closing(connect("data", address="n1:7000")) as db:
+            db.execute("create table t (v)")
+
+    events = []
+    monkeypatch.setattr("leto_adapters.logs.write", lambda line: events.append(line.event))
+
+    HostWorld(1, seed=0).run(lambda world: world.hosts[0].run(application))
+
+    assert any(event.startswith("the database has no secret") for event in events)

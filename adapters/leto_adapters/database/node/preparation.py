@@ -9,8 +9,10 @@ import os
 import sys
 from contextlib import suppress
 from importlib import import_module
+from pathlib import Path
 from typing import Final
 
+from leto.wal.frames import segment_number
 from leto_adapters.database.node.owners import Owner
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.runtime.disk import SWITCH_INTERVAL_S
@@ -30,7 +32,7 @@ def prepare_process(settings: NodeSettings, owner: Owner | None) -> None:
     Raises:
         InvalidSettings: The settings are invalid, or the owner cannot read the secrets.
         TlsUnusable: The owner cannot read the certificates.
-        OSError: The process cannot become the owner, or the owner cannot use the directory.
+        OSError: The process cannot become the owner, or the owner cannot use the node's files.
     """
     settings.validate()
     _load_code(settings)
@@ -38,12 +40,23 @@ def prepare_process(settings: NodeSettings, owner: Owner | None) -> None:
     raise_file_limit()  # it has a socket for each connection of each worker
     if owner is None:
         return
+    initial = _file_to_import(settings)
     owner.become()
     if not os.access(settings.directory, os.R_OK | os.W_OK | os.X_OK):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(settings.directory))
     settings.validate()
     if settings.tls is not None:
         settings.tls.reload()
+    if initial is not None:
+        initial.open("rb").close()
+
+
+def _file_to_import(settings: NodeSettings) -> Path | None:
+    """Return `initial`, if it exists and the node has no log yet."""
+    if settings.initial is None or not Path(settings.initial).is_file():
+        return None
+    has_log = any(segment_number(file.name) is not None for file in settings.directory.iterdir())
+    return None if has_log else Path(settings.initial)
 
 
 def _load_code(settings: NodeSettings) -> None:
