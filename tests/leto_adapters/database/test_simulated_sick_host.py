@@ -296,3 +296,16 @@ def test_a_host_that_is_slow_but_can_catch_up_commits_beside_busy_writers(delay)
         assert [] == site.sick.errors
 
     simulate(test)
+
+
+def test_a_host_whose_disk_hangs_between_the_parts_of_a_commit_loses_the_lock():
+    def test(site):
+        site.sick.row_bytes, site.sick.work_s = 1_100_000, 2  # two parts
+        time.sleep(1)  # it holds the lock now
+
+        site.host.stall_disk()
+
+        site.count_healthy_commits(7)
+        assert site.count_healthy_commits(1) >= 6  # of at most 8
+
+    simulate(test)

@@ -13,7 +13,8 @@ The node that asks has applied version n. Release 0.5 neither sends nor reads it
 0.4 also names no client, and takes any other action for `wait`.
 
 An owner is the id of the version that its node will create last, so the leader frees the lock as
-soon as it applies the commit. It also drops an owner whose node has become silent.
+soon as it applies the commit. It also drops an owner whose node has become silent. A holder whose
+disk hangs falls silent on purpose: between the parts of a commit, no new version shows its lag.
 
 All hosts wait while the holder catches up, so a node that lags gets no place in the queue. The
 reply to its `wait` is then a string instead of an integer, and says how many versions it lacks.
@@ -197,17 +198,27 @@ class LockRequest:
         self.granted: asyncio.Future[int] = self._loop.create_future()
         self._leader: str | None = None
         self._repeat_at = 0.0
+        self._applied_index, self._progressed_at = 0, self._loop.time()
         self._poll()
 
     def _poll(self) -> None:
         leader, now = self._node.leader_address, self._loop.time()
-        if leader != self._leader or now >= self._repeat_at:
+        if not self._detect_hung_holder(now) and (leader != self._leader or now >= self._repeat_at):
             self._leader, self._repeat_at = leader, now + _REPEAT_S
             flags = [_LAGGED] if self._progress.has_lagged else []
             self._send(
                 _WAIT, self._client.encode(), b"%d" % self._progress.version_number(), *flags
             )
         self._timer = self._loop.call_later(_POLL_S, self._poll)
+
+    def _detect_hung_holder(self, now: float) -> bool:
+        """Return whether to let the lock expire, `_LAG_MAX_S` after the disk has stopped."""
+        if not self.granted.done():
+            return False
+        status = self._node.status
+        if not status.writes_outstanding or status.last_applied != self._applied_index:
+            self._applied_index, self._progressed_at = status.last_applied, now
+        return status.disk_has_hung and now - self._progressed_at > _LAG_MAX_S - _SILENCE_S
 
     def _send(self, action: bytes, *arguments: bytes) -> None:
         if self._node.is_running:
