@@ -96,6 +96,8 @@ class Forwarder:
             self._wait_for_leader()
             return
         if batches.applied_term != status.current_term:
+            if status.disk_has_hung:  # such as a leader that has given way: it may never catch up
+                self._wait_for_leader()
             return
         if not batches.has_in_flight:
             if self._overload.is_busy and not self._may_send_when_busy():
