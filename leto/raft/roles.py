@@ -114,6 +114,8 @@ class LeaderDisk:
     behind_us: Micros = 0  # how long it was behind between the last heartbeat and `timed_at`
     timed_at: Micros = 0
     majority_us: Micros = 0  # how long recent entries were neither stored here nor committed
+    slow_index: Index = 0  # the last such entry
+    majority_max_us: Micros = 0  # how far that entry may raise `majority_us`
 
 
 @attrs.define

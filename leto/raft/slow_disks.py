@@ -16,7 +16,7 @@ by the time that those have taken. Leases and the timeout for a silent leader ne
 from typing import Final
 
 from leto.raft.progress import Progress
-from leto.raft.roles import Leader
+from leto.raft.roles import Leader, LeaderDisk
 from leto.raft.state import State
 from leto.raft.types import Micros
 
@@ -60,8 +60,7 @@ def update_leads(state: State, leader: Leader) -> None:
 
     The followers are only sampled, which costs nothing on the path of a write.
     """
-    disk, queue = leader.disk, state.write_queue
-    step_us, timeout_us = state.config.heartbeat_interval_us, state.config.election_timeout_min_us
+    disk, step_us = leader.disk, state.config.heartbeat_interval_us
     time_own_disk(state, leader)
     # If this heartbeat is late, the process was paused or busy, which is not the disk's fault.
     gain_us = min(disk.behind_us, step_us) - step_us * _FORGIVEN_PERCENT // 100
@@ -70,11 +69,21 @@ def update_leads(state: State, leader: Leader) -> None:
         loss_us = step_us if progress.match_index < state.commit_index else 0
         lead_us = max(0, progress.lead_us + gain_us - loss_us)
         progress.lead_us = min(lead_us, _required_lead_us(state, leader, progress))
+    _time_majority(state, disk)
+
+
+def _time_majority(state: State, disk: LeaderDisk) -> None:
+    """Let `majority_us` decay, and raise it while an entry is neither stored here nor committed."""
+    queue, config = state.write_queue, state.config
+    step_us, timeout_us = config.heartbeat_interval_us, config.election_timeout_min_us
     disk.majority_us -= disk.majority_us * step_us // (_MEMORY_TIMEOUTS * timeout_us)
-    if state.commit_index <= queue.durable_index < state.log.last.index:
-        # It rises gradually and has a limit, so that one common stall excuses little.
-        limit_us = min(disk.majority_us + step_us // 2, timeout_us // 2)
-        disk.majority_us = max(disk.majority_us, min(queue.pending_us(state.now), limit_us))
+    if not state.commit_index <= queue.durable_index < state.log.last.index:
+        return
+    if disk.slow_index != queue.durable_index + 1:
+        # One entry adds so little that a single common stall never delays a later step-down.
+        disk.slow_index = queue.durable_index + 1
+        disk.majority_max_us = min(disk.majority_us + timeout_us // _HUNG_SYNCS, timeout_us // 2)
+    disk.majority_us = max(disk.majority_us, min(queue.pending_us(state.now), disk.majority_max_us))
 
 
 def find_faster_followers(state: State, leader: Leader, eligible: list[Progress]) -> list[Progress]:

@@ -143,8 +143,11 @@ def test_a_hung_leader_is_replaced_without_waiting_for_another_timeout(is_changi
     assert cluster.longest_outage_us(2 * SECOND) < 1100 * MS
 
 
-def test_a_hung_leader_steps_down_on_time_if_the_transfer_fails():
-    cluster = TimedCluster()
+@pytest.mark.parametrize("common_stall_ms", [1, 900])
+def test_a_hung_leader_steps_down_on_time_if_the_transfer_fails(common_stall_ms):
+    cluster = cluster_with_syncs([common_stall_ms] * 3)
+    write(cluster)
+    cluster.sync_us.clear()
     leader, *followers = cluster.elect()
     for host in followers:
         host.receive = lambda sender, message, receive=host.receive: (
