@@ -9,10 +9,22 @@ from leto_sim.lincheck import Finding, Verdict, Witness
 from leto_sim.reports.text import render
 from leto_sim.reports.view.document import build_document
 from leto_sim.runs.cluster_system import PROGRESS, ClusterSystem
+from leto_sim.systems.servers.clients.workloads import RedisWorkload
+from leto_sim.systems.servers.network import StreamConditions
+from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.workloads import LINEARIZABILITY
 from leto_sim.world.result import PropertyViolated
+from leto_sim.world.time import SECOND
 
 EVENTS = 1_000
+# A trace shows an entry's key only if the request arrives whole, and is logged in the same turn.
+ONE_WRITER = ServerScenario(
+    seed=7,
+    nodes=3,
+    events_max=EVENTS,
+    weather=StreamConditions(cut_chance=0),
+    workload=RedisWorkload(clients=1, keys=1, pipeline_max=1, reads=0),
+)
 
 
 def scenario_of(level, seed=7, **changes):
@@ -69,11 +81,13 @@ def test_a_violation_names_nodes_and_is_traced_when_it_happens_again(level, monk
 def test_a_violation_leads_to_the_write_that_it_is_about_however_long_ago(
     level, told, write, monkeypatch
 ):
-    def complain(_run):
+    def complain(run):
+        run.run_for(SECOND)  # the last write must be older than the last events
         raise PropertyViolated("the sun shines", told)
 
     monkeypatch.setattr(ClusterSystem, "settle", complain)  # when all is over
-    run = begin(level, traced=True)
+    scenario = ONE_WRITER if write == "k0" else scenario_of(level)
+    run = level_named(level).create_run(scenario, traced=True)
     recording = run.system.record()
 
     result = run.run()
