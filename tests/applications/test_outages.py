@@ -27,6 +27,7 @@ FLAGS = (
     "-secret=only for this test",
 )
 PASSWORD = "only-a-test"
+SPLIT_SLOTS = {"proxy": "16383", "beside the queues": "1"}
 OUTAGES_S = (5, 15, 45)
 BACKLOG = 30  # jobs, which keep a worker busy for six seconds
 RESUME_WITHIN_S = 150  # BullMQ repeats an interrupted job after about a minute
@@ -133,15 +134,18 @@ def make_leader(node):
 
 @pytest.fixture
 def nodes(new_node, place):
-    """Three voters with a password. For a proxy, a fourth node is a shard with one unused slot."""
+    """Three voters with a password. With shards, a fourth node is a shard of its own.
+
+    At a proxy, that shard has one unused slot. Beside the queues, it has all slots but one.
+    """
     nodes = [new_node("id1", *FLAGS)]
     address = f"127.0.0.1:{nodes[0].port}"
-    names = ["id2", "id3", "id4"] if place == "proxy" else ["id2", "id3"]
+    names = ["id2", "id3", "id4"] if place in SPLIT_SLOTS else ["id2", "id3"]
     nodes += [new_node(name, *FLAGS, "-join", address) for name in names]
     for node in nodes:
         start(node)
-    if place == "proxy":
-        split = ["split", "id4", "--slot", "16383", "--address", address]
+    if place in SPLIT_SLOTS:
+        split = ["split", "id4", "--slot", SPLIT_SLOTS[place], "--address", address]
         subprocess.run([Path(sys.executable).with_name("leto"), *split], check=True, input="")
     assert OK == nodes[0].execute("CONFIG", "SET", "requirepass", PASSWORD)
     yield nodes
@@ -150,10 +154,11 @@ def nodes(new_node, place):
 
 
 @pytest.mark.usefixtures("node_js")
-@pytest.mark.parametrize("place", ["follower", "leader", "proxy"])
+@pytest.mark.parametrize("place", ["follower", "leader", *SPLIT_SLOTS])
 def test_workers_survive_outages_and_lose_no_job(nodes, place, tmp_path):
-    url, frozen = url_of(nodes[-1]), nodes[:2]
-    kinds = (BullMq, Celery) if place == "proxy" else (BullMq, Celery, Rq)  # RQ needs one shard
+    node_of_workers = nodes[3 if place == "proxy" else 2]
+    url, frozen = url_of(node_of_workers), nodes[:2]
+    kinds = (BullMq, Celery) if place in SPLIT_SLOTS else (BullMq, Celery, Rq)  # RQ needs one shard
     with ExitStack() as stack:
         busy = [stack.enter_context(kind("busy", url, tmp_path)) for kind in kinds]
         idle = [stack.enter_context(kind("idle", url, tmp_path)) for kind in kinds]
@@ -176,4 +181,4 @@ def test_workers_survive_outages_and_lose_no_job(nodes, place, tmp_path):
             for worker in busy + idle:
                 worker.assert_works()
 
-    assert "closing connections that cannot be served" in nodes[-1].log.read_text()
+    assert "closing connections that cannot be served" in node_of_workers.log.read_text()

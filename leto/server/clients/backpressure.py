@@ -109,6 +109,7 @@ class Backpressure:
         self._resumed_in_turn = 0
         self._is_reading = True
         self._is_serving_read_ahead = False  # the parser's input has come from `read_ahead`
+        self._watches_for_close = False  # see `watch_for_close`
         self._reported_unsent_bytes = 0
         self._drained_at = turn.now
 
@@ -150,6 +151,7 @@ class Backpressure:
         data, self.input_since = self.read_ahead.pop_oldest()
         self.pending_input_bytes += len(data)
         self._paused_at, self._is_serving_read_ahead = 0, True
+        self._watches_for_close = False
         return data
 
     def allowance(self) -> int:
@@ -222,6 +224,7 @@ class Backpressure:
                 self._read_ahead_if_needed()
             else:
                 self.is_paused, self.read_ahead = False, None
+                self._watches_for_close = False
                 self._resumed_at, self._resumed_in_turn = self._turn.now, self._turn.number
                 self._set_reading(is_reading=True)
         elif must_wait or self._exceeds_own_limits():
@@ -231,11 +234,21 @@ class Backpressure:
                 self._paused_at = self._turn.now
                 self.input_since = self.input_since or self._paused_at
 
+    def watch_for_close(self) -> None:
+        """Read ahead until the client's requests move again, because only reading shows a close."""
+        if self.is_paused:
+            self._watches_for_close = True
+            self._read_ahead_if_needed()
+
     def _read_ahead_if_needed(self) -> None:
-        if self.read_ahead is None and self._unread_us >= READ_AHEAD_AFTER_US:
+        is_needed = self._watches_for_close or self._unread_us >= READ_AHEAD_AFTER_US
+        if self.read_ahead is None and is_needed:
             self.read_ahead = ReadAheadBuffer(self._memory)
         if self.read_ahead is not None:
-            self._set_reading(is_reading=self.read_ahead.may_grow(self._unread_us))
+            is_watching = self._watches_for_close and self.read_ahead.is_below(
+                self._limits.pipeline_bytes_max
+            )
+            self._set_reading(is_reading=is_watching or self.read_ahead.may_grow(self._unread_us))
 
     def _set_reading(self, *, is_reading: bool) -> None:
         if is_reading and not self._is_reading:

@@ -330,6 +330,16 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Return whether this request waits during an outage, and never gets its errors."""
         return self._owner.held_requests.holds(self, request)
 
+    @property
+    def has_arrived_in_outage(self) -> bool:
+        """True if the node holds requests, and has done so ever since this client connected."""
+        return self._owner.held_requests.is_holding_since(self._connected_at)
+
+    def watch_for_close(self) -> None:
+        """Notice it if the client closes the connection, even if backpressure has paused it."""
+        if not self.closing:
+            self._backpressure.watch_for_close()
+
     def close_if_outage(self, request: Request, reply: Reply) -> None:
         """Close the connection if a node's reply to a held request says that it cannot serve."""
         if not (isinstance(reply, ErrorReply) and errors.is_outage(reply) and self.holds(request)):

@@ -6,6 +6,7 @@ They are those of applications, which are recognized by their use of the data.
 from typing import Final
 
 from leto.kv import TRANSACTION, WATCH, Command, command_for, unwrap_envelope
+from leto.raft.types import Micros
 from leto.resp import Request
 from leto.server.clients.client_modes import MODES_OF_NODES
 from leto.server.clients.connection_state import ClientState
@@ -49,6 +50,10 @@ class HeldRequests:
     def is_holding(self) -> bool:
         """True if requests are being held at this moment, because the node cannot serve."""
         return self._availability.is_holding
+
+    def is_holding_since(self, time: Micros) -> bool:
+        """Return whether requests are being held, and the node has not served since `time`."""
+        return self._availability.served_at < time and self.is_holding
 
     def on_requests_cancelled(self) -> None:
         """Have the cancelled writes removed before the next batch is sent."""

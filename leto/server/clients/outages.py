@@ -9,7 +9,8 @@ that holds requests (see `leto.server.log.availability`) behaves like a Redis th
   poll, which also keeps their clients from reconnecting in a tight loop.
 
 `held_requests` tells applications from other clients. A connection that waits for
-another shard is left to `leto.server.sharding.calls`.
+another shard is left to `leto.server.sharding.calls`, unless it is new: a client that reconnects
+must not find a node that is half up. Celery exits if its keys work, but PUBLISH does not.
 
 Invariants:
     1. A held write is never sent to the log after either side has closed its connection.
@@ -85,7 +86,7 @@ class OutageMonitor:
         """Measure how long the node has been unable to serve, and close connections accordingly."""
         self._timer.set_in(_POLL_INTERVAL_US)
         if not self._availability.is_holding:
-            self._unavailable_since = None
+            self._unavailable_since, self._availability.served_at = None, self._turn.now
             return
         if self._unavailable_since is None:
             self._unavailable_since = self._turn.now
@@ -94,5 +95,6 @@ class OutageMonitor:
         for client in list(self._connected.values()):
             if is_outage and (_expects_pushes(client) or _has_held_request(client)):
                 client.close_for_outage(self._availability.find_obstacle())
-            else:
+            elif _has_held_request(client):
+                client.watch_for_close()
                 self.close_if_client_has_left(client)

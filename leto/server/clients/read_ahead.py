@@ -7,6 +7,8 @@ nothing for a second, the node *reads ahead*: it stores the input without parsin
 A very slow reader can look the same for a while. The buffer therefore grows only in proportion to
 the time without reading, and not at all once the client reads again.
 
+A node also reads ahead while it holds a paused client's requests, to notice if that client leaves.
+
 Invariant: the buffers leave a part of the clients' memory free. A client that needs more, and still
 reads nothing, is disconnected.
 """
@@ -49,6 +51,10 @@ class ReadAheadBuffer:
         """Return whether to read more from a client that has read nothing for this long."""
         allowed_bytes = (unread_us - READ_AHEAD_AFTER_US) * _BYTES_PER_US
         return self.size_bytes <= allowed_bytes and not self._is_full()
+
+    def is_below(self, bytes_max: int) -> bool:
+        """Return whether the buffer is smaller than this, and there is memory for more."""
+        return self.size_bytes < bytes_max and not self._is_full()
 
     def is_deadlocked(self, unread_us: Micros) -> bool:
         """Return whether to give up on a client that has read nothing for this long."""

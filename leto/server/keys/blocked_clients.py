@@ -42,6 +42,7 @@ from leto.kv.types.streams.value import Stream
 from leto.levels import COMMAND_LEVEL
 from leto.raft.types import Micros
 from leto.resp import NULL_ARRAY, ErrorReply, Reply, Request, Simple, encode_requests
+from leto.server.clients.client_modes import ClientMode
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.timers import Timer, Timers
 from leto.server.keys.put_back import Pop, PutBack
@@ -53,6 +54,7 @@ from leto.server.log.errors import (
     DISK_FULL,
     DISKS_FULL,
     LOCAL_DISK_FULL,
+    NO_LEADER,
     READ_TIMED_OUT,
     UNKNOWN,
     is_retriable,
@@ -384,6 +386,9 @@ class BlockedClients:
     def _time_out_unless_ready(self, blocked: BlockedClient) -> None:
         """Finish a client's timeout: try a last pop if a key may have an element, or reply null."""
         if blocked.is_attempt_pending or blocked.encoded_reply is not None:
+            return
+        if self._availability.is_holding and blocked.client.client_mode is ClientMode.SHARD:
+            self.reply_and_unblock(blocked, NO_LEADER)  # its proxy holds the client, and retries
             return
         if self._must_wait_for_leader(blocked):
             retry = partial(self._time_out_unless_ready, blocked)

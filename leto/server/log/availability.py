@@ -34,6 +34,7 @@ class Availability:
         may_hold_requests: True if the node has started with the settings for holding requests.
         outage_after_us: How long it holds them.
         leader_wait_us: How long a request that is not held waits for a leader.
+        served_at: When a poll has last found that the node holds no requests.
         has_caught_up: True once `may_read_locally` will always return True.
     """
 
@@ -47,6 +48,7 @@ class Availability:
         self.leader_wait_us = (
             self._short_wait_us if self.may_hold_requests else limits.leader_wait_us
         )
+        self.served_at: Micros = 0
         self.has_caught_up = False
         self._turn = turn
         self._admission = admission

@@ -160,6 +160,13 @@ class ShardCall:
         if not self._is_held and (outage := self._routes.outage_reason_of(first_request.slot)):
             self._complete([_encode_unreachable_error(unsent.slot, outage) for unsent in remaining])
             return
+        if (
+            self._is_held
+            and self._pool.client is not None
+            and self._pool.client.has_arrived_in_outage
+        ):
+            self._retry_or_fail(encode_reply(errors.NO_LEADER, RESP2))
+            return
         route = self._routes.find(first_request.slot)
         if route is None:  # for example, this node has just moved and has no shard map yet
             self._retry_or_fail(encode_reply(SLOT_NOT_SERVED, RESP2))
@@ -192,6 +199,8 @@ class ShardCall:
         is_delayed = (
             self._retry_us > _RETRY_MIN_US and self._turn.now > self._started_at + _RETRY_MAX_US
         )
+        if is_delayed:
+            client.watch_for_close()
         if (is_delayed and client.has_input_ended) or self._routes.has_outage(slot):
             client.close_for_outage(f"the shard of slot {slot} has no reachable leader")
 

@@ -95,8 +95,8 @@ class PendingProxied(PendingBlocked):
 
     @property
     def waits_for_log(self) -> bool:
-        """False, because other shards can answer while this node's own shard is down."""
-        return False
+        """True only for a new client. The others can use other shards while this one is down."""
+        return self.encoded_reply is None and self.client.has_arrived_in_outage
 
     def on_head_of_queue(self) -> None:
         """Start proxying, unless the node is stopping."""

@@ -55,14 +55,13 @@ def test_a_node_tells_its_clock_and_its_settings(world):
     assert (b"appendonly", b"yes") == client.execute("CONFIG GET appendonly")
 
 
-def test_a_node_that_reads_locally_answers_every_read_from_here(world):
+def test_a_node_that_reads_locally_shows_no_blank_state(world):
     machine = world.machine(2, join=1, reads=ReadMode.LOCAL)
     machine.start()
 
     client = world.client(machine)
-    client.send("GET a")
 
-    assert [None] == client.received()
+    assert client.execute("GET a").message.startswith("LOADING ")
     assert b"replica" in client.execute("HELLO")
 
 

@@ -140,6 +140,21 @@ def test_the_held_write_of_a_client_that_has_left_is_dropped(world, ending, afte
     assert (b"1", None) == world.client(machine).execute("MGET ahead a")
 
 
+@pytest.mark.parametrize("has_left, expected", [(True, None), (False, b"2000")])
+def test_a_held_pipeline_is_read_to_its_end_so_that_a_close_is_noticed(world, has_left, expected):
+    machine = start(world)[1]
+    cut_off(world, machine)
+    (client,) = connect(world, machine, ["INCR a"] * 1_500)
+
+    world.run_until(lambda: client.connection not in machine.paused, within_ms=500)
+    client.send(*["INCR a"] * 500)
+    if has_left:
+        machine.tell(InputEnded(client.connection))
+    heal(world, machine)
+
+    assert expected == world.client(machine).execute("GET a")
+
+
 def test_a_job_that_was_popped_for_a_closed_connection_is_put_back(world):
     leader, *followers = start(world)
     world.client(leader).execute("RPUSH jobs job")

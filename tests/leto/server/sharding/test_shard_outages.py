@@ -41,7 +41,9 @@ def test_only_the_clients_of_the_dead_shard_are_closed(world, cluster, dead_coun
     waiting = send(cluster.old[1], "BLPOP {d}jobs 0")
 
     kill(cluster, dead_count)
-    waiting += send(cluster.old[1], "INCR d", "GET a", "DBSIZE", "BLPOP {d}jobs 0")
+    waiting += send(
+        cluster.old[1], "INCR d", "GET a", "DBSIZE", "BLPOP {d}jobs 0", "BLPOP {d}jobs 1"
+    )
     world.run(9_000)
     waiting += send(cluster.old[1], "INCR d", "BLPOP {d}jobs 0.1")
     outcomes = [(client.received(), client.is_closed) for client in waiting]
@@ -66,14 +68,27 @@ def test_a_write_waits_for_its_shard_unless_its_client_has_left(world, cluster, 
 
 
 def test_a_node_of_the_dead_shard_keeps_the_clients_of_another_shard(world, cluster):
-    (worker,) = send(cluster.new[2], "BLPOP c 0")
+    worker, producer = send(cluster.new[2], "BLPOP c 0", "PING")
+    world.run(500)
     kill(cluster, 2)
     world.run(9_000)
 
-    cluster.execute(cluster.new[2], "RPUSH c job")
+    producer.send("RPUSH c job")
     world.run(100)
 
     assert [(b"c", b"job")] == worker.received()
+
+
+def test_a_client_that_reconnects_to_a_node_of_the_dead_shard_finds_it_wholly_down(world, cluster):
+    kill(cluster, 2)
+
+    clients = send(cluster.new[2], "INCR c")
+    world.run(7_000)
+    clients += send(cluster.new[2], "INCR c")
+    world.run(300)
+
+    assert [([], True)] * 2 == [(client.received(), client.is_closed) for client in clients]
+    assert None is cluster.execute(cluster.old[0], "GET c")
 
 
 def test_an_error_that_a_proxied_script_returns_reaches_its_client(cluster):
