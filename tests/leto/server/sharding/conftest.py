@@ -35,7 +35,10 @@ class Cluster:
         return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
     def warnings(self, machine):
-        warnings = [text for name, text in self.info(machine, "health").items() if name != "ready"]
+        health = self.info(machine, "health")
+        warnings = [
+            text for name, text in health.items() if name.startswith(("problem", "warning"))
+        ]
         return " | ".join(text for text in warnings if "runs without -join" not in text)
 
     def roles(self, machine):
