@@ -146,7 +146,6 @@ class _Budget:
     recharged_at_us: float = 0
     long_stalls: int = 0
     points_within_lines: int = 0
-    statements: int = 0
 
 
 class Stalls:
@@ -242,10 +241,10 @@ class Stalls:
             return budget.has_threads
         if kind is PointKind.STEP:
             return self._long_share > 0
-        # An ORM takes many locks before its first statement, so statements are counted apart.
-        count = budget.statements if kind is PointKind.STATEMENT else budget.points_within_lines
         return self._share_within_lines > 0 and (
-            count < _POINTS_WITHIN_LINES or thread.slice_count % _SAMPLE_INTERVAL == 1
+            kind is PointKind.STATEMENT  # a start-up alone can have hundreds
+            or budget.points_within_lines < _POINTS_WITHIN_LINES
+            or thread.slice_count % _SAMPLE_INTERVAL == 1
         )
 
     def _select_lines(self, frame: FrameType) -> Selected | None:
@@ -286,10 +285,7 @@ class Stalls:
         elif not point.name:
             self._visit(budget, point, _site_of(point.frame), point.frame)
         elif frame := self._program_frame(point):
-            if point.kind is PointKind.STATEMENT:
-                budget.statements += 1
-            else:
-                budget.points_within_lines += 1
+            budget.points_within_lines += point.kind is not PointKind.STATEMENT
             site = _site_of(frame)
             if self._is_chosen_within(site, point.name):
                 self._visit(budget, point, site, frame)

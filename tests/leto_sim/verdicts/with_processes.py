@@ -4,6 +4,7 @@ import collections
 import fcntl
 import sqlite3
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -15,13 +16,16 @@ def run_twice(w, main):
 
 
 def sqlite_workers(w, is_repaired):
-    """Two processes claim one job."""
+    """Two processes claim one job, long after their start."""
 
     def fill():
         sqlite3.connect("db").executescript("create table job(n); insert into job values (1)")
 
     def claim():
         with sqlite3.connect("db") as db:
+            for _ in range(150):
+                db.execute("select 1")
+            time.sleep(1 - time.time() % 1)  # until the next full second
             if is_repaired:
                 db.execute("begin immediate")
             jobs = db.execute("select n from job").fetchall()
