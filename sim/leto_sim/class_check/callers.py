@@ -37,7 +37,7 @@ class Caller(ABC):
     """
 
     def __init__(self, call: Callable[[], Any]) -> None:
-        self.duration_s, self.has_begun = 0.0, False
+        self.began_s, self.duration_s, self.has_begun = 0.0, 0.0, False
         self.on_ended: list[Callable[[], object]] = []
         self.successor: Self | None = None
         self._call, self._ended = call, threading.Event()
@@ -62,14 +62,14 @@ class Caller(ABC):
 
     @contextmanager
     def _recording(self) -> Generator[None]:
-        began_s = time.monotonic()
+        self.began_s = time.monotonic()
         try:
             yield
         except AsyncCall:
             raise
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - it is the result
             self._describe = partial(Result.raised, error)
-        self.duration_s = time.monotonic() - began_s
+        self.duration_s = time.monotonic() - self.began_s
         for listener in self.on_ended:
             listener()
         self._ended.set()

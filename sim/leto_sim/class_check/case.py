@@ -11,6 +11,7 @@ from contextlib import (
     aclosing,
     nullcontext,
 )
+from dis import opmap
 from traceback import format_exception
 from types import AsyncGeneratorType, CellType, FrameType
 from typing import Any, Final, TypeAlias
@@ -55,6 +56,17 @@ class RaisedInSimulation(Exception):
             super().__init__("".join(["\n", *format_exception(error, limit=-_FRAMES_MAX)]).rstrip())
         self.is_assertion = isinstance(error, AssertionError)
         self.is_mistake = isinstance(error, AttributeError | ImportError | NameError | TypeError)
+        self.is_deliberate = not self.is_assertion and _comes_from_raise(error)
+
+
+def _comes_from_raise(error: BaseException) -> bool:
+    """Return whether a `raise` statement has raised an error, and not an operation that failed."""
+    last = error.__traceback__
+    while last is not None and last.tb_next is not None:
+        last = last.tb_next
+    return (
+        last is not None and last.tb_frame.f_code.co_code[last.tb_lasti] == opmap["RAISE_VARARGS"]
+    )
 
 
 @attrs.frozen

@@ -68,7 +68,8 @@ class Schedule:
     """When the calls of a run begin.
 
     Attributes:
-        order: The positions of the calls, in the order in which they begin.
+        order: The positions of the calls, in the order in which they begin. If both are equal,
+            the other call is not made.
         is_back_to_back: Whether no worker runs between the two calls.
         gap_s: The time between the calls; None to wait for the workers' timers.
         settle_s: The time before the state is read; None to wait for the workers' timers.
@@ -77,7 +78,7 @@ class Schedule:
         only_delays: Whether the second call does not begin at the point.
     """
 
-    order: tuple[int, ...] = (0, 1)
+    order: tuple[int, int] = (0, 1)
     is_back_to_back: bool = False
     gap_s: float | None = 0.0
     settle_s: float | None = MOMENT_S
@@ -94,6 +95,7 @@ class RaceRun(ABC, Generic[CallerT]):
     Attributes:
         place: Where a thread or task was stopped; empty if none was.
         stopped_s: For how long it was stopped.
+        actual_gap_s: The time from the end of the first call to the start of the second.
         work_s: The longest time that the run has waited for the workers' timers.
         has_distant_timer: Whether it has given up waiting for one.
     """
@@ -104,7 +106,7 @@ class RaceRun(ABC, Generic[CallerT]):
             schedule.point, self._stop_thread, schedule.target is Target.WORKERS
         )
         self.place: list[str] = []
-        self.second_duration_s = self.stopped_s = self.work_s = 0.0
+        self.second_duration_s = self.stopped_s = self.actual_gap_s = self.work_s = 0.0
         self.has_workers = self.has_distant_timer = False
         self._case, self._timeout_s = case, case.subject.timeout_s
         self._callers: list[CallerT] = []  # the two calls, and then all others
@@ -143,11 +145,14 @@ class RaceRun(ABC, Generic[CallerT]):
         self.points.class_package = module.partition(".")[0]
         first.on_ended.append(partial(setattr, self.points, "is_after_return", True))  # noqa: FBT003
         second.on_ended.append(partial(setattr, self.points, "is_active", False))  # noqa: FBT003
-        if self.schedule.order:
-            self._call_in_order(*(self._callers[position] for position in self.schedule.order))
+        self._call_in_order(*(self._callers[position] for position in self.schedule.order))
+        self.points.is_over = True
+        if self.schedule.only_delays and self.place and not self.stopped_s:
+            time.sleep(self.schedule.stop_s)  # no call has waited for the stopped worker
         self._let_workers_run(self.schedule.settle_s)
         self._results = [first.result(), second.result()]
         self.second_duration_s = second.duration_s
+        self.actual_gap_s = second.began_s - first.began_s - first.duration_s
         reader.wait(self._timeout_s)
         self._results.append(reader.result())
 
@@ -159,7 +164,7 @@ class RaceRun(ABC, Generic[CallerT]):
         leading.wait(timeout_s)
         self._let_workers_run(schedule.gap_s)
         if following is first or schedule.target is Target.WORKERS:
-            self.points.is_active = following is first
+            self.points.is_active, self.points.is_over = following is first, following is not first
         following.wait(timeout_s)
         leading.wait(timeout_s)  # it may have waited for the other
 
@@ -297,12 +302,7 @@ class TaskRun(RaceRun[TaskCaller]):
 
 
 def _task_of(handle: Any) -> asyncio.Task[Any] | None:  # noqa: ANN401 - its fields are private
-    """Return the task that a callback of the event loop continues after an `await`, if any.
-
-    A task's first step is no point, because asyncio starts tasks in the order of their creation.
-    """
+    """Return the task that a callback of the event loop runs, if any."""
     callback = handle._callback  # noqa: SLF001
     task = getattr(callback, "__self__", None)
-    if not isinstance(task, asyncio.Task) or callback == task.cancel:
-        return None
-    return task if getattr(task.get_coro(), "cr_suspended", False) else None
+    return task if isinstance(task, asyncio.Task) and callback != task.cancel else None

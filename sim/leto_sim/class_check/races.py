@@ -8,8 +8,11 @@ Workers go on after a call has returned, so even sequential calls can have sever
 1. The sequential orders run both back to back, and with time for the workers between the calls.
    The state is read when the workers have settled.
 2. If that state still depends on the timing, it is not compared, and a notice says so.
-3. A call may see that a worker is half done. So once the first call has returned, an unusual result
-   of the second is only a notice, unless it is an exception or a hang.
+3. Once the first call has returned, the second may find a worker half done. If it then returns or
+   deliberately raises something unusual, that is only a notice. So is a state that it also leaves
+   while a thread merely sleeps, unless one call's effect is lost.
+4. Workers may also erase damage, as an expiry does. So a wrong state directly after the calls is
+   excused only if it is soon right, or if the settled state shows the effects of both calls.
 """
 
 from collections.abc import Iterator, Sequence
@@ -34,6 +37,7 @@ from leto_sim.hosts import SimulatorError, Stuck
 from leto_sim.hosts.failures import describe_error
 
 _FREE_THREADED: Final = "with the GIL, CPython does not switch threads here; without it, it does"
+_AROUND_S: Final = (-0.001, 0.001)  # from a point to the sleeps before and after it
 _ORDERS: Final = ((0, 1), (1, 0))
 _STUCK: Final = "workers are stuck"  # finding that out takes too long to do it for each case
 _WORKERS: Final = "the object's own threads or tasks"
@@ -66,6 +70,7 @@ class _Search:
     def __init__(self, case: Case) -> None:
         self._case, self._subject = case, case.subject
         self._first, self._second = case.calls
+        self._outcomes: dict[Schedule, Outcome] = {}
         schedules = Schedule(seed=1), Schedule(order=(1, 0)), Schedule(target=Target.FIRST_CALL)
         runs = list(map(self._new_run, schedules))  # the first two also fill the libraries' caches
         other_seed, backwards, forwards = (run.simulate() for run in runs)
@@ -81,7 +86,7 @@ class _Search:
     def interrupt_first_call(self) -> Violation | None:
         uses_tasks = self._subject.uses_tasks
         for trial, run, outcome in self._interrupt(self._listing):
-            if outcome in self._allowed or self._has_only_not_settled(run, outcome):
+            if not self._is_wrong(run, outcome):
                 continue
             if not (uses_tasks and self._is_caused_by_delay(run, outcome)):
                 where = f"in another {'task' if uses_tasks else 'thread'}"
@@ -92,25 +97,33 @@ class _Search:
     def interrupt_workers(self) -> Violation | None:
         if (settled := self._settled) is None:
             return None
+        changes_later = settled.has_stable_state and settled.outcomes[0][-1] != self._allowed[0][-1]
         for trial, run, outcome in self._interrupt(settled.listing):
+            point = run.schedule.point
+            assert point is not None, "the run was interrupted"
+            headline = (
+                f"{self._second.label} races with the object's own"
+                f" {'task' if point.rank is Rank.AWAIT else 'thread'},"
+                f" {'after' if point.is_after_return else 'during'} {self._first.label}"
+            )
             if self._is_harmful(settled, run, outcome) and not self._is_caused_by_delay(
                 run, outcome
             ):
-                assert run.schedule.point is not None, "the run was interrupted"
-                worker = "task" if run.schedule.point.rank is Rank.AWAIT else "thread"
-                when = "after" if run.schedule.point.is_after_return else "during"
-                headline = (
-                    f"{self._second.label} races with the object's own {worker}, {when}"
-                    f" {self._first.label}"
-                )
                 return _violation(headline, trial, run, outcome, settled.outcomes)
+            if changes_later and not point.is_after_return:
+                brief = self._new_run(evolve(run.schedule, gap_s=0, settle_s=MOMENT_S))
+                early = outcome_or_failure(brief.simulate)
+                if self._is_wrong(brief, early) and not self._is_caused_by_delay(brief, early):
+                    return _violation(headline, trial, brief, early, self._allowed)
         return None
 
     def _new_run(self, schedule: Schedule) -> RaceRun[Any]:
         return (TaskRun if self._subject.uses_tasks else ThreadRun)(self._case, schedule)
 
     def _outcome(self, schedule: Schedule) -> Outcome:
-        return outcome_or_failure(self._new_run(schedule).simulate)
+        if schedule not in self._outcomes:
+            self._outcomes[schedule] = outcome_or_failure(self._new_run(schedule).simulate)
+        return self._outcomes[schedule]
 
     def _interrupt(self, listing: RaceRun[Any]) -> Iterator[tuple[int, RaceRun[Any], Outcome]]:
         """Repeat a run with a stop at each of its points; yield the trials with their numbers."""
@@ -161,7 +174,7 @@ class _Search:
             self._subject.notices["distant timer"] = (
                 f"{_WORKERS} wait for longer than timeout_s; raise it to check what they do then"
             )
-        settle_s = 2 * timing.work_s + self._stop_s  # the work of both calls may be left
+        settle_s = 2 * timing.work_s  # the work of both calls may be left
         apart = Schedule(gap_s=timing.work_s, settle_s=settle_s)
         together = Schedule(is_back_to_back=True, settle_s=settle_s)
         listing = self._new_run(evolve(apart, target=Target.WORKERS))
@@ -186,31 +199,69 @@ class _Search:
             for position, (label, result) in enumerate(outcome)
             if all(usual[position] != (label, result) for usual in settled.outcomes)
         ]
-        if any(result.is_failure for _, result in unusual):
+        point, (*results, state) = run.schedule.point, outcome
+        assert point is not None, "the run was interrupted"
+        failures = [result for _, result in unusual if result.is_failure]
+        has_usual_results = any(usual[:-1] == outcome[:-1] for usual in settled.outcomes)
+        has_wrong_state = settled.has_stable_state and state in unusual
+        if not point.is_after_return or state[1] in failures:
+            return (
+                bool(failures)
+                or has_wrong_state
+                or (settled.has_stable_state and not has_usual_results)
+            )
+        if not all(result.error and result.error.is_deliberate for result in failures):
             return True
-        if settled.has_stable_state and outcome[-1] in unusual:
-            return True
-        if any(usual[:-1] == outcome[:-1] for usual in settled.outcomes):
+        if has_usual_results and not has_wrong_state:
             return False
-        if run.schedule.point is None or not run.schedule.point.is_after_return:
-            return settled.has_stable_state
+        if has_usual_results and not self._needs_only_a_pause(run, outcome):
+            return True
+        label, result = state if has_usual_results else results[1]
         self._subject.notices.setdefault(
             f"half done {self._second.name}",
-            f"after {self._first.label}, {self._second.label} gives {shorten(outcome[1][1].text)}"
-            f" only while one of {_WORKERS} is at {''.join(run.place[:1])}\n"
-            "If that result is wrong, assert so in the call.",
+            f"after {self._first.label}, {label} → {shorten(result.text)} only if"
+            f" {self._second.label} runs while one of {_WORKERS} is at {''.join(run.place[:1])}\n"
+            "If that is wrong, assert so in the call or in state.",
         )
         return False
 
-    def _has_only_not_settled(self, run: RaceRun[Any], outcome: Outcome) -> bool:
-        """Return whether an outcome is that of a sequential order, once the workers are done."""
+    def _needs_only_a_pause(self, run: RaceRun[Any], outcome: Outcome) -> bool:
+        """Return whether calls with a pause between them have this outcome, and none is lost."""
+        if self._subject.uses_tasks:  # any race of a task needs no more than that
+            return False
+        settle_s, gaps_s = run.schedule.settle_s, (run.actual_gap_s + s for s in _AROUND_S)
+        paused = (Schedule(gap_s=max(gap_s, 0), settle_s=settle_s) for gap_s in gaps_s)
+        return self._shows_both_calls(outcome, settle_s) and outcome in map(self._outcome, paused)
+
+    def _shows_both_calls(self, outcome: Outcome, settle_s: float | None) -> bool:
+        """Return whether the state differs from that after either call alone."""
+        alone = (Schedule(order=(n, n), settle_s=settle_s) for n in (0, 1))
+        return all(outcome[-1] != self._outcome(schedule)[-1] for schedule in alone)
+
+    def _is_wrong(self, run: RaceRun[Any], outcome: Outcome) -> bool:
+        """Judge an outcome that was read directly after the calls, when workers may be behind."""
+        if outcome in self._allowed:
+            return False
         if (settled := self._settled) is None:
+            return True
+        settle_s = settled.listing.schedule.settle_s
+        later = self._outcome(evolve(run.schedule, settle_s=settle_s))
+        if later in settled.outcomes and (
+            later == outcome or self._shows_both_calls(later, settle_s)
+        ):
             return False
-        schedule = evolve(run.schedule, settle_s=settled.listing.schedule.settle_s)
-        if (later := self._outcome(schedule)) not in settled.outcomes:
-            return False
-        # If the state is as without any call, the workers may have erased the damage too.
-        return later == outcome or later[-1] != self._outcome(evolve(schedule, order=()))[-1]
+        soon_s = 2 * self._stop_s  # the stop cannot have put them further behind
+        sequential = (Schedule(order=order, settle_s=soon_s) for order in _ORDERS)
+        if self._outcome(evolve(run.schedule, settle_s=soon_s)) not in map(
+            self._outcome, sequential
+        ):
+            return True
+        self._subject.notices.setdefault(
+            "briefly wrong",
+            f"if {self._first.label} and {self._second.label} overlap, the state is briefly"
+            f" {shorten(outcome[-1][1].text)}, until {_WORKERS} change it",
+        )
+        return False
 
     def _is_caused_by_delay(self, run: RaceRun[Any], outcome: Outcome) -> bool:
         """Return whether a long stop alone has this outcome, as it has if a timeout expires."""
@@ -229,11 +280,16 @@ def _violation(
     headline: str, trial: int, run: RaceRun[Any], outcome: Outcome, allowed: Sequence[Outcome]
 ) -> Violation:
     point = run.schedule.point
+    others = [other for other in dict.fromkeys(allowed) if other not in allowed[:2]]
     return Violation(
         headline=headline,
         trial=trial,
         place=run.place,
         outcome=outcome,
-        allowed=[(allowed[0], "in this order"), (allowed[1], "in reverse order")],
+        allowed=[
+            (allowed[0], "in this order"),
+            (allowed[1], "in reverse order"),
+            *((other, "with other timing") for other in others),
+        ],
         details=[("note", _FREE_THREADED)] if point and point.rank is Rank.WITHOUT_GIL else [],
     )

@@ -71,6 +71,7 @@ class SwitchPoints:
 
     Attributes:
         is_active: Whether the run is in the part that has points.
+        is_over: Whether that part has ended, so that no instruction needs to be traced.
         class_package: The package of the checked class.
     """
 
@@ -79,16 +80,21 @@ class SwitchPoints:
     _of_workers: bool
     found: list[SwitchPoint] = attrs.Factory(list)
     is_active: bool = False
+    is_over: bool = False
     is_after_return: bool = False
     class_package: str = ""
     _visits: Counter[object] = attrs.Factory(Counter)
 
     def wants_instructions(self, code: CodeType) -> bool:
-        return self._wanted is None or self._wanted.function == _identify(code)
+        return not self.is_over and (
+            self._wanted is None or self._wanted.function == _identify(code)
+        )
 
     def on_instruction(self, frame: FrameType, *, with_gil: bool) -> None:
         if not self.is_active or CURRENT.thread is None or frame.f_back is None:
             return
+        if self._wanted is not None and self._wanted.place[1] != frame.f_lasti:
+            return  # a shortcut, because a polling thread comes here very often
         if self._is_own(frame):
             rank = Rank.OWN_CODE if with_gil else Rank.WITHOUT_GIL
         elif self._of_workers and package_of(frame) in _WORKER_PACKAGES:
@@ -113,6 +119,9 @@ class SwitchPoints:
 
     def stops_task(self, task: asyncio.Task[Any]) -> bool:
         """Return whether a task that is about to continue has reached the wanted point."""
+        # A first step is no point, because asyncio starts tasks in the order of their creation.
+        if not getattr(task.get_coro(), "cr_suspended", False):
+            return False
         return self._looks_for(Rank.AWAIT) and self._visit(
             Rank.AWAIT, tuple(map(_position, stack_of_task(task)))
         )
@@ -134,7 +143,8 @@ class SwitchPoints:
         site = rank, function, place, self.is_after_return
         visit = self._visits[site] = self._visits[site] + 1
         if self._wanted is not None:
-            self.is_active = SwitchPoint(*site, visit) != self._wanted
+            if visit == self._wanted.visit and SwitchPoint(*site, visit) == self._wanted:
+                self.is_active, self.is_over = False, True
         elif visit <= _VISITS_MAX:
             library = self._library_of(frame) if frame and rank is Rank.LIBRARY else ""
             self.found.append(SwitchPoint(*site, visit, library))

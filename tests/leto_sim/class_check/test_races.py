@@ -117,7 +117,7 @@ class Printer:
 def test_work_that_is_half_done_is_no_race():
     check_class(Printer, {"submit": "submit", "busy": lambda p: p.is_busy}, lambda p: p.printed)
 
-    assert take_notices().startswith("after submit(), busy gives True only while")
+    assert take_notices().startswith("after submit(), busy → True only if")
 
 
 def periodically(action, interval_s=1):
@@ -148,10 +148,69 @@ def test_a_thread_that_cannot_be_checked_causes_a_notice(create, notice):
     assert notice in take_notices()
 
 
-def test_a_race_is_reported_although_a_thread_later_erases_its_damage():
-    report = report_of(periodically(list.clear), [lambda items: items.append(len(items))], list)
+@pytest.mark.parametrize("erased", [[], ["expired"]])
+def test_a_race_is_reported_although_a_thread_later_erases_its_damage(erased):
+    def erase(items):
+        items[:] = items and erased
+
+    report = report_of(periodically(erase, 20), [lambda items: items.append(len(items))], list)
 
     assert "state → [0, 0]" in report
+
+
+async def number_slowly(items):
+    items.append(await asyncio.sleep(0.1, len(items)))
+
+
+def test_a_race_of_a_calls_own_task_is_reported_although_its_damage_expires():
+    async def number(items):
+        await asyncio.create_task(number_slowly(items))
+        asyncio.get_running_loop().call_later(30, items.clear)
+
+    assert "state → [0, 0]" in report_of(list, [number], list)
+
+
+def test_tasks_that_are_still_asleep_after_the_calls_are_checked():
+    check_class(
+        list,
+        [lambda items: bool(asyncio.get_running_loop().create_task(number_slowly(items)))],
+        list,
+    )
+
+    assert "the state is [0, 1] or [0, 0]" in take_notices()
+
+
+class Backup:
+    is_running = was_disturbed = False
+
+    def __init__(self):
+        threading.Timer(1, self.run).start()
+
+    def run(self):
+        self.is_running = True
+        time.sleep(1)
+        self.is_running = False
+
+    def refuse(self):
+        if self.is_running:
+            raise RuntimeError("try again later")
+
+    def disturb(self):
+        self.was_disturbed = self.is_running
+
+    def crash(self):
+        return {False: "idle"}[self.is_running]
+
+
+@pytest.mark.parametrize("call, seen", [("refuse", "raises RuntimeError"), ("disturb", "True")])
+def test_a_call_may_respond_to_a_running_job(call, seen):
+    check_class(Backup, [call], lambda backup: backup.was_disturbed)
+
+    assert f"→ {seen} only if {call}() runs while" in take_notices()
+
+
+def test_a_call_must_not_crash_because_of_a_running_job():
+    assert "crash() → raises KeyError" in report_of(Backup, ["crash"], bool)
 
 
 # --- The number of runs ---
