@@ -5,7 +5,7 @@ another leader helps only if that node's disk is faster. A node is *behind* whil
 an entry that is committed. For each follower, the leader adds up how much longer it has been behind
 than that follower, and forgives a tenth of the elapsed time. When this *lead* reaches an election
 timeout, the leader transfers its leadership. It makes no difference whether the time comes from
-many slow syncs or from a few stalls, and the delays of equally bad disks cancel out.
+many slow syncs or from a few stalls, and the delays of equally bad disks mostly cancel out.
 
 A transfer can fail. So a leader whose disk hangs also steps down, one heartbeat after it has tried.
 
