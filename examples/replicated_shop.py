@@ -31,7 +31,7 @@ from leto_adapters.replicated import (
 )
 
 
-class Shop(Machine):
+class Shop(Machine, effects=True):
     """A machine with a value, a command, and the ready-made objects."""
 
     sold: int = 0

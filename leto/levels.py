@@ -19,6 +19,7 @@ support it (`leto.control_commands.level_command`).
     8      The changes of release 0.4; see the constants below.
     9      The changes of release 0.5; see the constants below.
     10     Further changes of release 0.5, to replicated objects.
+    11     Effects replication, only for replicated classes with `effects=True`.
 
 A released level never changes its meaning. After a release, a new level is needed for a new write
 command, for a new option of an existing one, and for any change to what an entry stores or replies.
@@ -29,7 +30,7 @@ feature has a constant here, and code compares the log's level only with these c
 from typing import Final
 
 COMMAND_LEVEL: Final = 10
-"""The highest command level that this version supports."""
+"""The highest command level that every node of this version supports; see `EFFECTS_LEVEL`."""
 
 # Level 2.
 
@@ -200,9 +201,21 @@ PRUNED_SCHEMAS_LEVEL: Final = 10
 """Schemas that differ only in defaults count as one version, and unused ones leave snapshots."""
 
 PROGRAMS_LEVEL: Final = 10
-"""The last level that affects application state machines. Their logs need no higher level."""
+"""The last level that affects application state machines without `effects=True`."""
 
-PROGRAM_LEVELS: Final = (3, 4, 7, 8, 9, PROGRAMS_LEVEL)
+# Level 11.
+
+EFFECTS_LEVEL: Final = 11
+"""The log of a replicated object holds the effects of calls; see `leto.server.program.effects`.
+
+A node reports this level only if its class has `effects=True`, or its log has reached it. So a
+class without the argument must report `PROGRAMS_LEVEL` for ever, and the server's next level is 12.
+"""
+
+EXACT_UNIONS_LEVEL: Final = 11
+"""A value of a union is stored as the member that does not convert it, if there is one."""
+
+PROGRAM_LEVELS: Final = (3, 4, 7, 8, 9, PROGRAMS_LEVEL, EFFECTS_LEVEL)
 """All levels that the log of a replicated object can have, in ascending order."""
 
 _LAST_MINOR_VERSION_OF_LEVEL_1: Final = 2

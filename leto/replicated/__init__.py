@@ -18,6 +18,7 @@ Modules, in reading order:
   `call_format` has their bytes, and `bytes_adapter` wraps a `Machine` as a `StateMachine`.
 - `schema` describes a program's types, and translates the data of its other versions.
   `described_calls` uses that for calls.
+- `effects` runs the commands of a class with `effects=True`, and computes their changes.
 """
 
 from leto.replicated.bytes_adapter import BytesAdapter

@@ -2,7 +2,8 @@
 
 The simulator and custom drivers need that interface. Build commands with `encode_call`, and decode
 their results with `decode_response`. That interface has no log time, so `now_ms` stays 0, and it
-stores no description of the types.
+stores no description of the types. Nor does it have a leader, so every node runs each command, even
+of a class with `effects=True`.
 """
 
 from collections.abc import Iterable, Iterator
@@ -12,7 +13,8 @@ from typing import Final
 from leto.machine import SnapshotUnreadable
 from leto.replicated.calls import CommandTable
 from leto.replicated.changes import ReadOnly
-from leto.replicated.machine import Machine, context_of, end_construction
+from leto.replicated.effects.draft import Draft
+from leto.replicated.machine import Machine, context_of, declares_effects, end_construction
 from leto.replicated.state import StateReader, encode_lines, freeze
 
 _SIZE: Final = Struct(">I")
@@ -27,6 +29,8 @@ class BytesAdapter:
         self.commands = CommandTable(machine)
         context_of(machine).version = self.commands.version
         end_construction(machine)
+        self._has_effects = declares_effects(machine)
+        self._draft: Draft | None = None
 
     def apply(self, command: bytes) -> bytes:
         """Execute an encoded call, and return its encoded result or exception.
@@ -34,7 +38,18 @@ class BytesAdapter:
         Raises:
             ReadOnly: The command changed state that is not a field, which is a bug in the program.
         """
+        if self._has_effects:
+            return self._run_on_draft(command)[0]
         return self.commands.perform(command, ReadOnly)
+
+    def _run_on_draft(self, command: bytes) -> tuple[bytes, bytes]:
+        """Execute a call as a leader does, and return its response and its effects."""
+        draft = self._draft = self._draft or Draft(self.machine, self.commands)
+        draft.update_context()
+        outcome = draft.run(command, propagated_error=ReadOnly)
+        if draft.pending:
+            draft.commit()
+        return outcome
 
     def snapshot(self) -> bytes:
         """Serialize all fields, as a sequence of length-prefixed lines."""
@@ -50,6 +65,7 @@ class BytesAdapter:
 
     def restore_lines(self, lines: Iterable[bytes]) -> None:
         """Replace all fields with the records of `snapshot_lines`."""
+        self._draft = None
         StateReader(self.machine).read_all(lines)
 
 

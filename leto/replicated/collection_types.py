@@ -15,12 +15,12 @@ from `dict[K, tuple[V, ...]]` to `dict[K, list[V]]`, and still read its snapshot
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from itertools import repeat
 from types import NoneType
 from typing import Any, Final, TypeAlias
 
-from leto.levels import EXACT_EFFECTS_LEVEL
+from leto.levels import EFFECTS_LEVEL, EXACT_EFFECTS_LEVEL
 from leto.replicated.changes import FrozenView, UndoLog
 from leto.replicated.codec import NotPlain
 from leto.replicated.contents import SharedDict, SharedList, SharedSet
@@ -56,6 +56,7 @@ class CollectionType(ABC):
     def __init__(self, name: str, element: StoredType) -> None:
         self.name = name
         self.element = element
+        self.level: int = element.level
         self.is_nested = isinstance(element, CollectionType)
         self.is_encoding_independent: bool = element.is_encoding_independent
         self.may_have_mutable_part: bool = element.may_have_mutable_part
@@ -147,6 +148,11 @@ class CollectionType(ABC):
             raise NotPlain(f"{self.name} cannot become {value!r:.100}")
         return value
 
+    def _require_length(self, stored: Sized, length: int) -> None:
+        """Refuse to merge stored elements if the logged removal of one would then remove all."""
+        if len(stored) < length and self.level >= EFFECTS_LEVEL:
+            raise NotPlain(f"{self.name} would have the same key or element twice")
+
     def _decode_elements(self, encoded: Iterable[Any], undo_log: UndoLog) -> Iterable[Any]:
         element = self.element
         if isinstance(element, ValueType):
@@ -164,10 +170,10 @@ class ListType(CollectionType):
 
     def to_stored(self, value: Any, undo_log: UndoLog, _old: object = MISSING) -> Any:  # noqa: ANN401 - a collection
         stored = self.empty(undo_log)
-        stored.fill(self.element.to_elements(self._elements_of(value), undo_log))
+        stored.fill(self.element.to_elements(self.elements_of(value), undo_log))
         return stored
 
-    def _elements_of(self, value: object) -> Iterable[object]:
+    def elements_of(self, value: object) -> Iterable[object]:
         """Return the elements of an assigned value, in an order that is the same on all nodes."""
         return self._require(value, (list, tuple))  # type: ignore[no-any-return]  # just checked
 
@@ -178,7 +184,9 @@ class ListType(CollectionType):
         if self.is_nested and isinstance(chunk, dict):
             self.element.add_chunk(stored[-1], chunk["more"], undo_log)
         else:
-            stored.fill(self._decode_elements(self._require(chunk, list), undo_log))
+            length = len(stored) + len(self._require(chunk, list))
+            stored.fill(self._decode_elements(chunk, undo_log))
+            self._require_length(stored, length)
         return stored
 
     def clone(self, stored: Any, undo_log: UndoLog, *, normalizes: bool = False) -> Any:  # noqa: ANN401 - a collection
@@ -200,7 +208,7 @@ class SetType(ListType):
     def empty(self, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
         return SharedSet(self._backing_type.empty(undo_log), self)
 
-    def _elements_of(self, value: object) -> Iterable[object]:
+    def elements_of(self, value: object) -> Iterable[object]:
         source: Iterable[object] = self._require(value, set | frozenset | SharedSet)
         if isinstance(source, SharedSet):
             return source
@@ -229,8 +237,12 @@ class DictType(CollectionType):
     def empty(self, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
         return (CopyingDict if self._copies_elements else SharedDict)(self, undo_log)
 
+    def entries_of(self, value: object) -> Mapping[Any, Any]:
+        """Return an assigned value if it is a mapping, and otherwise raise `NotPlain`."""
+        return self._require(value, Mapping)  # type: ignore[no-any-return]  # just checked
+
     def to_stored(self, value: Any, undo_log: UndoLog, _old: object = MISSING) -> Any:  # noqa: ANN401 - a collection
-        stored, mapping = self.empty(undo_log), self._require(value, Mapping)
+        stored, mapping = self.empty(undo_log), self.entries_of(value)
         stored.fill(
             map(self.key.to_element, mapping, repeat(undo_log)),
             map(self.element.to_element, mapping.values(), repeat(undo_log)),
@@ -247,7 +259,9 @@ class DictType(CollectionType):
             self.element.add_chunk(stored[decode_key(chunk["key"])], chunk["more"], undo_log)
         else:
             keys = [decode_key(key) for key, _ in self._require(chunk, list)]
+            length = len(stored) + len(keys)
             stored.fill(keys, self._decode_elements([element for _, element in chunk], undo_log))
+            self._require_length(stored, length)
         return stored
 
     def clone(self, stored: Any, undo_log: UndoLog, *, normalizes: bool = False) -> Any:  # noqa: ANN401 - a collection

@@ -27,13 +27,19 @@ from zoneinfo import ZoneInfo
 from cattrs import Converter
 from cattrs.preconf.json import make_converter
 
-from leto.levels import EXACT_EFFECTS_LEVEL, PYDANTIC_LEVEL, TAGGED_VALUES_LEVEL
+from leto.levels import EXACT_EFFECTS_LEVEL, EXACT_UNIONS_LEVEL, PYDANTIC_LEVEL, TAGGED_VALUES_LEVEL
 from leto.replicated.codec import SCALARS, Convert, DecodeHook, Type, origin_of
 
 LEGACY_LEVEL: Final = 3
 CURRENT_LEVEL: Final = EXACT_EFFECTS_LEVEL
-ENCODING_LEVELS: Final = (LEGACY_LEVEL, TAGGED_VALUES_LEVEL, PYDANTIC_LEVEL, CURRENT_LEVEL)
-"""The command levels that changed the encoding. All higher levels use that of `CURRENT_LEVEL`."""
+ENCODING_LEVELS: Final = (
+    LEGACY_LEVEL,
+    TAGGED_VALUES_LEVEL,
+    PYDANTIC_LEVEL,
+    CURRENT_LEVEL,
+    EXACT_UNIONS_LEVEL,
+)
+"""The command levels that changed the encoding. `CURRENT_LEVEL` can read all of them."""
 
 # Values of these types are encoded with `str`, and decoded by calling the type.
 _TYPES_ENCODED_AS_TEXT: Final = (
@@ -55,6 +61,8 @@ TEXT_TYPES_BY_NAME: Final = {
 
 def encoding_level(level: int) -> int:
     """Return the command level that introduced the encoding which `level` uses."""
+    if level >= EXACT_UNIONS_LEVEL:
+        return EXACT_UNIONS_LEVEL
     return CURRENT_LEVEL if level >= CURRENT_LEVEL else min(level, PYDANTIC_LEVEL)
 
 

@@ -9,6 +9,7 @@ Invariants:
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from operator import call
+from types import NoneType
 from typing import Any
 
 from leto.levels import DESCRIBED_TYPES_LEVEL, TAGGED_VALUES_LEVEL
@@ -65,7 +66,7 @@ class DescribedCommandTable(CommandTable):
         """Validate and encode a call; see `CommandTable.build_call`."""
         entry = self._entries[command_name]
         if self.is_log_described:
-            body = self._prefix + entry.encode(arguments, keywords, DESCRIBED_TYPES_LEVEL)
+            body = self._prefix + entry.encode(arguments, keywords, self._context.level)
             return Call(command_name, entry.since, body, body)
         body = described = entry.encode(
             arguments, keywords, min(self._context.level, LAST_UNDESCRIBED_LEVEL)
@@ -106,6 +107,8 @@ class DescribedCommandTable(CommandTable):
         if response[1:-1].isdigit() and codecs[DESCRIBED_TYPES_LEVEL].result.kind is int:
             return int(response[1:-1])  # common enough to do without the JSON parser
         plain = decode_response(response)
+        if codecs[DESCRIBED_TYPES_LEVEL].result.kind is NoneType:
+            return None  # another version has given the command a result
         if response[:1] != b"@":
             codec = codecs[LAST_UNDESCRIBED_LEVEL].result
             is_old = plain is not None and codec.kind is not int  # others never name a schema
@@ -128,12 +131,27 @@ class DescribedCommandTable(CommandTable):
         entry, arguments, _ = translated
         return entry.name, entry.decode(arguments, DESCRIBED_TYPES_LEVEL)
 
-    def _execute(self, body: bytes) -> bytes:
+    def decode_logged_call(self, body: bytes, response: bytes) -> tuple[str, dict[str, Any], Any]:
+        """Return a successful call's command, arguments and result.
+
+        With effects replication, this program need not be able to read a call of another version.
+        The values are then plain data.
+        """
+        with suppress(NotPlain, UnknownCommand, KeyError):
+            name, arguments = self.decode_call(body)
+            return name, arguments, self.decode_result(name, response)
+        schema_id, content = split_schema_id(body)
+        name, positional, *keywords = from_bytes(content)
+        parameters = self.schemas[schema_id or self.schemas.own.id].definitions[command_key(name)]
+        arguments = dict(zip(parameters.by_name, positional, strict=False)) | dict(*keywords)
+        return name, arguments, decode_response(response)
+
+    def execute(self, body: bytes) -> bytes:
         if body[:PREFIX_LENGTH] != self._prefix:
             return self._execute_translated(body)
         plain = from_bytes(body[PREFIX_LENGTH:])
         entry = self._entries[plain[0]]
-        codecs, arguments = entry.codecs[DESCRIBED_TYPES_LEVEL], plain[1]
+        codecs, arguments = entry.codecs[max(self._context.level, DESCRIBED_TYPES_LEVEL)], plain[1]
         try:
             if len(arguments) == 1:  # several times as fast as `map`
                 arguments[0] = codecs.decoders[0](arguments[0])
@@ -156,7 +174,7 @@ class DescribedCommandTable(CommandTable):
                 raise _unreadable(command_name_of(body), error) from error
             raise
         if translated is None:
-            return super()._execute(body)
+            return super().execute(body)
         entry, _, has_same_result = translated
         arguments = entry.signature.take_positional_only(keywords)
         # An older call is translated only if the log goes on to a level that has schemas.

@@ -14,6 +14,7 @@ The standard library and installed packages keep the original functions.
 import dis
 import heapq
 import sys
+from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, ModuleType
@@ -34,6 +35,22 @@ _UPDATED_MODULES: Final[dict[str, object]] = {}
 _MODULE_COUNTS: Final = WeakKeyDictionary[type, int]()  # at the last update for each class
 
 
+class SelfRecordingHeap:
+    """A list that calls a function of `heapq` itself. `leaf` ends the path that will change."""
+
+    @abstractmethod
+    def push_with(self, push: Callable[..., None], item: object) -> None:
+        """Push an element."""
+
+    @abstractmethod
+    def pop_with(self, pop: Callable[..., object], leaf: int) -> object:
+        """Remove and return the root."""
+
+    @abstractmethod
+    def replace_with(self, replace: Callable[..., object], item: object, leaf: int) -> object:
+        """Replace and return the root."""
+
+
 class _HeapFunction:
     """A function of `heapq`. The method for its operation replaces it, and records the changes.
 
@@ -50,19 +67,30 @@ class _HeapFunction:
         self._original(heap)
 
     def heappush(self, heap: Any, item: object, /) -> None:
+        if isinstance(heap, SelfRecordingHeap):
+            heap.push_with(self._original, item)
+            return
         if _is_tracked(heap):
             item = heap.stored_type.element.to_heap_element(item, heap.undo_log)
-            heap.undo_log.record(heap, _undo_push, heap, item)
+            heap.undo_log.record(heap, undo_push, heap, item)
         self._original(heap, item)
 
     def heappop(self, heap: Any, /) -> object:
         if _is_tracked(heap) and heap:
             get = _get_stored.__get__(heap)
-            leaf, root = self._find_leaf(get, len(heap) - 1), heap.prepare_removal(0)
-            heap.undo_log.record(heap, _undo_pop, heap, root, get(-1), leaf)
+            leaf = self._find_leaf(get, len(heap) - 1)
+            if isinstance(heap, SelfRecordingHeap):
+                return heap.pop_with(self._original, leaf)
+            root = heap.prepare_removal(0)
+            heap.undo_log.record(heap, undo_pop, heap, root, get(-1), leaf)
         return self._original(heap)
 
     def heapreplace(self, heap: Any, item: object, /) -> object:
+        if isinstance(heap, list) and isinstance(heap, SelfRecordingHeap):
+            if not heap:
+                return self._original(heap, item)  # raises Python's error
+            leaf = self._find_leaf(_get_stored.__get__(heap), len(heap))
+            return heap.replace_with(self._original, item, leaf)
         if _is_tracked(heap):
             item = heap.stored_type.element.to_heap_element(item, heap.undo_log)
             if heap:
@@ -99,14 +127,16 @@ def _is_tracked(heap: object) -> bool:
     return False
 
 
-def _undo_push(heap: list[object], pushed: object) -> None:
+def undo_push(heap: list[object], pushed: object) -> None:
+    """Revert the push of an element."""
     position, displaced = len(heap) - 1, list.pop(heap)
     while position and displaced is not pushed:
         position = (position - 1) // 2
         displaced = _exchange(heap, position, displaced)
 
 
-def _undo_pop(heap: list[object], root: object, last: object, leaf: int) -> None:
+def undo_pop(heap: list[object], root: object, last: object, leaf: int) -> None:
+    """Revert the pop of `root`, after which `last` has sunk towards `leaf`."""
     if heap:
         _undo_replace(heap, root, last, leaf)
     list.append(heap, last)

@@ -236,7 +236,10 @@ class SharedSortedSet(SortedSet):  # type: ignore[misc]  # the base has no types
         self._set.update(new_values)
 
     def add(self, value: object) -> None:
-        value = self.stored_type.element.to_element(value, self.undo_log)
+        self.add_stored(self.stored_type.element.to_element(value, self.undo_log))
+
+    def add_stored(self, value: object) -> None:
+        """Add a normalized element."""
         if value not in self._set:
             self.undo_log.prepare_change(self)
             self._list.add_stored(value)

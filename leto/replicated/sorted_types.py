@@ -4,7 +4,7 @@ Their snapshots have the format of a list or dict, so a program can change a fie
 other. A key function is code, so it is not stored: a field takes it from its default.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any
 
@@ -79,7 +79,7 @@ class SortedListType(ListType):
     def _list_class(self) -> Any:  # noqa: ANN401 - a class of `sorted_contents`
         return SharedSortedList if self.sort_key is None else SharedSortedKeyList
 
-    def _elements_of(self, value: object) -> Iterable[object]:
+    def elements_of(self, value: object) -> Iterable[object]:
         self.check_sort_key(value)
         accepted = list | tuple | set | frozenset | SharedSet | SortedList | SortedSet
         return in_deterministic_order(self._require(value, accepted))  # type: ignore[no-any-return]
@@ -119,6 +119,6 @@ class SortedDictType(DictType):
     def empty(self, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
         return SharedSortedDict(self, undo_log)
 
-    def to_stored(self, value: Any, undo_log: UndoLog, _old: object = MISSING) -> Any:  # noqa: ANN401 - a collection
+    def entries_of(self, value: object) -> Mapping[Any, Any]:
         self.keys.check_sort_key(value)
-        return super().to_stored(value, undo_log)
+        return super().entries_of(value)

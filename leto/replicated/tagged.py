@@ -21,7 +21,7 @@ from typing import Any, Final, Union, get_args, get_type_hints
 import attrs
 from cattrs import Converter
 
-from leto.levels import EXACT_EFFECTS_LEVEL
+from leto.levels import EXACT_EFFECTS_LEVEL, EXACT_UNIONS_LEVEL
 from leto.replicated.codec import (
     SCALARS,
     Codec,
@@ -163,10 +163,14 @@ class _TagHooks:
     def make_union_encoder(self, annotation: Type) -> Convert:
         """Return a hook that tags a value with the index of the first union member that fits."""
         member_types = self._members_of(annotation)
+        others = [member for member in member_types if member not in SCALARS]
+        is_ambiguous = self._level >= EXACT_UNIONS_LEVEL and len(others) > 1
 
         def write_member(value: Any) -> Any:  # noqa: ANN401 - any member of the union
             if type(value) in member_types and type(value) in SCALARS:
                 return self._codec_of(type(value)).encode(value)
+            if is_ambiguous and (index := self._find_exact_member(value, member_types)) is not None:
+                return {str(index): self._codec_of(member_types[index]).encode(value)}
             rejection = NotPlain(f"{value!r:.100} is not of type {format_type(annotation)}")
             for index, member_type in enumerate(member_types):
                 try:
@@ -177,6 +181,15 @@ class _TagHooks:
             raise rejection
 
         return write_member
+
+    def _find_exact_member(self, value: object, member_types: tuple[Type, ...]) -> int | None:
+        """Return the index of the first member that does not convert a collection or its parts."""
+        if isinstance(value, list | tuple | dict):
+            for index, member_type in enumerate(member_types):
+                with suppress(NotPlain):
+                    if repr(self._codec_of(member_type).normalize(value)) == repr(value):
+                        return index
+        return None
 
     def make_union_decoder(self, annotation: Type) -> DecodeHook:
         """Return a hook that decodes a union's value, with or without a tag.

@@ -36,7 +36,7 @@ class ValueType:
         check_union_order(annotation)
         self.may_have_mutable_part = may_have_mutable_part(annotation, level)
         self.signature: object = annotation
-        self._level = level
+        self.level = level
         self._has_aliases = self.may_have_mutable_part and level >= EXACT_EFFECTS_LEVEL
         self.is_encoding_independent = is_encoding_independent(annotation)
         self._copier = copier_of(annotation, level) if level >= PARTIAL_COPIES_LEVEL else None
@@ -111,14 +111,14 @@ class ValueType:
         if self._copier is not None:
             with suppress(Exception):
                 return self._copier.copy(stored)
-        return deepcopy(stored) if has_mutable_part(stored, self._level) else stored
+        return deepcopy(stored) if has_mutable_part(stored, self.level) else stored
 
     def copy(self, stored: object) -> object:
         """Return a stored value as a snapshot would restore it, with mutable parts of its own."""
         if self._copier is not None:
             with suppress(Exception):
                 return self._copier.copy(stored)
-        return self._encode_and_decode(stored) if has_mutable_part(stored, self._level) else stored
+        return self._encode_and_decode(stored) if has_mutable_part(stored, self.level) else stored
 
     def normalize_changed(self, working_copy: object, original: object) -> object:
         """Return a working copy as a snapshot would restore it, or raise `NotPlain`."""
@@ -126,7 +126,7 @@ class ValueType:
             with suppress(Exception):
                 return self._copier.normalize(working_copy, original)
         normalized = self._encode_and_decode(working_copy)
-        if self._level >= EXACT_EFFECTS_LEVEL and normalized != working_copy:
+        if self.level >= EXACT_EFFECTS_LEVEL and normalized != working_copy:
             self.codec.encode(working_copy)  # raises unless the difference is harmless
         return normalized
 
@@ -168,7 +168,7 @@ class ValueType:
     def _try_to_normalize(self, stored: object) -> object:
         try:
             return (
-                self._encode_and_decode(stored) if has_mutable_part(stored, self._level) else stored
+                self._encode_and_decode(stored) if has_mutable_part(stored, self.level) else stored
             )
         except NotPlain:  # keep it, so that a command can still delete it
             return stored

@@ -101,5 +101,5 @@ class Server(ServerLoop):
         if embedder is not None:
             frontend.status.embedder = embedder
         super().__init__(
-            host, log, frontend, Program(host, log, frontend, result_checksum), observer
+            host, log, frontend, Program(host, log, frontend, result_checksum, clock), observer
         )

@@ -37,14 +37,16 @@ def address():
 
 @pytest.fixture(scope="module")
 def how_to():
-    return dict(blocks(HOW_TO / "replicate-a-program.md"))
+    return dict(
+        blocks(HOW_TO / "replicate-a-program.md") + blocks(ROOT / "docs/reference/replicated.md")
+    )
 
 
 def test_three_hosts_count_together(how_to, tmp_path):
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     code = how_to["shop.py"]
     for number, address in enumerate(addresses, 1):
-        code = code.replace(f"10.0.0.{number}:7001", address)
+        code = code.replace(f"127.0.0.1:700{number}", address)
     (tmp_path / "shop.py").write_text(code)
 
     hosts = [
@@ -73,7 +75,7 @@ def test_three_hosts_count_together(how_to, tmp_path):
 
 
 def next_sale(host):
-    return int(host.stdout.readline().removeprefix("sold "))
+    return int(host.stdout.readline().split()[1])
 
 
 def test_what_is_ready_to_use_works(how_to, tmp_path, address):

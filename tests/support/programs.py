@@ -5,7 +5,7 @@ import sys
 import types
 
 from leto.control_commands import level_command
-from leto.levels import PROGRAMS_LEVEL
+from leto.levels import EFFECTS_LEVEL, PROGRAMS_LEVEL
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import NAMED
 from leto.steps import run_to_end
@@ -56,3 +56,35 @@ def restored(machine, chunks):
         node.restore_chunk(chunk)
     node.finish_restore()
     return node
+
+
+def with_effects(source):
+    return source.replace("(Machine)", "(Machine, effects=True)")
+
+
+class EffectsLog:
+    """A log of effects without servers, which one node for each machine applies."""
+
+    def __init__(self, *machines):
+        self.nodes = list(map(ReplicatedMachine, machines))
+        self.leader = self.nodes[0]
+        self.apply(level_command(EFFECTS_LEVEL))
+        for node in self.nodes:
+            self.apply(node.deployment.announcement())
+        self.apply(self.leader.initial_request())
+
+    def request(self, name, *arguments):
+        body = self.leader.commands.build_call(name, arguments, {}).body
+        return NAMED, b"%d" % next(_numbers), body
+
+    def prepare(self, *requests, bytes_max=1 << 25):
+        return list(map(self.leader.prepare(2_000, bytes_max).rewrite_at_once, requests))
+
+    def apply(self, request):
+        self.last_bytes = sum(map(len, request))
+        [reply] = {run_to_end(node.begin(request, 2_000)) for node in self.nodes}
+        return reply
+
+    def call(self, name, *arguments):
+        reply = self.apply(*self.prepare(self.request(name, *arguments)))
+        return self.leader.commands.decode_result(name, reply)

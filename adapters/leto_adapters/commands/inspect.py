@@ -21,7 +21,8 @@ from leto.raft.types import Index
 from leto.resp import Request
 from leto.resp.quoting import quote_arg
 from leto.server.log.entries import decode_entry_requests, decode_stamp
-from leto.server.program.session_machine import CALL
+from leto.server.program.effects.requests import OUTCOMES
+from leto.server.program.session_machine import CALL, unpack_responses
 from leto.wal import Corrupt, Recovered
 from leto_adapters.archive.folders import Damage, Folder, OnDamage, find_folders, format_time
 from leto_adapters.commands import subcommand
@@ -203,6 +204,9 @@ def _searchable_texts(request: Request) -> Iterable[bytes]:
 
 def _format_request(request: Request) -> str:
     """Return a request's arguments, or a summary if they are the pages of a database."""
+    if request[0] == OUTCOMES:  # the calls first, and then the result and the changes of each
+        parts = unpack_responses(request[3], 2 * len(request[6:]))
+        request = *request[4:], b"->", *parts
     part = _decode_commit(request)
     if part is None:
         return " ".join(map(quote_arg, request))

@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from leto.raft.events import ReadPolicy
 from leto.server.program import NotDone, Refused, ResultCallback
-from leto.server.program.calls import CallSubmitter, LogAccess, PeerVersionUnknown, TypesDiffer
+from leto.server.program.calls import (
+    CallSubmitter,
+    LeaderDeclined,
+    LogAccess,
+    PeerVersionUnknown,
+    TypesDiffer,
+)
+from leto.server.program.effects.requests import Retry
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import SessionMachine
 from leto_adapters.replicated.log_time import LogTimeEstimator
@@ -21,6 +28,8 @@ if TYPE_CHECKING:
 
 CONNECT_TIMEOUT_S: Final = 3.0  # time for a node that has just started to connect to its peers
 _ANNOUNCEMENT_TIMEOUT_S: Final = 1.5  # time for hosts that start together to log their schemas
+# How long a call that the leader has declined is repeated, unless the node's timeout is shorter.
+_DECLINED_TIMEOUTS_S: Final = {Retry.AFTER_HANDOVER: 5.0, Retry.WHEN_HOST_RETURNS: 60.0}
 
 ResultT = TypeVar("ResultT")
 
@@ -175,10 +184,14 @@ class Caller:
             send_request(on_applied)
 
         started_at = asyncio.get_running_loop().time()
+        declined_at: dict[Retry, float] = {}
         while True:
             try:
                 response = await self.node.submit(send_and_await_commit)
                 return self._commands.decode_result(command_name, response), index
+            except LeaderDeclined as error:
+                now = asyncio.get_running_loop().time()
+                await self._wait_to_repeat(error, now - declined_at.setdefault(error.retry, now))
             except TypesDiffer as error:
                 if asyncio.get_running_loop().time() > started_at + _ANNOUNCEMENT_TIMEOUT_S:
                     raise Refused(str(error)) from None
@@ -186,6 +199,14 @@ class Caller:
                 if asyncio.get_running_loop().time() > started_at + CONNECT_TIMEOUT_S:
                     raise
             await asyncio.sleep(RETRY_S)
+
+    async def _wait_to_repeat(self, error: LeaderDeclined, waited_s: float) -> None:
+        """Raise `Refused` if a call has been declined for too long, and otherwise back off."""
+        timeout_s = _DECLINED_TIMEOUTS_S[error.retry]
+        if waited_s > min(timeout_s, self.node._timeout_s or timeout_s):  # noqa: SLF001
+            raise Refused(str(error)) from None
+        if error.retry is Retry.WHEN_HOST_RETURNS:  # each attempt is an entry of the log
+            await asyncio.sleep(min(waited_s / 4, 1))
 
     async def prepare_log(self, *, is_leader: bool) -> None:
         """Give a new log the machine's initial state, or upgrade the log of an older release.

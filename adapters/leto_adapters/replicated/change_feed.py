@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 import attrs
 
-from leto.server.program.change_log import END_OF_ENTRY
+from leto.replicated.described_calls import DescribedCommandTable
+from leto.server.program.change_log import END_OF_ENTRY, CallRecord
+from leto.server.program.session_machine import CallCodec
 from leto_adapters.threads import Asynchronous
 
 if TYPE_CHECKING:
@@ -107,11 +109,19 @@ class ChangeFeed(Asynchronous):
                 continue
             self.position, self._is_position_foreign = record.position, False
             if record.position[0] > self._after_index and not codec.is_failure(record.response):
-                name, arguments = codec.decode_call(record.body)
+                name, arguments, result = _decode(codec, record)
                 return Change(
                     position=record.position,
                     time_ms=record.time_ms,
                     name=name,
                     arguments=arguments,
-                    result=codec.decode_result(name, record.response),
+                    result=result,
                 )
+
+
+def _decode(codec: CallCodec, record: CallRecord) -> tuple[str, dict[str, Any], Any]:
+    """Return the name, the arguments and the result of a call."""
+    if isinstance(codec, DescribedCommandTable):
+        return codec.decode_logged_call(record.body, record.response)
+    name, arguments = codec.decode_call(record.body)
+    return name, arguments, codec.decode_result(name, record.response)

@@ -47,7 +47,7 @@ from leto_adapters.stored_files.stored_node import (
 )
 
 _COUNTED_BYTES_MAX: Final = 32 << 20  # a larger source is not replayed only to count its keys
-_PROGRAM_REQUESTS: Final = frozenset({b"OPEN", b"VERSION", b"NAMED"})
+_PROGRAM_REQUESTS: Final = frozenset({b"OPEN", b"VERSION", b"NAMED", b"OUTCOMES"})
 
 
 @attrs.frozen(kw_only=True, eq=False)

@@ -7,7 +7,7 @@ replays them gets the same data as one that took a snapshot after each deploy.
 from collections.abc import Iterator
 
 from leto.replicated.schema import record_edits
-from leto.replicated.schema.model import Incompatible, Schema
+from leto.replicated.schema.model import FIELDS, Incompatible, Member, Schema
 from leto.replicated.schema.translation import Translator
 
 
@@ -20,6 +20,8 @@ class SchemaHistory:
             `DESCRIBED_TYPES_LEVEL`, which has no schema, and so has decided what that data means.
         untranslated: Why some of that data was read with this program's types instead.
         edited_defaults: The edits since the translated data that could explain a difference.
+        edited_fields: The machine's fields that another schema lacks, or has with another type.
+        edited_keys: Those whose keys, or whose elements in a set or sorted list, had another type.
     """
 
     def __init__(self, own: Schema) -> None:
@@ -27,6 +29,8 @@ class SchemaHistory:
         self.first: Schema | None = None
         self.untranslated: str | None = None
         self.edited_defaults: dict[str, None] = {}
+        self.edited_fields: set[str] = set()
+        self.edited_keys: set[str] = set()
         self._other_edits: dict[str, None] = {}
         self._schemas = {own.id: own}
         self._parents: dict[str, str] = {}  # empty for the first schema
@@ -42,6 +46,9 @@ class SchemaHistory:
 
     def add(self, schema: Schema, parent_id: str | None = None) -> None:
         """Add a schema, with its parent if the log has that."""
+        if schema.id not in self._schemas:
+            self.edited_fields |= _edited_fields(schema, self.own)
+            self.edited_keys.update(_fields_with_edited_keys(schema, self.own))
         schema = self._schemas.setdefault(schema.id, schema)
         if parent_id is not None:
             self._parents[schema.id] = parent_id
@@ -76,6 +83,7 @@ class SchemaHistory:
             if translator.route != used.route:
                 if (name := used.find_disagreement(translator)) is not None:
                     raise Incompatible(f"{name} was edited in a deploy that this node has missed")
+                translator.dropped |= used.dropped
                 self._translators[writer_id] = translator
 
     def forget_translations(self) -> None:
@@ -124,6 +132,24 @@ class SchemaHistory:
             schema_id = parents.get(schema_id, self._newest_id)
         return list(ancestors)
 
+    def precedes(self, earlier_id: str, later_id: str) -> bool:
+        """Return whether a schema was deployed after the first one, or after a variant of it."""
+        first, second = (self._schemas[each].types_id for each in (earlier_id, later_id))
+        lineage = [
+            self._schemas[each].types_id
+            for each in reversed(self._ancestors(later_id, self._parents))
+            if each in self._schemas
+        ]
+        return first in lineage[: lineage.index(second)]
+
+    def known(self) -> list[Schema]:
+        """Return all schemas."""
+        return list(self._schemas.values())
+
+    def dropped_places(self) -> list[str]:
+        """Return the removed fields whose values the translations have dropped."""
+        return [place for translator in self._translators.values() for place in translator.dropped]
+
     def losses(self) -> list[str]:
         """Describe the data that the translations have lost, perhaps without intention."""
         return [loss for translator in self._translators.values() for loss in translator.losses]
@@ -135,7 +161,39 @@ class SchemaHistory:
             for place, name in translator.renamed.items():
                 yield f"{place} was renamed to {name}"
             yield from map(record_edits.describe_returned, translator.returned)
+            for place in translator.reordered:
+                yield f"{place} is no longer sorted, and may not have kept its order"
             for place in translator.dropped:
                 yield f"{place} was removed, although it has values"
         if self.untranslated is not None:
             yield f"data of an earlier release of Leto may have changed: {self.untranslated}"
+
+
+def _edited_fields(other: Schema, own: Schema) -> set[str]:
+    other_types, own_types = (
+        {
+            (field.name, field.detail, schema.fingerprint(field.shape))
+            for field in schema.definitions[FIELDS].members
+        }
+        for schema in (other, own)
+    )
+    return {path for path, _, _ in own_types - other_types}
+
+
+def _fields_with_edited_keys(other: Schema, own: Schema) -> Iterator[str]:
+    before = other.definitions[FIELDS]
+    for position, field in enumerate(own.definitions[FIELDS].members):
+        renamed = next(iter(before.members[position:]), None)
+        earlier, key_types = before.by_name.get(field.name, renamed), _key_types(own, field)
+        if earlier is not None and key_types and key_types != _key_types(other, earlier):
+            yield field.name
+
+
+def _key_types(schema: Schema, field: Member) -> list[str]:
+    """Return the fingerprints of the composite values by which a field's changes find a place."""
+    shape, fingerprints = field.shape, []
+    for class_name in field.detail.split():
+        if class_name != "list" and shape[1][0] != "scalar":
+            fingerprints.append(schema.fingerprint(shape[1]))
+        shape = shape[-1]
+    return fingerprints

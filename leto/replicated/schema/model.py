@@ -222,7 +222,7 @@ def parts_of_shape(container: Shape) -> Shape:
 
 
 def format_place(definition: Shape, member_name: str) -> str:
-    """Format a member of a definition for a message."""
+    """Format a member of a definition for a message. Logs of effects also store this text."""
     owner = format_shape(definition)
     if owner == FIELDS:
         return f"the field {member_name}"

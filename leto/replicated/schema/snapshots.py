@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from contextlib import suppress
 
-from leto.levels import TAGGED_VALUES_LEVEL
+from leto.levels import EFFECTS_LEVEL, TAGGED_VALUES_LEVEL
 from leto.replicated.encoding import to_bytes
 from leto.replicated.schema.history import SchemaHistory
-from leto.replicated.schema.model import FIELDS, Incompatible, Member, Plain, Schema
+from leto.replicated.schema.model import FIELDS, Incompatible, Member, Plain, Schema, format_place
 
 
 class FieldTranslator:
@@ -19,6 +19,14 @@ class FieldTranslator:
             writer = (level >= TAGGED_VALUES_LEVEL and schemas.first) or schemas.own
         schemas.add(writer)
         self._translator = schemas.translator(writer.id)
+        # A rollback drops the newer fields, which the commands of such a class change freely.
+        self._undone_paths = {
+            path
+            for schema in (self._translator.route if level >= EFFECTS_LEVEL else ())
+            if schemas.precedes(schema.id, writer.id)
+            for path in writer.definitions[FIELDS].by_name
+            if path not in schema.definitions[FIELDS].by_name
+        }
         self._fields = writer.definitions[FIELDS].by_name
         self._match = self._translator.match(("ref", FIELDS), ("ref", FIELDS))
         self._targets = self._match.targets
@@ -29,12 +37,15 @@ class FieldTranslator:
         """Yield the reader's path and chunk, unless `finish` does. A removed field has no path."""
         self._seen_paths.add(path)
         if path not in self._targets:
-            if chunk != [] or path not in self._fields:
+            if path in self._undone_paths:
+                if not self._fields[path].has_value(chunk):
+                    self._translator.dropped[format_place(("ref", FIELDS), path)] = None
+            elif chunk != [] or path not in self._fields:
                 yield "" if path in self._fields else path, chunk
         elif _has_same_chunks(self._fields[path], self._targets[path]):
             yield self._translate(path, chunk)
         elif self._fields[path].detail:
-            _join(self._joined.setdefault(path, []), chunk)
+            join_chunk(self._joined.setdefault(path, []), chunk)
         else:
             self._joined[path] = chunk  # a value has only one chunk
 
@@ -87,8 +98,9 @@ def _has_duplicates_in_set(content: Plain, kinds: list[str]) -> bool:
     return any(_has_duplicates_in_set(child, kinds[1:]) for child in children)
 
 
-def _join(content: list[Plain], chunk: Plain) -> None:
+def join_chunk(content: list[Plain], chunk: Plain) -> None:
+    """Add the next chunk of a collection to its `content` so far."""
     if type(chunk) is list:
         content.extend(chunk)
     else:
-        _join(content[-1][1] if "key" in chunk else content[-1], chunk["more"])
+        join_chunk(content[-1][1] if "key" in chunk else content[-1], chunk["more"])

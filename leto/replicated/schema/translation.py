@@ -53,6 +53,7 @@ class Translator:
         dropped: The removed fields that have had another value than their default.
         losses: Descriptions of the data that was lost, perhaps without intention.
         renamed: The new name of each member that was taken to be renamed.
+        reordered: The fields that are no longer sorted, and have had changes translated.
         returned: The members that were removed and added again.
     """
 
@@ -63,6 +64,7 @@ class Translator:
         self.route, self.writer, self.reader = route, route[0], route[-1]
         self.dropped: dict[str, None] = {}
         self.losses: dict[str, None] = {}
+        self.reordered: dict[str, None] = {}
         self.renamed: dict[str, str] = {}
         self._matches: dict[tuple[Shape, Shape], Match] = {}
         self._unchanged: dict[tuple[Shape, Shape], bool] = {}

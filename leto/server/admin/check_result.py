@@ -70,7 +70,8 @@ class CheckResult:
         if self.is_rewritten:
             return (
                 "a command or a default was edited, or is not deterministic. Start the previous"
-                " version to get the data back, or send SNAPSHOT to keep the new data"
+                " version to get the data back, or send SNAPSHOT to keep the new data. To edit"
+                " commands freely, first deploy the previous version with effects=True"
             )
         if self.has_majority and not self.fields:
             return "the differing data is being replaced with a copy from the majority"
@@ -82,7 +83,8 @@ class CheckResult:
         return (
             "a command or a default differs between the hosts, or is not deterministic. Correct it."
             " If the data still differs, make a node with the right data the leader and send it"
-            " SNAPSHOT; then remove each wrong node, and start it with an empty data directory"
+            " SNAPSHOT; then remove each wrong node, and start it with an empty data directory. In"
+            " a class with effects=True, commands may differ between hosts"
         )
 
     def as_reply(self, compared_count: int, member_count: int) -> Reply:

@@ -21,6 +21,7 @@ from typing import Protocol
 
 import attrs
 
+from leto.levels import EFFECTS_LEVEL
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration
 from leto.raft.events import Event, MessageReceived, PeerGone
 from leto.raft.messages import AppendEntries, InstallSnapshot, Message, ReadIndex
@@ -80,6 +81,11 @@ class LinkListener(Protocol):
     @property
     def command_level(self) -> int:
         """The command level of the log, which every peer must support."""
+        ...
+
+    @property
+    def newest_level(self) -> int:
+        """The highest command level that the state machine asks for."""
         ...
 
     @property
@@ -464,7 +470,9 @@ class Links(LinkOwner):
 
     def _build_own_hello(self) -> Hello:
         """Build the `Hello` that this node sends to start a handshake."""
-        return self._identity.build_hello(blank=self._listener.is_blank)
+        hello = self._identity.build_hello(blank=self._listener.is_blank)
+        has_effects = self._listener.newest_level >= EFFECTS_LEVEL
+        return attrs.evolve(hello, command_level=EFFECTS_LEVEL) if has_effects else hello
 
     def _start_handshake(self, link: Link) -> Link:
         """Register a new link, send this node's `Hello`, and start the handshake timeout.
@@ -644,6 +652,8 @@ class Links(LinkOwner):
         ):
             # The peer would skip the commands that it does not know, and its data would diverge.
             rejection = "its version of Leto is too old for this cluster's log; upgrade it"
+            if self._listener.command_level >= EFFECTS_LEVEL:
+                rejection += ", or give its class effects=True if it lacks that"
         else:
             return None
         return rejection

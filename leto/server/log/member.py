@@ -521,6 +521,11 @@ class LocalMember(LinkListener):
         return self._log.machine.command_level
 
     @property
+    def newest_level(self) -> int:
+        """The highest command level that the state machine asks for."""
+        return self._log.machine.newest_level
+
+    @property
     def is_blank(self) -> bool:
         """True if this node has no Raft configuration yet."""
         return self.own_membership.is_blank

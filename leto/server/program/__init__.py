@@ -13,6 +13,9 @@ when they raise.
 `change_log` keeps the most recent calls for the change feed. `deployment` records the types of each
 host's program, `data_comparison` compares the fields, and `object_tasks` drives both. A key-value
 server does not import these modules, because they need cattrs, which is slow to import.
+
+`execution` defines how calls change such an object: every node runs them, or with `effects`, only
+the leader does.
 """
 
 from typing import TYPE_CHECKING

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from leto.raft.types import Index
+    from leto.server.log.machine import Preparation
 
 _INITIAL_STATE_CHUNK_BYTES: Final = 1 << 20
 
@@ -75,8 +76,12 @@ class ProgramMachine(ABC):
     def on_snapshot_restored(self, index: "Index") -> None:  # noqa: B027 - optional
         """Note that the snapshot just restored ends at `index`. By default, do nothing."""
 
-    def prepare(self, _stamp_ms: int, _bytes_max: int) -> NoReturn:
-        """Fail, because a program's commands never need preparation."""
+    def runs_at_leader(self, _request: Request, /) -> bool:
+        """Return whether the leader must prepare a request. By default, it need not."""
+        return False
+
+    def prepare(self, _stamp_ms: int, _bytes_max: int, /) -> "Preparation":
+        """Fail, because the commands of this machine need no preparation."""
         raise AssertionError("a program has no scripts to prepare")
 
     def begin_read(self, request: Request, _unix_ms: int) -> NoReturn:

@@ -29,7 +29,14 @@ import attrs
 from leto.levels import DESCRIBED_TYPES_LEVEL
 from leto.replicated import Call
 from leto.resp import ErrorReply, Reply, Request
+from leto.server.log import errors
 from leto.server.program.deployment import Deployment
+from leto.server.program.effects.requests import (
+    DECLINED_PREFIX,
+    NOT_PREPARED,
+    Retry,
+    decode_declined,
+)
 from leto.server.program.error_mapping import error_from_reply
 from leto.server.program.failures import (
     GivenUp,
@@ -38,7 +45,7 @@ from leto.server.program.failures import (
     ResultCallback,
     Unknown,
 )
-from leto.server.program.replicated_machine import NOT_INITIALIZED, VERSION
+from leto.server.program.replicated_machine import NOT_INITIALIZED
 from leto.server.program.session_machine import (
     CALL,
     CALL_HEADER,
@@ -47,6 +54,7 @@ from leto.server.program.session_machine import (
     OPEN,
     SETTLE,
     TEXT_CODEC,
+    VERSION,
     SessionMachine,
     unpack_responses,
 )
@@ -54,6 +62,11 @@ from leto.sessions import COMMANDS_IN_FLIGHT_MAX, Verdict, registered, reply_of
 
 _GROUP_CALLS_MAX: Final = 100  # a node handles no messages while it executes a group
 _GROUP_BYTES_MAX: Final = 64 << 10  # a larger call is a group of its own
+_LOST_LEADERS_MAX: Final = 3  # a command that blocks each leader must not be repeated for ever
+_BLOCKS_LEADER: Final = (
+    "the leader was lost each time that it had this call. If a command runs for more than about a"
+    " second, make its change in several calls"
+)
 
 AttemptCallback: TypeAlias = Callable[[Reply | NotDone, bool], None]
 """A callback that receives a reply or failure, and whether an earlier attempt may have run."""
@@ -79,6 +92,12 @@ class PeerVersionUnknown(Refused):
 
 class TypesDiffer(PeerVersionUnknown):
     """A rejection because a host's program cannot read the call, unless it was just replaced."""
+
+
+class LeaderDeclined(PeerVersionUnknown):
+    """A rejection by a leader whose version cannot serve the call. `retry` says when one may."""
+
+    retry: Retry
 
 
 @attrs.define(eq=False)
@@ -383,8 +402,19 @@ class CallSubmitter:
         if session_id == self._session_id and group.sequence_number in self._in_flight:
             del self._in_flight[group.sequence_number]
             self._calls_in_flight -= len(results)
-        for on_result, result in zip(group.callbacks, results, strict=True):
-            on_result(result)
+        postponed, may_decline = [], self._machine.needs_preparation
+        for body, on_result, result in zip(group.bodies, group.callbacks, results, strict=True):
+            if (
+                not may_decline
+                or isinstance(result, NotDone)
+                or not result.startswith(DECLINED_PREFIX)
+            ):
+                on_result(result)
+            elif result == NOT_PREPARED:
+                postponed.append((body, on_result))
+            else:
+                on_result(_rejection_for(result))
+        self._queue.extendleft(reversed(postponed))
         self._send_queued()
 
     def _submit_with_idempotency_key(self, request: Request, on_result: ResultCallback) -> None:
@@ -406,35 +436,60 @@ class CallSubmitter:
     # --- retries, for both kinds of calls --------------------------------------------------
 
     def _submit_with_retries(
-        self, request: Request, on_done: AttemptCallback, *, may_have_run: bool = False
+        self,
+        request: Request,
+        on_done: AttemptCallback,
+        *,
+        may_have_run: bool = False,
+        lost_leaders: int = 0,
     ) -> None:
         """Submit a request, and resubmit it while its outcome is unknown.
 
         Sessions and idempotency keys make this safe. `may_have_run` is true if the outcome of an
         earlier attempt is unknown. The reply `NOT_INITIALIZED` means that the log lacks the initial
         state of the program's object; that state is then submitted, and the request repeated,
-        unless the state itself was refused.
+        unless the state itself was refused. A request that no leader has prepared is repeated too.
         """
+        repeat = partial(
+            self._submit_with_retries,
+            request,
+            on_done,
+            may_have_run=may_have_run,
+            lost_leaders=lost_leaders,
+        )
+
+        def fail(failure: NotDone) -> None:
+            if isinstance(failure, Unknown):
+                repeat(may_have_run=True)
+            elif may_have_run:
+                on_done(self._result_after_rejected_retry(request, failure), may_have_run)
+            else:
+                on_done(failure, may_have_run)
 
         def on_reply(reply: Reply) -> None:
             if isinstance(reply, ErrorReply):
-                failure = error_from_reply(reply)
-                if isinstance(failure, Unknown):
-                    self._submit_with_retries(request, on_done, may_have_run=True)
+                if reply not in (errors.SCRIPT_LOST_WITH_LEADER, errors.SCRIPT_TOO_SLOW):
+                    fail(error_from_reply(reply))
+                elif lost_leaders + 1 < _LOST_LEADERS_MAX:
+                    repeat(lost_leaders=lost_leaders + 1)
                 else:
-                    on_done(
-                        self._result_after_rejected_retry(request, failure)
-                        if may_have_run
-                        else failure,
-                        may_have_run,
-                    )
+                    fail(Refused(_BLOCKS_LEADER))
+            elif (
+                self._machine.needs_preparation
+                and isinstance(reply, bytes)
+                and reply.startswith(DECLINED_PREFIX)
+            ):
+                if reply == NOT_PREPARED:
+                    repeat()
+                else:
+                    fail(_rejection_for(reply))
             elif reply != NOT_INITIALIZED or not self._machine.needs_initial_request:
                 on_done(reply, may_have_run)
             elif isinstance(self._initialization_error, Refused):
                 on_done(self._initialization_error, may_have_run)
             else:
                 self._initialize_if_new()
-                self._submit_with_retries(request, on_done, may_have_run=may_have_run)
+                repeat()
 
         self._log_access.submit_request(request, on_reply)
 
@@ -468,6 +523,16 @@ def _copies_of(failure: NotDone, count: int) -> list[NotDone]:
     for copy in copies:
         vars(copy).update(vars(failure))
     return copies
+
+
+def _rejection_for(response: bytes) -> Refused:
+    """Return the failure of a call that the leader has declined."""
+    retry, reason = decode_declined(response)
+    if retry is Retry.NEVER:
+        return Refused(reason)
+    rejection = LeaderDeclined(reason)
+    rejection.retry = retry
+    return rejection
 
 
 def _ignore_reply(_reply: Reply) -> None:

@@ -11,8 +11,12 @@ the calls now have another effect. It reports that until a snapshot makes the ne
 Meanwhile it publishes no checksums of results, because they would stop the previous program from
 replaying the log, unless another node with an intact past can still outvote it.
 
+With effects replication, an edit of a field's type can leave its copies different: a host may have
+dropped values in a rollback, or computed other defaults. All replies have come from the leader's
+copy, so the leader then logs that (REWRITE). The difference is reported only if it persists.
+
 Invariants:
-    1. A difference stops no node and replaces no data, because the minority may be right.
+    1. A difference stops no node. Other than that, it replaces no data: the minority may be right.
     2. Two nodes compare a field only if it has the same type in both programs.
 """
 
@@ -21,7 +25,7 @@ from typing import Final
 
 import attrs
 
-from leto.levels import DESCRIBED_TYPES_LEVEL
+from leto.levels import DESCRIBED_TYPES_LEVEL, EFFECTS_LEVEL
 from leto.raft.types import Micros, NodeId
 from leto.replicated.digests import Digests, differing_fields, digest_fields
 from leto.replicated.encoding import from_bytes, to_bytes
@@ -38,12 +42,14 @@ from leto.server.host.host import Host
 from leto.server.host.timers import Timer
 from leto.server.log.cluster_view import ClusterView
 from leto.server.program.calls import LogAccess
+from leto.server.program.effects.requests import REWRITE
 from leto.server.program.replicated_machine import DIGEST, DIGESTS, ReplicatedMachine
 from leto.steps import Steps
 
 _PAUSE_MIN_US: Final = 2_000_000
 _PAUSE_FACTOR: Final = 10  # times the duration of a comparison, of which a fifth is work
 _REPORT_TIMEOUT_US: Final = 1_000_000  # after this node's own report, plus the time that it took
+_REWRITE_ATTEMPTS_MAX: Final = 4  # the first may only move the leadership to a complete copy
 
 
 @attrs.define
@@ -53,6 +59,7 @@ class _Round:
     name: bytes
     started_at: Micros
     steps: Steps[Digests] | None
+    change_count: int  # of the deployment
     digests: dict[str, Digests] = attrs.Factory(dict)
     rewritten: dict[str, list[str]] = attrs.Factory(dict)
     is_evaluated: bool = False
@@ -64,6 +71,7 @@ class DataComparison:
     Attributes:
         has_confirmed_data: Whether a comparison since the start has found no sign that this node's
             data differs from its past or from that of the other nodes.
+        on_all_equal: Called when all members have reported the same types and data.
     """
 
     def __init__(
@@ -75,6 +83,9 @@ class DataComparison:
         machine: ReplicatedMachine,
     ) -> None:
         self.has_confirmed_data = False
+        self.on_all_equal: Callable[[], None] = lambda: None
+        self._equal_at_change = 0  # the deployment's `change_count` when all were last equal
+        self._rewrite_count = 0  # the comparisons in a row that have led to a REWRITE
         self._host = host
         self._status = status
         self._cluster_view = cluster_view
@@ -174,7 +185,7 @@ class DataComparison:
         else:
             if self._evaluation_timer.deadline is not None:
                 self._evaluate()
-            self._round = _Round(name, self._host.turn.now, steps)
+            self._round = _Round(name, self._host.turn.now, steps, machine.deployment.change_count)
             self._compared_position = machine.change_log.committed
         self._step_timer.set_in(DIGEST_STEP_INTERVAL_US)
 
@@ -196,10 +207,18 @@ class DataComparison:
             return
         if current is None or steps is self._past_steps:
             self._past_steps = None
-            self._rewritten_fields = differing_fields(self._past_digests, digests)
+            self._rewritten_fields = self._differences_from_past(digests)
             self._machine.result_checksum.is_withheld = bool(self._rewritten_fields)
         else:
             self._report(current, digests)
+
+    def _differences_from_past(self, digests: Digests) -> list[str]:
+        """Return the fields that the replay has changed, except those that a REWRITE settles."""
+        machine, paths = self._machine, differing_fields(self._past_digests, digests)
+        has_only_effects = machine.command_level >= EFFECTS_LEVEL and not machine.last_run_index
+        if has_only_effects and len(self._cluster_view.raft.configuration.members) > 1:
+            return [path for path in paths if path not in machine.commands.schemas.edited_fields]
+        return paths
 
     def _report(self, current: _Round, digests: Digests) -> None:
         now = self._host.turn.now
@@ -217,6 +236,13 @@ class DataComparison:
         current.is_evaluated = True
         self._machine.result_checksum.is_withheld = all(current.rewritten.values())
         previous, result = self._status.last_check_result, self._result_of(current)
+        member_count = len(self._cluster_view.raft.configuration.members)
+        reports = list(current.digests.values())
+        if self._rewrite_edited_fields(current, result):
+            return
+        if reports and reports[0] and reports.count(reports[0]) >= member_count:
+            self._equal_at_change = current.change_count
+            self.on_all_equal()
         self._status.last_check_result = result
         own_id = self._cluster_view.identity.node_id
         if self._host.settings.name in current.digests and result.has_majority:
@@ -225,8 +251,34 @@ class DataComparison:
             self._host.turn.log_error(
                 "nodes have different data", result=str(result), remedy=result.remedy
             )
-        member_count = len(self._cluster_view.raft.configuration.members)
         self._waiters.reply_to_all(result.as_reply(len(current.digests), member_count))
+
+    def _rewrite_edited_fields(self, current: _Round, result: CheckResult) -> bool:
+        """Have the leader end the differences that an edit explains; return whether it tries to."""
+        machine = self._machine
+        paths = [path for path in result.fields if path in machine.commands.schemas.edited_fields]
+        follows_edit = paths and machine.deployment.change_count != self._equal_at_change
+        if not follows_edit or result.is_rewritten or machine.command_level < EFFECTS_LEVEL:
+            self._rewrite_count = 0
+            return False
+        own_digests = current.digests.get(self._host.settings.name, {})
+        differing = {
+            path
+            for each in current.digests.values()
+            for path in differing_fields(own_digests, each)
+        }
+        # During a deploy, the leader may have other types than the hosts that differ.
+        self._rewrite_count += machine.deployment.is_uniform
+        if self._rewrite_count > _REWRITE_ATTEMPTS_MAX:
+            return False
+        self._is_due = True
+        paths = [path for path in paths if path in differing]
+        if paths and self._cluster_view.is_serving_as_leader:
+            self._host.turn.log_warning(
+                "sending edited fields to all hosts", fields=", ".join(paths)
+            )
+            self._log_access.submit_request((REWRITE, *map(str.encode, paths)), lambda _: None)
+        return True
 
     def _result_of(self, current: _Round) -> CheckResult:
         configuration = self._cluster_view.raft.configuration

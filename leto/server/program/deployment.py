@@ -40,15 +40,21 @@ class Deployment:
 
     Attributes:
         own_name: The name of this process's node; empty in a worker.
+        change_count: How often this process has applied an announcement or restored a snapshot.
+        has_effects: Whether the log has reached `EFFECTS_LEVEL`.
         member_names: Returns the names of the cluster's members.
         is_host_down: Tells by its name whether a host is known to be unreachable.
+        can_lead: Tells by its name whether another host could take over the leadership now.
         hosts: The id of each host's schema, by the host's name.
     """
 
     def __init__(self, commands: DescribedCommandTable) -> None:
         self.own_name = ""
+        self.has_effects = False
+        self.change_count = 0
         self.member_names: Callable[[], Sequence[str]] = list
         self.is_host_down: Callable[[str], bool] = lambda _: False
+        self.can_lead: Callable[[str], bool] = lambda _: True
         self._commands = commands
         self._schemas = commands.schemas
         self._previewed_id = ""  # the last announcement in the log that is being replayed
@@ -58,6 +64,7 @@ class Deployment:
 
     def clear(self) -> None:
         """Return to the state of an empty log, before a snapshot is restored."""
+        self.change_count += 1
         self.hosts: dict[str, str] = {}
         self._parents: dict[str, str] = {}  # of the schemas in the log
         self._marked_ids: set[str] = set()
@@ -85,6 +92,11 @@ class Deployment:
         """True if all hosts have this program's schema, or a variant of it."""
         return all(map(self._is_own_variant, set(self.hosts.values()) - {self._schemas.own.id}))
 
+    @property
+    def agreed_schema(self) -> Schema:
+        """The last schema that all hosts had. The log must have one."""
+        return self._schemas[self._agreed_id]
+
     def _is_own_variant(self, schema_id: str) -> bool:
         return self._schemas[schema_id].types_id == self._schemas.own.types_id
 
@@ -94,8 +106,17 @@ class Deployment:
         return (
             DESCRIBE,
             to_bytes(self._schemas.own.plain),
-            *map(str.encode, [self._schemas.own_parent_after(self._newest_id), *names]),
+            *map(str.encode, [self._schemas.own_parent_after(self._predecessor_id), *names]),
         )
+
+    @property
+    def _predecessor_id(self) -> str:
+        """The schema that a new one follows. With effects, a rollback counts once complete."""
+        latest = self._newest_id
+        for schema_id in self.hosts.values() if self.has_effects else ():
+            if self._schemas.precedes(latest, schema_id) and latest != self._schemas.own.id:
+                latest = schema_id
+        return latest
 
     def preview(self, requests: Iterable[Request], last_index: Index) -> None:
         """Learn the schemas in a log before replaying it, to translate its calls through them."""
@@ -124,6 +145,7 @@ class Deployment:
     def apply(self, request: Request, index: Index) -> None:
         """Apply a DESCRIBE request; raise `Incompatible` if it shows that data was misread."""
         schema = Schema.from_plain(from_bytes(request[1]))
+        self.change_count += 1
         self._newest_id = schema_id = schema.id
         parent_id, *names = map(bytes.decode, request[2:])
         if not self.has_previewed(index):

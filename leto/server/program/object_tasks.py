@@ -4,13 +4,17 @@ It announces the program's schema (`deployment`), starts comparisons (`data_comp
 how the data of other versions was read.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
-from leto.levels import DESCRIBED_TYPES_LEVEL
+import attrs
+
+from leto.control_commands import level_command
+from leto.levels import DESCRIBED_TYPES_LEVEL, EFFECTS_LEVEL
 from leto.raft.actions import Outcome, Readable
 from leto.raft.entries import Command, Entry
 from leto.raft.events import ReadPolicy
+from leto.raft.types import Micros
 from leto.resp import Reply, Request
 from leto.server.admin.frontend import AdminFrontend
 from leto.server.host.host import Host
@@ -19,6 +23,7 @@ from leto.server.log.member import LocalMember
 from leto.server.program.calls import LogAccess
 from leto.server.program.data_comparison import DataComparison
 from leto.server.program.deployment import DESCRIBE
+from leto.server.program.effects.tasks import EffectsTasks
 from leto.server.program.replicated_machine import DIGESTS, ReplicatedMachine
 
 _POLL_INTERVAL_US: Final = 500_000
@@ -34,14 +39,18 @@ class ObjectTasks:
         member: LocalMember,
         log_access: LogAccess,
         machine: ReplicatedMachine,
+        clock: Callable[[], Micros] | None,
     ) -> None:
         self._host = host
         self._member = member
         self._log_access = log_access
         self._machine = machine
+        self._effects = EffectsTasks(host, member, log_access, machine, clock)
+        frontend.status.embedder = attrs.evolve(frontend.status.embedder, status=self._effects)
         self._comparison = DataComparison(
             host, frontend.status, member.cluster_view, log_access, machine
         )
+        self._comparison.on_all_equal = self._effects.on_all_copies_equal
         frontend.compare_fields = self._comparison.start
         self._is_announcing = False
         self._logged_notices: set[str] = set()
@@ -50,7 +59,11 @@ class ObjectTasks:
         """Look ahead in the `entries` that the node is about to replay, and start the timer."""
         deployment = self._machine.deployment
         deployment.own_name, deployment.member_names = self._host.settings.name, self._member_names
-        deployment.is_host_down = self._is_host_down
+        deployment.is_host_down, deployment.can_lead = self._is_host_down, self._can_lead
+        if level_command(EFFECTS_LEVEL) in _requests_in(
+            entries, *level_command(EFFECTS_LEVEL)[:-1]
+        ):
+            self._machine.newest_level = EFFECTS_LEVEL  # even if the class no longer declares it
         deployment.preview(
             _requests_in(entries, DESCRIBE), self._member.cluster_view.boot_last_index
         )
@@ -75,6 +88,11 @@ class ObjectTasks:
             for member in view.raft.configuration.members
         )
 
+    def _can_lead(self, name: str) -> bool:
+        member = self._member.cluster_view.raft.configuration.named(name)
+        is_eligible = member is not None and member.is_voter and member.priority > 0
+        return is_eligible and not self._is_host_down(name)
+
     def _poll(self) -> None:
         self._host.timers.call_in(_POLL_INTERVAL_US, self._poll)
         machine, view = self._machine, self._member.cluster_view
@@ -83,6 +101,8 @@ class ObjectTasks:
             return
         if view.raft.leader is None or view.storage.is_restoring or not view.has_replayed_log:
             return
+        has_mismatch = machine.result_checksum.has_unresolved_mismatch
+        self._effects.poll(is_replay_verified=self.is_data_verified and not has_mismatch)
         if not self._needs_announcement:
             self._comparison.start_if_due()
         elif not self._is_announcing:
@@ -129,7 +149,7 @@ class ObjectTasks:
         self._comparison.check_invariants()
 
 
-def _requests_in(entries: Iterable[Entry], command_name: bytes) -> Iterator[Request]:
+def _requests_in(entries: Iterable[Entry], *prefix: bytes) -> Iterator[Request]:
     for entry in entries:
         if isinstance(entry.payload, Command):
-            yield from find_requests(entry.payload.data, (command_name,))
+            yield from find_requests(entry.payload.data, prefix)

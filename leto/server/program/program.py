@@ -52,10 +52,12 @@ class Program:
         log: ReplicatedLog,
         frontend: AdminFrontend,
         checksum: ResultChecksum | None = None,
+        clock: Callable[[], Micros] | None = None,
     ) -> None:
         """Connect to the node's log; compare results between nodes if given `checksum`."""
         self._machine = log.machine
         self._host = host
+        self._clock = clock
         self._frontend = frontend
         self._timers = host.timers
         self._batches = log.batches
@@ -261,7 +263,9 @@ class Program:
             from leto.server.program.object_tasks import ObjectTasks  # noqa: PLC0415
 
             machine = cast("ReplicatedMachine", self._machine)
-            self._object_tasks = ObjectTasks(self._host, self._frontend, member, self, machine)
+            self._object_tasks = ObjectTasks(
+                self._host, self._frontend, member, self, machine, self._clock
+            )
             self._object_tasks.start(entries)
 
     def on_restored(self) -> None:
@@ -303,6 +307,10 @@ class Program:
         """
         pending = PendingWrite(InternalRequester(), [request], received_at)
         pending.reply_hook = on_reply
+        machine = self._machine
+        pending.has_scripts = isinstance(machine, ProgramMachine) and machine.runs_at_leader(
+            request
+        )
         bytes_max = self._status.settings.limits.write_bytes_max
         rejection = self._admission.check_write()
         if rejection is None and len(encoded_request) > bytes_max:
@@ -312,7 +320,7 @@ class Program:
         else:
             may_grow = self._may_grow is None or self._may_grow(request)
             self._batches.add(pending, encoded_request, may_grow=may_grow)
-            if self._checksum_exchange is not None:
+            if self._checksum_exchange is not None and not machine.needs_preparation:
                 self._checksum_exchange.on_command_proposed()
 
     def check_invariants(self, member: LocalMember) -> None:

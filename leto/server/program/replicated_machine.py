@@ -1,12 +1,13 @@
 """The adapter between the log and a program's `leto.replicated.Machine`.
 
-`leto.replicated` executes the calls. This module writes and restores snapshots, and adds these
+An `Execution` executes the calls. This module writes and restores snapshots, and adds these
 requests to those of `session_machine`:
 
     VERSION number [line ...]   records that all nodes have this program version
     DATABASE 0 LEVEL number     records that all current and future nodes have this command level
     DESCRIBE ...                see `deployment`
     DIGEST ..., DIGESTS ...     see `data_comparison`
+    OUTCOMES ... and others     see `effects.requests`
 
 The first VERSION also carries the initial values of the fields, so it does not matter how each node
 constructed its object. The command level selects the encoding of values; see
@@ -29,27 +30,32 @@ from typing import Final
 from leto.control_commands import DATABASE, LEVEL
 from leto.levels import (
     DESCRIBED_TYPES_LEVEL,
+    EFFECTS_LEVEL,
     GROUPED_CALLS_LEVEL,
     IN_PLACE_ASSIGNMENT_LEVEL,
     NESTED_ROLLBACK_LEVEL,
     PROGRAMS_LEVEL,
     PRUNED_SCHEMAS_LEVEL,
-    RENAMEABLE_EXCEPTIONS_LEVEL,
     TAGGED_VALUES_LEVEL,
 )
 from leto.machine import SnapshotUnreadable
 from leto.raft.types import Index
 from leto.replicated import Machine, NotPlain, UnknownCommand, comparable_outcome
-from leto.replicated.call_format import command_name_of, outcome_without_own_names
+from leto.replicated.call_format import command_name_of
 from leto.replicated.converters import LEGACY_LEVEL
 from leto.replicated.described_calls import DescribedCommandTable
 from leto.replicated.encoding import from_bytes, to_bytes
-from leto.replicated.machine import clone_machine, context_of, convert_to_level
+from leto.replicated.machine import clone_machine, context_of, convert_to_level, declares_effects
 from leto.replicated.schema.model import Incompatible
 from leto.replicated.state import StateReader, UnknownField, encode_lines, freeze
 from leto.resp import Reply, Request
+from leto.server.log.machine import Preparation
 from leto.server.program.change_log import CallRecord
 from leto.server.program.deployment import DESCRIBE, Deployment
+from leto.server.program.effects.preparation import NoPreparation
+from leto.server.program.effects.replication import EffectsReplication
+from leto.server.program.effects.requests import OUTCOMES, REQUESTS, REWRITE
+from leto.server.program.execution import CallReplication, Execution
 from leto.server.program.session_machine import (
     CALL,
     CALL_HEADER,
@@ -57,6 +63,7 @@ from leto.server.program.session_machine import (
     NAMED,
     SETTLE,
     TEXT_CODEC,
+    VERSION,
     ProgramTooOld,
     SessionMachine,
     pack_responses,
@@ -64,7 +71,6 @@ from leto.server.program.session_machine import (
 from leto.sessions.client import encode_reply
 from leto.sessions.snapshot import SessionsReader, write_sessions
 
-VERSION: Final = b"VERSION"
 DIGEST: Final = b"DIGEST"
 DIGESTS: Final = b"DIGESTS"
 NOT_INITIALIZED: Final = b""
@@ -81,15 +87,21 @@ SNAPSHOT_FORMATS: Final = {
     b"\x06": (IN_PLACE_ASSIGNMENT_LEVEL, IN_PLACE_ASSIGNMENT_LEVEL),
     b"\x07": (DESCRIBED_TYPES_LEVEL, DESCRIBED_TYPES_LEVEL),
     b"\x08": (PRUNED_SCHEMAS_LEVEL, PRUNED_SCHEMAS_LEVEL),
+    b"\x09": (EFFECTS_LEVEL, EFFECTS_LEVEL),
 }
 _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"
 _EPOCH_FRAME: Final = b"E"  # only after a recovery
 _DEPLOYMENT_FRAME, _ORIGIN_FRAME = b"D", b"O"  # from `DESCRIBED_TYPES_LEVEL` on
+_EFFECTS_FRAME: Final = b"R"  # from `EFFECTS_LEVEL` on
+_CALL_REQUESTS: Final = (CALL, CALLS, NAMED)
 _REMEDY: Final = (
     "Start the version of the program that has written it. If the object no longer has such data,"
     " then take a snapshot on every host (`await node.snapshot()`, or send SNAPSHOT to its port),"
     " and deploy again"
+)
+_EFFECTS_REMEDY: Final = (
+    ". Or add a field with the new type, and move the data out of the old one with a command"
 )
 
 
@@ -119,6 +131,32 @@ class ReplicatedMachine(SessionMachine):
         self._partial_frame: list[bytes] = []  # the chunks of an incomplete snapshot frame
         self._missing_bytes = 0  # the bytes that this frame still needs
         self._reader: StateReader | None = None
+        self.newest_level = EFFECTS_LEVEL if declares_effects(machine) else PROGRAMS_LEVEL
+        self.effects = EffectsReplication(self, machine, self.commands, self.deployment)
+        self._call_replication = CallReplication(self, self.commands)
+        self._execution: Execution = self._call_replication
+
+    @property
+    def last_run_index(self) -> Index:
+        """The last entry whose commands this process has run while it applied the log, or 0."""
+        return self._call_replication.last_index
+
+    def runs_at_leader(self, request: Request) -> bool:
+        return self.needs_preparation and request[0] in (*_CALL_REQUESTS, REWRITE)
+
+    def prepare(self, stamp_ms: int, bytes_max: int) -> Preparation:
+        """Return the object that runs the calls of the next entry, and logs their effects."""
+        if self.needs_preparation and self.version:
+            return self.effects.prepare(stamp_ms, bytes_max)
+        return NoPreparation()
+
+    def _select_execution(self) -> None:
+        """Start the execution for the log's level, whatever the class declares."""
+        self.needs_preparation = self.command_level >= EFFECTS_LEVEL
+        self.deployment.has_effects = self.needs_preparation
+        self.newest_level = max(self.newest_level, self.command_level)
+        self._execution = self.effects if self.needs_preparation else self._call_replication
+        self.effects.reset()
 
     @property
     def version(self) -> int:
@@ -128,7 +166,7 @@ class ReplicatedMachine(SessionMachine):
     @property
     def is_executing(self) -> bool:
         """True while a command runs, which must not call another one."""
-        return self._context.undo_log.is_open
+        return self._context.undo_log.is_open or self.effects.is_executing
 
     @property
     def accepts_groups(self) -> bool:
@@ -150,7 +188,7 @@ class ReplicatedMachine(SessionMachine):
         except (UnknownCommand, UnknownField, NotPlain) as error:
             raise ProgramTooOld(
                 f"this program cannot apply entry {self.change_log.executed[0]} of the log:"
-                f" {error}. {_REMEDY}"
+                f" {error}. {self._remedy}"
             ) from error
 
     def _dispatch(self, request: Request) -> Reply:
@@ -167,31 +205,42 @@ class ReplicatedMachine(SessionMachine):
             convert_to_level(self.machine, self.command_level)
         if self._context.version == 0 and command_name in (CALL, CALLS, NAMED, SETTLE):
             return NOT_INITIALIZED
-        if command_name == CALLS:
-            session_id, sequence_number, lowest_in_flight = CALL_HEADER.unpack(request[1])
-            reply = self._sessions.perform(
-                session_id,
-                sequence_number,
-                lowest_in_flight,
-                lambda: self._execute_group(request[2:]),
-            )
-            return encode_reply(reply)
+        if command_name in _CALL_REQUESTS or (self.needs_preparation and command_name in REQUESTS):
+            return self._execution.apply(request, self._deduplicate)
         if command_name == VERSION:
             self._raise_version(int(request[1]), list(request[2:]))
-        elif command_name == DATABASE and request[2] == LEVEL and int(request[3]) <= PROGRAMS_LEVEL:
+        elif command_name == DATABASE and request[2] == LEVEL and int(request[3]) <= EFFECTS_LEVEL:
             self._raise_level(int(request[3]))
         elif command_name == DESCRIBE:
             self._add_schema(request)
         elif command_name in (DIGEST, DIGESTS):
+            if command_name == DIGEST:
+                self.effects.check_draft()
             self.on_comparison_request(request)
         else:
             return super()._apply(request)
         return b""
 
+    def _deduplicate(self, request: Request) -> Reply:
+        """Execute the calls of a request, unless its session or idempotency key has a reply."""
+        if request[0] != CALLS:
+            return super()._apply(request)
+        session_id, sequence_number, lowest_in_flight = CALL_HEADER.unpack(request[1])
+        reply = self._sessions.perform(
+            session_id, sequence_number, lowest_in_flight, lambda: self._execute_group(request[2:])
+        )
+        return encode_reply(reply)
+
+    def _count_calls(self, request: Request) -> int:
+        return super()._count_calls(request[4:] if request[0] == OUTCOMES else request)
+
     def _raise_level(self, level: int) -> None:
+        old_level = self.command_level
         super()._raise_level(level)
         self.commands.is_log_described = self.command_level >= DESCRIBED_TYPES_LEVEL
         convert_to_level(self.machine, self.command_level)
+        if self.command_level != old_level:
+            self._select_execution()
 
     def _add_schema(self, request: Request) -> None:
         index, _ = self.change_log.executed
@@ -213,22 +262,12 @@ class ReplicatedMachine(SessionMachine):
             return f"{name} raising {comparable_outcome(record.response).decode()}"
         return name
 
-    @property
-    def _outcome_getter(self) -> Callable[[bytes], bytes]:
-        """The function that selects the part of a response that the nodes compare."""
-        is_old = self.command_level < RENAMEABLE_EXCEPTIONS_LEVEL
-        return comparable_outcome if is_old else outcome_without_own_names
-
     def _execute_call(self, body: bytes) -> bytes:
-        """Execute an encoded call on the program's object, and add its result to the checksum."""
-        result = self.commands.perform(body)
-        self.result_checksum.add(self._outcome_getter(result))
-        return result
+        return self._execution.execute((body,))[0]
 
     def _execute_group(self, bodies: Request) -> bytes:
         """Execute the calls of a CALLS request, each atomically, and return their responses."""
-        responses = list(map(self.commands.perform, bodies))
-        self.result_checksum.add_all(list(map(self._outcome_getter, responses)))
+        responses = self._execution.execute(bodies)
         self.change_log.append_executed(self.stamp_ms, bodies, responses)
         return pack_responses(responses)
 
@@ -282,6 +321,7 @@ class ReplicatedMachine(SessionMachine):
             [(_EPOCH_FRAME, b"%d" % self.epoch)] if self.epoch else [],
             [(_ORIGIN_FRAME, b"%d" % origin_ms)] if origin_ms else [],
             zip(repeat(_DEPLOYMENT_FRAME), self.deployment.snapshot()) if is_described else [],
+            [(_EFFECTS_FRAME, self.effects.snapshot())] if self.needs_preparation else [],
             ((_SESSIONS_FRAME, chunk) for chunk in write_sessions(sessions)),
             (
                 (_NAMED_FRAME, to_bytes([idempotency_key, at_ms, to_stored_format(result)]))
@@ -321,6 +361,7 @@ class ReplicatedMachine(SessionMachine):
             self._reader = StateReader(self.machine, self.commands.schemas)
             self.commands.is_log_described = self.command_level >= DESCRIBED_TYPES_LEVEL
             self.deployment.clear()
+            self._select_execution()
             self.epoch = self.change_log.origin_ms = 0
             self._idempotency_keys.clear()
             self._sessions_reader = SessionsReader(self._sessions)
@@ -344,7 +385,8 @@ class ReplicatedMachine(SessionMachine):
         """Restore one snapshot frame by its kind.
 
         V is the program version, E the epoch, S holds sessions, N is the result for an idempotency
-        key, O the time of the cluster's creation, D a record of `Deployment`, and F a field.
+        key, O the time of the cluster's creation, D a record of `Deployment`, R the state of
+        `EffectsReplication`, and F a field.
         """
         assert self._reader is not None, "a frame cannot precede the snapshot's format byte"
         match kind:
@@ -357,6 +399,8 @@ class ReplicatedMachine(SessionMachine):
                 self.change_log.origin_ms = int(content)
             case b"D":
                 self.deployment.restore_record(content)
+            case b"R":
+                self.effects.restore(content)
             case b"S":
                 session_bytes = self._unread_session_bytes + content
                 self._unread_session_bytes = session_bytes[
@@ -372,7 +416,7 @@ class ReplicatedMachine(SessionMachine):
                 try:
                     self._reader.read(content)
                 except (UnknownField, NotPlain) as error:
-                    raise _unreadable_snapshot(error) from error
+                    raise self._unreadable_snapshot(error) from error
 
     def finish_restore(self) -> None:
         """Install the restored state in the program's object, and notify the observers."""
@@ -381,10 +425,17 @@ class ReplicatedMachine(SessionMachine):
         try:
             self._reader.finish()
         except NotPlain as error:
-            raise _unreadable_snapshot(error) from error
+            raise self._unreadable_snapshot(error) from error
         self._reader = None
         self._notify_restored()
         self.stamp_ms = self._context.now_ms = self._sessions.stamp_ms
+
+    @property
+    def _remedy(self) -> str:
+        return _REMEDY + _EFFECTS_REMEDY if self.needs_preparation else _REMEDY
+
+    def _unreadable_snapshot(self, error: Exception) -> ProgramTooOld:
+        return ProgramTooOld(f"this program cannot read the snapshot: {error}. {self._remedy}")
 
     def on_snapshot_restored(self, index: Index) -> None:
         """Restart the change log, because the snapshot has skipped the calls up to `index`."""
@@ -401,10 +452,6 @@ class ReplicatedMachine(SessionMachine):
             "calls name their schema exactly if all nodes understand that"
         )
         self.deployment.check_invariants()
-
-
-def _unreadable_snapshot(error: Exception) -> ProgramTooOld:
-    return ProgramTooOld(f"this program cannot read the snapshot: {error}. {_REMEDY}")
 
 
 def _frames_to_chunks(

@@ -49,6 +49,7 @@ CALLS: Final = b"CALLS"
 NAMED: Final = b"NAMED"
 SETTLE: Final = b"SETTLE"
 
+VERSION: Final = b"VERSION"  # see `replicated_machine`
 CALL_HEADER: Final = Struct(">QQQ")  # session id, sequence number, lowest one in flight
 TEXT_CODEC: Final = "utf-8", "surrogatepass"
 
@@ -158,11 +159,22 @@ class SessionMachine(ProgramMachine, ABC):
         reply = self._apply(request)
         for observer in self.observers:
             observer.on_applied(request, stamp_ms)
-        self._requests_this_step += len(request) - 2 if request[0] == CALLS else 1
+        self._requests_this_step += self._count_calls(request)
         if self._requests_this_step < REQUESTS_PER_STEP:
             return reply
         self._requests_this_step = 0
         return Incremental(_yield_then_return(reply))
+
+    def _count_calls(self, request: Request) -> int:
+        return len(request) - 2 if request[0] == CALLS else 1
+
+    def has_cached_reply(self, request: Request) -> bool:
+        """Return whether `cached_reply` has a reply to the request."""
+        try:
+            self.cached_reply(request)
+        except KeyError:
+            return False
+        return True
 
     def cached_reply(self, request: Request) -> Reply:
         """Return the stored reply to an applied CALL, CALLS, NAMED or SETTLE request.

@@ -7,7 +7,7 @@ import attrs
 
 from leto.server.admin.health import find_conditions
 from leto.server.program import NotDone
-from leto.server.program.calls import CallSubmitter
+from leto.server.program.calls import CallSubmitter, LeaderDeclined
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.world import ClockTicked, Port
 from tests.support import programs
@@ -44,13 +44,16 @@ class Host:
         self.computer.kill()
         self.start(source)
 
-    def _await(self, submit):
+    def _await(self, submit, attempts=20):
         results = []
         submit(results.append)
         self.computer.tell(ClockTicked())
         self.calls.check_invariants()
         self.world.run_until(lambda: results)
         self.calls.check_invariants()
+        if isinstance(results[0], LeaderDeclined) and attempts:
+            self.world.run(50)
+            return self._await(submit, attempts - 1)
         if isinstance(results[0], NotDone):
             raise results[0]
         return results[0]
@@ -80,6 +83,16 @@ class Host:
 
     def snapshot(self):
         self._await(self.computer.node.program.snapshot)
+
+    def lead(self):
+        self._await(
+            functools.partial(self.computer.node.program.transfer, self.computer.settings.name)
+        )
+        self.world.run(20)
+
+    @property
+    def conditions(self):
+        return {each.name: each.text for each in find_conditions(self.computer.node.status)}
 
     def compare(self):
         return self.world.client(self.computer, Port.PEER).execute("RAFT COMPARE")

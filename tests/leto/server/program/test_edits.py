@@ -9,16 +9,17 @@ import pytest
 from leto.raft.errors import LetoError
 from leto.server.program import Refused
 from tests.support.program_edits import EDITS, ROWS
+from tests.support.programs import with_effects
 
 from .hosts import cluster
 
-MANUAL = Path(__file__).parents[4] / "docs/how-to/deploy-a-changed-class.md"
-TABLE = {
-    row[0]: list(row[1:])
-    for row in re.findall(
-        r"(?m)^\| ([^|]+) " + r"\| (works|stops|refused|warns|reported) " * 3, MANUAL.read_text()
-    )
-}
+MANUAL = Path(__file__).parents[4] / "docs/reference/class-edits.md"
+ROW = re.compile(r"(?m)^\| ([^|]+) " + r"\| (works|stops|refused|warns|reported) " * 3)
+EFFECTS_TABLE, DIFFERENCES = (
+    {row[0]: list(row[1:]) for row in ROW.findall(section)}
+    for section in MANUAL.read_text().split("## Classes without effects")
+)
+TABLE = EFFECTS_TABLE | DIFFERENCES
 
 
 class Reported(Exception):
@@ -106,3 +107,25 @@ def test_a_restart_and_a_rollback(row, name, new_world):
 )
 def test_a_rolling_deploy_and_a_rollback(row, name, world):
     assert TABLE[row][2] == outcome_of(lambda: roll(world, *EDITS[name]), ROWS[row][name])
+
+
+IN_CI = ("field: rename", "enum: remove a used member", "command: change the body and result")
+
+
+@pytest.mark.parametrize(
+    "row, name",
+    [
+        pytest.param(row, name, id=name, marks=[] if name in IN_CI else [pytest.mark.thorough])
+        for row in ROWS
+        for name in ROWS[row]
+    ],
+)
+def test_the_same_deploys_with_effects(row, name, new_world):
+    versions = [each._replace(source=with_effects(each.source)) for each in EDITS[name]]
+    deploys = [
+        lambda: restart(new_world(), *versions, has_snapshot=False),
+        lambda: restart(new_world(), *versions, has_snapshot=True),
+        lambda: roll(new_world(), *versions),
+    ]
+
+    assert EFFECTS_TABLE[row] == [outcome_of(deploy, ROWS[row][name]) for deploy in deploys]

@@ -1,0 +1,216 @@
+"""The application of changes to the fields of a machine, or of its draft.
+
+A list may have another order than the draft's, after an edit of types or an unrecorded change.
+So a removal looks for its element if that is not at the logged position. A missing or repeated
+key or element of a set raises `LookupError`, because going on would lose data silently.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from leto.replicated.changes import UndoLog
+from leto.replicated.codec import NotPlain
+from leto.replicated.contents import SharedDict, SharedSet
+from leto.replicated.effects.draft_lists import DraftList
+from leto.replicated.effects.formats import (
+    ADD,
+    DICT,
+    EDIT,
+    INSERT,
+    POP,
+    PUSH,
+    REMOVE,
+    REPLACE,
+    SPLICE,
+    Change,
+    Step,
+)
+from leto.replicated.effects.journal import Journal
+from leto.replicated.schema.model import Plain
+from leto.replicated.sorted_contents import SharedSortedDict, SharedSortedSet
+from leto.replicated.value_types import ValueType
+
+# ruff: noqa: ANN401 - values, collections and their stored types
+
+_get: Final[Any] = list.__getitem__
+_put: Final[Any] = list.__setitem__
+
+
+class ChangeApplier:
+    """The applier for a machine with this `undo_log`, or for its draft if there is a `journal`.
+
+    Attributes:
+        decoded: The values of one call's changes, by the identity of their plain data. The draft
+            and the machine share them, which saves time and memory.
+    """
+
+    def __init__(self, undo_log: UndoLog, journal: Journal | None = None) -> None:
+        self.decoded: dict[int, object] = {}
+        self._undo_log = undo_log
+        self._journal = journal
+
+    def apply(self, stored_type: Any, old: Any, change: Change) -> Any:
+        """Change a collection in place or build a new value, and return what to store.
+
+        Raises:
+            NotPlain: The program's classes reject a value.
+            LookupError: `old` lacks something that the change refers to.
+        """
+        kind = change[0]
+        if type(stored_type) is ValueType:
+            if kind == REPLACE:
+                return self._decode(stored_type, change[1])
+            elements = list(old)  # the writer has a collection where this version has a tuple
+            for step in change[1:]:
+                _apply_list_step(elements, step, lambda plain: stored_type.codec.decode([plain])[0])
+            return stored_type.codec.normalize(elements)
+        if self._journal is None:
+            self._undo_log.prepare_change(getattr(old, "elements", old))
+        else:
+            old = self._journal.adopt(old)
+        if kind == DICT:
+            self._change_dict(old, *change[1:])
+        elif kind == REPLACE:
+            _refill(old, self._decode(stored_type, change[1]))
+        elif isinstance(old, list):
+            self._change_list(old, change[1:])
+        else:
+            self._change_set(old, change[1:])
+        return old
+
+    def _decode(self, stored_type: Any, plain: Plain) -> Any:
+        if type(plain) is not dict and type(plain) is not list:
+            return stored_type.codec.decode(plain)
+        if id(plain) not in self.decoded:
+            self.decoded[id(plain)] = self._build(stored_type, plain)
+        return self.decoded[id(plain)]
+
+    def _build(self, stored_type: Any, plain: Plain) -> object:
+        if isinstance(stored_type, ValueType):
+            return stored_type.codec.decode(plain)
+        return stored_type.add_chunk(stored_type.empty(self._undo_log), plain, self._undo_log)
+
+    def _change_dict(self, target: Any, removed: Plain, entries: Plain, order: Plain) -> None:
+        decode_key, element = target.stored_type.key.codec.decode, target.stored_type.element
+        is_sorted = isinstance(target, SharedSortedDict)
+        for key in map(decode_key, removed):
+            (SharedSortedDict if is_sorted else dict).__delitem__(target, key)
+        for plain_key, change in entries:
+            key = decode_key(plain_key)
+            if change[0] == INSERT:
+                _require_new(key, target)
+                value = self._decode(element, change[1])
+            else:
+                value = self.apply(element, dict.__getitem__(target, key), change)
+            if is_sorted:
+                target.fill([key], [value])
+            else:
+                dict.__setitem__(target, key, value)
+        if order and not is_sorted:
+            items = list(dict.items(target))
+            dict.clear(target)
+            for start, stop in [*order, (max(stop for _, stop in order), None)]:
+                dict.update(target, items[start:stop])
+
+    def _change_list(self, target: Any, steps: list[Step]) -> None:
+        element = target.stored_type.element
+        decode = partial(self._decode, element)
+        checks_order = self._journal is None and not target.stored_type.is_nested
+        for step in steps:
+            if step[0] == EDIT:
+                _put(target, step[1], self.apply(element, _get(target, step[1]), step[2]))
+                continue
+            if checks_order and step[0] in (SPLICE, POP):
+                start, removed = (0, step[2:]) if step[0] == POP else step[1:3]
+                if _get(target, slice(start, start + len(removed))) != removed:
+                    with suppress(NotPlain):  # the writer's elements are collections
+                        _move_into_place(target, start, list(map(decode, removed)))
+            _apply_list_step(target, step, decode)
+        if isinstance(target, DraftList):
+            target.recorded_length = len(target)
+
+    def _change_set(self, target: Any, steps: list[Step]) -> None:
+        for step in steps:
+            value = self._decode(target.stored_type.element, step[1])
+            if step[0] == ADD:
+                if isinstance(target, SharedSet | SharedSortedSet):
+                    _require_new(value, target)
+                target.fill([value])
+            elif type(target) is SharedSet:
+                dict.__delitem__(target.elements, value)
+            else:
+                target.pop(_find(target, value, step[2]))
+
+
+def _refill(target: Any, source: Any) -> None:
+    """Give a collection the content of another, so that a reader's reference to it stays valid."""
+    if isinstance(source, SharedDict):
+        (SharedSortedDict if isinstance(source, SharedSortedDict) else dict).clear(target)
+        target.fill(*source.stored_copy())
+        return
+    if isinstance(source, list):
+        list.clear(target)
+    elif type(source) is SharedSet:
+        dict.clear(target.elements)
+    else:
+        target.clear()
+    target.fill(source.stored_copy())
+
+
+def _require_new(value: object, target: Any) -> None:
+    if value in target:
+        raise LookupError(f"{value!r:.100} would occur twice")
+
+
+def _find(target: Any, value: object, position: int | None) -> int:
+    """Return the position of an element, and prefer the logged one."""
+    if position is not None and position < len(target) and target[position] == value:
+        return position
+    if value not in target:
+        raise KeyError(value)
+    return int(target.index(value))
+
+
+def _apply_list_step(target: list[Any], step: Step, decode: Callable[[Plain], object]) -> None:
+    """Apply a step to a list of values. It is a step of a set if the writer's field is one."""
+    kind = step[0]
+    if kind == SPLICE:
+        _, start, removed, added = step
+        if start + len(removed) > len(target):
+            raise LookupError("the list is too short")
+        _put(target, slice(start, start + len(removed)), map(decode, added))
+    elif kind == PUSH:
+        value = decode(step[2])
+        list.append(target, value)
+        position = len(target) - 1
+        while position > step[1]:
+            _put(target, position, _get(target, (position - 1) // 2))
+            position = (position - 1) // 2
+        _put(target, position, value)
+    elif kind == POP:
+        position, value = step[1], list.pop(target)
+        get, put = _get.__get__(target), _put.__get__(target)  # faster in the loop
+        while target and position >= 0:
+            displaced = get(position)
+            put(position, value)
+            position, value = (position - 1) // 2, displaced
+    elif kind == ADD:
+        list.insert(target, len(target) if step[2] is None else step[2], decode(step[1]))
+    else:
+        assert kind == REMOVE, f"{kind!r} is not a step of a list"
+        list.pop(target, _find(target, decode(step[1]), step[2]))
+
+
+def _move_into_place(target: list[Any], start: int, values: list[object]) -> None:
+    """Swap the elements that are about to be removed to `start`, if they are elsewhere."""
+    if _get(target, slice(start, start + len(values))) == values:
+        return
+    for position, value in enumerate(values, start):
+        for bounds in (position, len(target)), (0, start):
+            with suppress(ValueError):
+                found = list.index(target, value, *bounds)
+                _put(target, found, _get(target, position))
+                _put(target, position, value)
+                break

@@ -1,0 +1,40 @@
+"""The check for a `defaultdict` whose factory would change when it is stored.
+
+A factory is code, so it is not stored. A decoded `defaultdict` gets the type of its values instead.
+"""
+
+import typing
+from collections import defaultdict
+from contextlib import suppress
+from functools import cache
+from typing import Any, get_args
+
+from leto.replicated.codec import NotPlain, Type, origin_of
+from leto.replicated.values import parts_of
+
+
+@cache
+def has_defaultdict(annotation: Type) -> bool:
+    """Return whether a type, or a field of one of its records or their subclasses, is one."""
+    found = [annotation]
+    for current in found:  # grows meanwhile
+        origin, inner = origin_of(current), list(get_args(current))
+        if isinstance(origin, type):
+            with suppress(NameError):
+                if hints := typing.get_type_hints(origin):
+                    inner += [*hints.values(), *type.__subclasses__(origin)]
+        found += [each for each in inner if each not in found and origin is not typing.ClassVar]
+    return defaultdict in map(origin_of, found)
+
+
+def check_factories(value: Any, stored: Any) -> None:  # noqa: ANN401 - any value
+    """Raise `NotPlain` if a missing key would get another value in `stored` than in `value`."""
+    if isinstance(value, defaultdict) and isinstance(stored, defaultdict):
+        own, other = value.default_factory, stored.default_factory
+        if own is not other and (own is None or other is None or repr(own()) != repr(other())):
+            raise NotPlain(
+                f"the factory of {value!r:.100} cannot be stored: use a dict, and pass the default"
+                " to get or setdefault"
+            )
+    for part, stored_part in zip(parts_of(value), parts_of(stored), strict=False):
+        check_factories(part, stored_part)

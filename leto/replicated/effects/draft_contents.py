@@ -1,0 +1,224 @@
+"""The dicts, sets and sorted collections of a draft, which remember what a command replaces.
+
+A dict stores the command's own objects, as in Python. Keys and the elements of sets are immutable,
+so they are normalized at once.
+"""
+
+from functools import partial
+from typing import Any, Final, SupportsIndex
+
+from leto.replicated.contents import SharedDict, SharedList, SharedSet
+from leto.replicated.copiers import MISSING
+from leto.replicated.copying_contents import CopyingDict, CopyingList
+from leto.replicated.effects.draft_lists import CopyingDraftList, DraftList
+from leto.replicated.effects.formats import ADD, REMOVE
+from leto.replicated.effects.journal import Journal
+from leto.replicated.sorted_contents import (
+    SharedSortedDict,
+    SharedSortedKeyList,
+    SharedSortedList,
+    SharedSortedSet,
+)
+
+# ruff: noqa: ANN401 - elements of any type
+
+
+class DraftDict(SharedDict[Any, Any]):
+    """A dict of a draft. The attributes exist while the command has touched it.
+
+    Attributes:
+        replaced: The old value of each touched key that the dict has; `MISSING` if it was appended.
+        removed: The old entries that were deleted, even if their keys were appended again.
+        cleared: The old entries that `clear` has deleted, if it was called.
+    """
+
+    stored_type: Any
+    undo_log: Journal
+    is_touched = False
+    replaced: dict[Any, Any]
+    removed: dict[Any, Any]
+    cleared: dict[Any, Any] | None
+
+    def _touch(self) -> None:
+        self.undo_log.touch(self, self._revert)
+        self.is_touched, self.replaced, self.removed, self.cleared = True, {}, {}, None
+
+    def old_content(self) -> dict[Any, Any]:
+        """Return the old entries of a touched dict in their order, except the `removed` ones."""
+        if self.cleared is not None:
+            return self.cleared
+        content = dict(zip(*self.stored_copy(), strict=True))
+        self._undo_replacements_in(content)
+        return content
+
+    def _undo_replacements_in(self, content: dict[Any, Any]) -> None:
+        for key, old in self.replaced.items():
+            if old is MISSING:
+                dict.pop(content, key, None)
+            else:
+                dict.__setitem__(content, key, old)
+
+    def _revert(self) -> None:
+        self._undo_replacements_in(self)
+        if self.cleared or self.removed:
+            dict.update(self, (self.cleared or {}) | self.removed)
+        self.is_touched = False
+        del self.replaced, self.removed, self.cleared
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        if not self.is_touched:
+            self._touch()
+        key = self._index_key(key)
+        self.replaced.setdefault(key, dict.get(self, key, MISSING))
+        dict.__setitem__(self, key, value)
+
+    def __delitem__(self, key: Any) -> None:
+        value = dict.__getitem__(self, key)
+        if not self.is_touched:
+            self._touch()
+        key = self._unindex_key(key)
+        if (old := self.replaced.pop(key, value)) is not MISSING:
+            self.removed[key] = old
+        dict.__delitem__(self, key)
+
+    def clear(self) -> None:
+        if not self.is_touched:
+            self._touch()
+        self.cleared, self.replaced = self.old_content(), {}
+        dict.clear(self)
+
+    def _index_key(self, key: object) -> object:
+        """Prepare to store a value for `key`, and return the normalized key."""
+        return self.stored_type.key.codec.normalize(key)
+
+    def _unindex_key(self, key: object) -> object:
+        """Prepare to delete `key`, and return the stored key that equals it."""
+        self.undo_log.has_lost_order = True
+        return self._stored_key(key)
+
+
+class _CheckingOut(DraftDict):
+    """The reads of a dict whose values a command can change in place."""
+
+    def __getitem__(self, key: Any) -> Any:
+        stored, journal, stored_type = dict.__getitem__(self, key), self.undo_log, self.stored_type
+        if not journal.is_recording or (self.is_touched and key in self.replaced):
+            return stored
+        kept, value = journal.check_out(stored, stored_type)
+        if value is not stored or stored_type.is_nested:
+            if not self.is_touched:
+                self._touch()
+            self.replaced[self._stored_key(key)] = kept
+            dict.__setitem__(self, key, value)
+        return value
+
+
+class _CopyingDraftDict(_CheckingOut, CopyingDict[Any, Any]):
+    """An ordinary dict of such values."""
+
+
+class _DraftSortedDict(DraftDict, SharedSortedDict):
+    """A sorted dict. Its list of keys records how to undo its own changes."""
+
+    def _index_key(self, key: object) -> object:
+        key = self.stored_type.key.to_element(key, self.undo_log)
+        if key not in self:
+            self._list.add_stored(key)
+        return key
+
+    def _unindex_key(self, key: object) -> object:
+        return self._list.pop(self.index(key))
+
+    def clear(self) -> None:
+        super().clear()
+        self._list.clear()
+
+
+class _CopyingDraftSortedDict(_CheckingOut, _DraftSortedDict):
+    """A sorted dict of values that a command can change in place."""
+
+
+class DraftSorted:
+    """What a sorted list or set of a draft adds to its base class, which undoes the changes.
+
+    Attributes:
+        steps: The kind, element and position of each change before the first `clear`.
+        cleared: The elements that this `clear` has removed, if there was one.
+    """
+
+    undo_log: Any
+    bisect_right: Any
+    stored_type: Any
+
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self._forget()
+
+    def _forget(self) -> None:
+        self.steps: list[tuple[str, object, int]] = []
+        self.cleared: list[object] | None = None
+
+    @property
+    def _base(self) -> Any:
+        return super()
+
+    def _add_step(self, kind: str, element: object, position: int) -> None:
+        if self.undo_log.is_recording and self.cleared is None:
+            self.undo_log.touch(self, self._forget)
+            self.steps.append((kind, element, position))
+
+    def add(self, value: object) -> None:
+        value = self.stored_type.element.to_element(value, self.undo_log)
+        length = self._base.__len__()
+        self._base.add_stored(value)
+        if self._base.__len__() > length:
+            self._add_step(ADD, value, self.bisect_right(value) - 1)
+
+    def pop(self, index: SupportsIndex = -1) -> Any:
+        positions, value = range(self._base.__len__()), self._base.pop(index)
+        self._add_step(REMOVE, value, positions[index])
+        return value
+
+    def clear(self) -> None:
+        if self.undo_log.is_recording and self.cleared is None:
+            self.undo_log.touch(self, self._forget)
+            self.cleared = self._base.stored_copy()
+        self._base.clear()
+
+
+class _DraftSortedList(DraftSorted, SharedSortedList):
+    pass
+
+
+class _DraftSortedKeyList(DraftSorted, SharedSortedKeyList):
+    pass
+
+
+class _DraftSortedSet(DraftSorted, SharedSortedSet):
+    pass
+
+
+def copy_collection(stored: Any, journal: Journal) -> Any:
+    """Return a collection of a draft with the same elements, including any inner collections."""
+    stored_type = stored.stored_type
+    if type(stored) is SharedSet:
+        return SharedSet(copy_collection(stored.elements, journal), stored_type)
+    plain_class, copying_class = _CLASSES[type(stored)]
+    has_mutable_elements = stored_type.is_nested or stored_type.may_have_mutable_part
+    copy = (copying_class if has_mutable_elements else plain_class)(stored_type, journal)
+    if isinstance(stored, SharedDict):
+        copy.fill(*stored.stored_copy())
+    else:
+        copy.fill(stored.stored_copy())
+    return copy
+
+
+# For each collection of a machine: that of a draft, without and with mutable elements.
+_CLASSES: Final[dict[type, tuple[Any, ...]]] = {
+    **dict.fromkeys((SharedList, CopyingList), (DraftList, CopyingDraftList)),
+    **dict.fromkeys((SharedDict, CopyingDict), (DraftDict, _CopyingDraftDict)),
+    SharedSortedDict: (_DraftSortedDict, _CopyingDraftSortedDict),
+    SharedSortedSet: (_DraftSortedSet,) * 2,
+    SharedSortedList: (partial(_DraftSortedList, is_index=False),) * 2,
+    SharedSortedKeyList: (partial(_DraftSortedKeyList, is_index=False),) * 2,
+}

@@ -1,0 +1,239 @@
+"""The lists of a draft, which remember the old content of each range that a command touches."""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Sized
+from operator import attrgetter
+from operator import index as as_index
+from typing import Any, Final, Self, SupportsIndex
+
+import attrs
+
+from leto.replicated import heaps
+from leto.replicated.contents import SharedList
+from leto.replicated.copying_contents import CopyingList
+from leto.replicated.effects.formats import POP, PUSH
+from leto.replicated.effects.journal import Journal
+
+# ruff: noqa: ANN401 - elements of any type
+
+_SHIFTED_HUNKS_MAX: Final = 64  # more are merged, so that many insertions take no quadratic time
+_get: Final[Any] = list.__getitem__
+_stop_of: Final = attrgetter("stop")
+
+
+@attrs.define
+class Hunk:
+    """A range of a list's current positions, and the elements that it has replaced."""
+
+    start: int
+    stop: int
+    old: list[Any]
+
+
+class DraftList(SharedList[Any], heaps.SelfRecordingHeap):
+    """A list that stores the command's own objects, as in Python.
+
+    Attributes:
+        heap_steps: The kind, position and element of each heap operation before the first hunk.
+        hunks: The touched ranges, in ascending order.
+        recorded_length: The length that follows from the recorded changes.
+    """
+
+    stored_type: Any
+    undo_log: Journal
+
+    def __init__(self, stored_type: Any, journal: Journal) -> None:
+        super().__init__(stored_type, journal)
+        self.heap_steps: list[tuple[str, int, object]] = []
+        self.hunks: list[Hunk] = []
+        self.recorded_length = 0
+
+    def fill(self, values: Iterable[Any]) -> None:
+        list.extend(self, values)
+        self.recorded_length = len(self)
+
+    def old_content(self) -> list[Any]:
+        """Return the elements as they were before the first hunk."""
+        content = list.copy(self)
+        self._undo_hunks_in(content)
+        return content
+
+    def _undo_hunks_in(self, content: list[Any]) -> None:
+        for hunk in reversed(self.hunks):
+            list.__setitem__(content, slice(hunk.start, hunk.stop), hunk.old)
+
+    def _revert(self) -> None:
+        self._undo_hunks_in(self)
+        self.hunks, self.recorded_length = [], len(self)
+
+    def _touch(self, start: int, stop: int, growth: int = 0) -> None:
+        """Record that a range is about to be replaced with one that is longer by `growth`."""
+        hunks = self.hunks
+        if not hunks:
+            self.undo_log.touch(self, self._revert)
+        number = bisect_left(hunks, start, key=_stop_of)
+        if number == len(hunks) or hunks[number].start > start:
+            hunks.insert(number, Hunk(start, start, []))
+        if growth and len(hunks) - number > _SHIFTED_HUNKS_MAX:
+            stop = len(self)
+        hunk, following = hunks[number], number + 1
+        while following < len(hunks) and hunks[following].start < stop:
+            hunk.old += _get(self, slice(hunk.stop, hunks[following].start)) + hunks[following].old
+            hunk.stop = hunks[following].stop
+            following += 1
+        del hunks[number + 1 : following]
+        hunk.old += _get(self, slice(hunk.stop, stop))
+        hunk.stop = max(hunk.stop, stop) + growth
+        if growth:
+            self.recorded_length += growth
+            for later in hunks[number + 1 :]:
+                later.start += growth
+                later.stop += growth
+
+    def _splice(self, start: int, stop: int, values: list[Any]) -> None:
+        self._touch(start, stop, len(values) - (stop - start))
+        self._note_stored(values)
+        list.__setitem__(self, slice(start, stop), values)
+
+    def _note_stored(self, values: list[Any]) -> None:
+        """Do nothing, because this list hands out its elements themselves."""
+
+    def _position_of(self, index: SupportsIndex) -> int:
+        _get(self, index)  # raises Python's error
+        return as_index(index) % len(self)
+
+    def __setitem__(self, index: Any, value: Any) -> None:
+        if not isinstance(index, slice):
+            position = self._position_of(index)
+            self._splice(position, position + 1, [value])
+            return
+        values = list(value)
+        start, stop, step = index.indices(len(self))
+        if step == 1:
+            self._splice(start, max(start, stop), values)
+        else:
+            self.record_full_copy()
+            self._note_stored(values)
+            list.__setitem__(self, index, values)
+
+    def __delitem__(self, index: SupportsIndex | slice) -> None:
+        if not isinstance(index, slice):
+            position = self._position_of(index)
+            self._splice(position, position + 1, [])
+        elif positions := range(len(self))[index]:
+            first, last = sorted((positions[0], positions[-1]))
+            self._touch(first, last + 1, -len(positions))
+            list.__delitem__(self, index)
+
+    def __imul__(self, times: SupportsIndex) -> Self:
+        self[:] = list(self) * times
+        return self
+
+    def append(self, value: Any) -> None:
+        self._splice(len(self), len(self), [value])
+
+    def extend(self, values: Iterable[Any]) -> None:
+        if isinstance(values, Sized):
+            self[len(self) :] = values
+        else:
+            for value in values:  # a generator may read this list
+                self.append(value)
+
+    def insert(self, index: SupportsIndex, value: Any) -> None:
+        self[as_index(index) : index] = [value]
+
+    def pop(self, index: SupportsIndex = -1) -> Any:
+        if not -len(self) <= as_index(index) < len(self):
+            return list.pop(self, index)  # raises Python's error
+        value = self[index]
+        del self[index]
+        return value
+
+    def clear(self) -> None:
+        del self[:]
+
+    def reverse(self) -> None:
+        self.record_full_copy()
+        list.reverse(self)
+
+    def sort(self, *, key: Any = None, reverse: bool = False) -> None:
+        self[:] = sorted(self, key=key, reverse=reverse)
+
+    def record_full_copy(self) -> None:
+        self._touch(0, len(self))
+
+    # --- heaps ---
+
+    @property
+    def _can_log_heap_steps(self) -> bool:
+        return not (self.hunks or self.stored_type.is_nested)
+
+    def _touch_path_to(self, position: int) -> None:
+        while position >= 0:
+            self._touch(position, position + 1)
+            position = (position - 1) // 2
+
+    def _add_heap_step(self, kind: str, element: object, moved: object, leaf: int) -> None:
+        """Record a push or pop, after which `moved` is on the path between `leaf` and the root."""
+        position = max(leaf, 0)
+        while position and _get(self, position) is not moved:
+            position = (position - 1) // 2
+        self.heap_steps.append((kind, position, element))
+        self.recorded_length += 1 if kind == PUSH else -1
+
+    def _undo_heap_step(self, undo: Callable[..., None], *arguments: object) -> None:
+        if self.recorded_length == len(self):  # otherwise the draft replaces this list
+            undo(self, *arguments)
+            self.recorded_length = len(self)
+        self.heap_steps.clear()
+
+    def push_with(self, push: Callable[..., None], item: object) -> None:
+        self._note_stored([item])
+        if not self._can_log_heap_steps:
+            self._touch_path_to((len(self) - 1) // 2)
+            self._touch(len(self), len(self), 1)
+            push(self, item)
+            return
+        self.undo_log.touch(self, self._undo_heap_step, heaps.undo_push, item)
+        try:
+            push(self, item)
+        finally:  # the command may catch the error of a comparison
+            self._add_heap_step(PUSH, item, item, len(self) - 1)
+
+    def pop_with(self, pop: Callable[..., object], leaf: int) -> object:
+        root, last = self[0], _get(self, -1)
+        if not self._can_log_heap_steps:
+            self._touch_path_to(leaf)
+            self._touch(len(self) - 1, len(self), -1)
+            return pop(self)
+        self.undo_log.touch(self, self._undo_heap_step, heaps.undo_pop, root, last, leaf)
+        try:
+            return pop(self)
+        finally:
+            self._add_heap_step(POP, root, last, leaf)
+
+    def replace_with(self, replace: Callable[..., object], item: object, leaf: int) -> object:
+        root = self[0]
+        self._touch_path_to(leaf)
+        self._note_stored([item])
+        replace(self, item)
+        return root
+
+
+class CopyingDraftList(DraftList, CopyingList[Any]):
+    """A draft's list of elements that a command can change in place, so a read touches them."""
+
+    def _note_stored(self, values: list[Any]) -> None:
+        self.undo_log.owned.update(zip(map(id, values), values, strict=True))
+
+    def __getitem__(self, index: Any) -> Any:
+        if isinstance(index, slice):
+            return [self[position] for position in range(len(self))[index]]
+        stored, journal = _get(self, index), self.undo_log
+        if not journal.is_recording or id(stored) in journal.owned:
+            return stored
+        kept, value = journal.check_out(stored, self.stored_type)
+        if value is not stored or self.stored_type.is_nested:
+            list.__setitem__(self, index, kept)
+            self[index] = value
+        return value

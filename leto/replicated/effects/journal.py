@@ -1,0 +1,70 @@
+"""The undo log of a draft, which also knows which objects belong to the running command."""
+
+from collections.abc import Callable
+from typing import Any
+
+from leto.replicated.changes import Undo, UndoLog
+
+# ruff: noqa: ANN401 - any collection
+
+
+class Journal(UndoLog):
+    """The state that the collections of one draft share.
+
+    Attributes:
+        is_recording: Whether a command's body is running. At other times, reads make no copies.
+        touched: The collections that the command has changed, or has read a mutable element of.
+        owned: The elements of lists that the command has stored or received, by identity.
+        inner_lists: The lists inside other collections that it has received.
+        has_lost_order: Whether a rollback would put a deleted key back at another position.
+    """
+
+    __slots__ = (
+        "_copy_collection",
+        "has_lost_order",
+        "inner_lists",
+        "is_recording",
+        "owned",
+        "touched",
+    )
+
+    def __init__(self, copy_collection: Callable[[Any, "Journal"], Any]) -> None:
+        super().__init__()
+        self.commit()
+        self._copy_collection = copy_collection
+        self.is_recording = self.has_lost_order = False
+        self.owned: dict[int, object] = {}
+        self.inner_lists: list[Any] = []
+        self.touched: list[object] = []
+
+    def touch(self, collection: object, undo: Undo, *arguments: object) -> None:
+        """Record that the command touches a collection, and how to revert that."""
+        if not self.is_open:
+            self.prepare_change(None)  # raises
+        self._undo.append((undo, arguments))
+        self.touched.append(collection)
+
+    def adopt(self, collection: Any) -> Any:
+        """Return a collection of the draft as it is, and a shallow copy of one of the machine."""
+        is_own = getattr(collection, "elements", collection).undo_log is self
+        return collection if is_own else self._copy_collection(collection, self)
+
+    def check_out(self, stored: Any, collection_type: Any) -> tuple[Any, Any]:
+        """Return what a collection keeps for an element that the command reads, and what it gets.
+
+        An inner collection records its own changes. A value with a mutable part is copied.
+        """
+        if not collection_type.is_nested:
+            return stored, collection_type.element.copy(stored)
+        inner = self.adopt(stored)
+        if isinstance(inner, list):
+            self.inner_lists.append(inner)
+        return inner, inner
+
+    def end_command(self) -> None:
+        """Revert all that the command has done, and forget it."""
+        self.roll_back()
+        self.has_lost_order = False
+        self.touched.clear()
+        self.owned.clear()
+        self.inner_lists.clear()

@@ -1,0 +1,10 @@
+"""Effects replication for a class with `effects=True`: only the leader runs a command.
+
+`leto.replicated.effects` computes and applies the changes. This package puts them into the log.
+
+- `requests` has the log's format. `preparation` writes it on the leader, and `replication` applies
+  it on every node.
+- `version_guard` decides whether this leader may serve a call while the hosts run different
+  versions. It relies on `dropped_values`, which records whose copy is incomplete.
+- `tasks` has a node's background work, and what it reports.
+"""

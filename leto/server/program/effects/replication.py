@@ -1,0 +1,167 @@
+"""The execution of a class with `effects=True`: every node applies the outcomes in the log.
+
+Invariants:
+    1. No command runs while the log is applied. A call without an outcome has no effect.
+    2. An outcome takes effect only at the revision on which it was prepared.
+    3. The draft is discarded as soon as the object gets a change that is not the draft's next one.
+"""
+
+from collections.abc import Callable
+
+from leto.replicated import Machine
+from leto.replicated.described_calls import DescribedCommandTable
+from leto.replicated.effects.draft import Draft, FieldWriter
+from leto.replicated.effects.translation import translate_effects
+from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.schema.model import Incompatible
+from leto.resp import Reply, Request
+from leto.server.program.deployment import Deployment
+from leto.server.program.effects.dropped_values import DroppedValues
+from leto.server.program.effects.preparation import CallPreparation, Leader
+from leto.server.program.effects.requests import (
+    CONTENTS,
+    DROPPED,
+    NOT_PREPARED,
+    OUTCOMES,
+    REPLY,
+    REWRITE,
+)
+from leto.server.program.effects.version_guard import VersionGuard
+from leto.server.program.session_machine import SessionMachine, unpack_responses
+
+
+class EffectsReplication:
+    """The `Execution` from `EFFECTS_LEVEL` on, and the owner of the leader's draft.
+
+    Attributes:
+        leader: The node's services for preparations.
+        dropped: The values that this and the other copies lack.
+        lost_fields: The fields in which the draft has had a change that it could not record.
+    """
+
+    def __init__(
+        self,
+        node: SessionMachine,
+        machine: Machine,
+        commands: DescribedCommandTable,
+        deployment: Deployment,
+    ) -> None:
+        self.leader = Leader()
+        self.lost_fields: dict[str, None] = {}
+        self._node = node
+        self._machine = machine
+        self._commands = commands
+        self._deployment = deployment
+        self._own_id = commands.schemas.own.id.encode()
+        self._outcomes: Request = ()  # the schema and the packed part of the current OUTCOMES
+        self.reset()
+
+    def reset(self) -> None:
+        """Start without outcomes, because the object is converted or restored."""
+        self.dropped = DroppedValues(self._commands.schemas)
+        self._revision = 0
+        self._writer = FieldWriter(self._machine)
+        self._draft: Draft | None = None
+        self._is_draft_check_due = False
+
+    # --- the leader ---
+
+    @property
+    def is_executing(self) -> bool:
+        """True while a command runs on the draft."""
+        return self._draft is not None and self._draft.context.undo_log.is_open
+
+    def prepare(self, stamp_ms: int, bytes_max: int) -> CallPreparation:
+        """Return the preparation of the next entry. All earlier ones must have been applied."""
+        schemas = self._commands.schemas
+        if self._draft is None or self._draft.pending:  # pending outcomes were lost on their way
+            self._draft = Draft(
+                self._machine, self._commands, [*self.dropped.missing_fields, *schemas.edited_keys]
+            )
+        self._draft.update_context()
+        context = self._draft.context
+        context.now_ms, context.epoch = max(stamp_ms, self._node.stamp_ms), self._node.epoch
+        return CallPreparation(
+            machine=self._node,
+            draft=self._draft,
+            schema=schemas.own,
+            guard=VersionGuard(self._deployment, schemas, self.dropped),
+            leader=self.leader,
+            revision=self._revision,
+            bytes_max=bytes_max,
+        )
+
+    def check_draft(self) -> None:
+        """Compare the draft with the object, as soon as that has all recorded changes."""
+        self._is_draft_check_due = self._draft is not None and bool(self._draft.pending)
+        if self._draft is None or self._is_draft_check_due:
+            return
+        if paths := self._draft.find_unrecorded_changes():
+            self.lost_fields |= dict.fromkeys(paths)
+            self._draft = None
+
+    # --- all nodes ---
+
+    def apply(self, request: Request, deduplicate: Callable[[Request], Reply]) -> Reply:
+        """Apply a request of `requests`, or one with calls that the leader has not prepared."""
+        name = request[0]
+        if name == REPLY:
+            return request[1]
+        if name == OUTCOMES and int(request[1]) == self._revision:
+            self._outcomes = request[2:4]
+            return deduplicate(request[4:])
+        if name == CONTENTS and int(request[1]) == self._revision:
+            self._revision += 1
+            self._apply_effects(*request[2:])
+        elif name == DROPPED:
+            self.dropped.apply_report(*map(bytes.decode, request[1:]))
+        elif name not in (CONTENTS, REWRITE):
+            call = request[4:] if name == OUTCOMES else request
+            return deduplicate(call) if self._node.has_cached_reply(call) else NOT_PREPARED
+        return b""
+
+    def execute(self, bodies: Request) -> list[bytes]:
+        """Apply the effects of the current OUTCOMES request, and return its responses."""
+        (schema_id, packed), self._outcomes = self._outcomes, ()
+        parts = unpack_responses(packed, 2 * len(bodies))
+        self._revision += 1
+        for encoded in filter(None, parts[1::2]):
+            draft = self._draft
+            if (
+                draft
+                and draft.pending
+                and draft.pending[0][0] == encoded
+                and schema_id == self._own_id
+            ):
+                draft.commit()
+            else:
+                self._apply_effects(schema_id, encoded)
+        if self._is_draft_check_due:
+            self.check_draft()
+        return parts[::2]
+
+    def _apply_effects(self, schema_id: bytes, encoded: bytes) -> None:
+        """Apply effects that the draft lacks. Raise `NotPlain` if this program cannot."""
+        if self._draft is not None:
+            self.check_draft()
+            self._draft = None
+        effects, schemas = from_bytes(encoded), self._commands.schemas
+        if schema_id != self._own_id:
+            effects = translate_effects(effects, schemas.translator(schema_id.decode()))
+        misfits = self._writer.apply(effects, {})
+        # A copy that lacks values gets the leader's content after the next comparison.
+        if misfits and not self.dropped.missing:
+            raise Incompatible(misfits[0])
+
+    # --- snapshots ---
+
+    def snapshot(self) -> bytes:
+        """Return the revision, the hosts' reports, and the places that this copy lacks."""
+        return to_bytes(
+            [self._revision, list(self.dropped.by_host.items()), sorted(self.dropped.own)]
+        )
+
+    def restore(self, encoded: bytes) -> None:
+        """Restore the result of `snapshot`."""
+        self._revision, reports, places = from_bytes(encoded)
+        self.dropped.by_host, self.dropped.in_snapshot = dict(reports), set(places)

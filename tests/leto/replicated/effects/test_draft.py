@@ -1,0 +1,246 @@
+"""What a command on a draft logs, and what it refuses."""
+
+import pytest
+
+from leto.replicated import BytesAdapter, NotPlain, ReadOnly
+from leto.server.program.session_machine import ProgramTooOld
+from tests.support.commands import call
+from tests.support.programs import EffectsLog, load, restored, with_effects
+
+TYPES = """
+from collections import defaultdict
+from dataclasses import replace
+from functools import partial
+@record
+class Job:
+    number: int
+    name: str = "mail"
+@record
+class Cart:
+    items: list[int]
+    note: str = ""
+@record
+class Quota:
+    left: defaultdict[str, int]
+push, heapify = partial(heapq.heappush), partial(heapq.heapify)
+N = range(1_000)
+"""
+
+
+def program(field, body, types=TYPES):
+    return f"{types}\nclass App(Machine):\n x: {field}\n @command\n def run(self) -> None: {body}"
+
+
+def log_of(field, body):
+    scope = load(with_effects(program(field, body)))
+    return EffectsLog(scope["App"](), scope["App"]()), scope
+
+
+JOBS, FILTER = (
+    "dict[int, Job] = {n: Job(n) for n in N}",
+    "{k: v for k, v in self.x.items() if k != 7}",
+)
+
+
+@pytest.mark.parametrize(
+    "field, body",
+    [
+        (JOBS, f"self.x = {FILTER}"),
+        pytest.param(
+            JOBS.replace("N}", "range(100_000)}"), f"self.x = {FILTER}", marks=pytest.mark.thorough
+        ),
+        (JOBS, "self.x = {-1: Job(0), **self.x}"),
+        (JOBS, f"kept = {FILTER}; self.x.clear(); self.x.update(kept)"),
+        (JOBS, "self.x.clear()"),
+        ("dict[int, Cart] = {n: Cart([n]) for n in N}", f"self.x = {FILTER}"),
+        (
+            "dict[int, list[int]] = {n: [n, 0] for n in N}",
+            "self.x = {k: [n for n in v if n != 7] for k, v in self.x.items()}",
+        ),
+        ("SortedDict[int, int] = SortedDict(zip(N, N))", f"self.x = SortedDict({FILTER})"),
+        (
+            "list[Job] = list(map(Job, N))",
+            "self.x = [replace(j) for j in self.x if j.number % 400]",
+        ),
+        (
+            "list[Cart] = [Cart([n]) for n in N]",
+            "self.x[:] = [c for c in self.x if c.items != [7]]",
+        ),
+        ("list[int] = list(N)", "self.x.append(7); self.x.sort()"),
+        ("list[int] = list(N)", "self.x = self.x[3:] + self.x[:3]"),
+        ("list[int] = list(N)", "heapq.heappush(self.x, heapq.heappop(self.x))"),
+        ("set[int] = set(N)", "self.x = self.x - {7}"),
+        ("SortedList[int] = SortedList(N)", "self.x = SortedList(n for n in self.x if n != 7)"),
+    ],
+)
+def test_an_entry_is_as_small_as_its_change(field, body):
+    log, scope = log_of(field, body)
+    plain = type("Plain", (), {"x": scope["App"].x})
+    scope["App"].run.function(plain)
+
+    log.call("run")
+
+    assert log.last_bytes < 300
+    assert [plain.x] * 2 == [node.machine.x for node in log.nodes]
+
+
+@pytest.mark.parametrize(
+    "field, body, error, text",
+    [
+        ("list[int] = [1]", "self.x.append(2); push(self.x, 0)", ReadOnly, "changed x in a way"),
+        ("dict[int, list[int]] = {1: []}", "push(self.x[1], 0)", ReadOnly, "an element of x"),
+        ("list[Quota]", "self.x.append(Quota(defaultdict(lambda: 100)))", NotPlain, "factory"),
+        ("list[int]", "self.x.append('one')", NotPlain, "the field x: 'one' is not an int"),
+        ("list[SortedList[int | None]]", "self.x.append([1, None])", TypeError, "not supported"),
+        (JOBS, "del self.x[7]; self.x[-1]", KeyError, "-1"),
+    ],
+)
+def test_a_failed_command_leaves_the_draft_equal_to_the_object(field, body, error, text):
+    log, _ = log_of(field, body)
+    before = repr(log.leader.machine.x)
+
+    with pytest.raises(error, match=text):
+        log.call("run")
+
+    log.leader.effects.check_draft()
+    assert (before, {}) == (repr(log.leader.machine.x), log.leader.effects.lost_fields)
+
+
+@pytest.mark.parametrize(
+    "field, body, expected",
+    [
+        (
+            "list[Cart]",
+            "c = Cart([1]); self.x.append(c); c.items.pop()",
+            "[Cart(items=[], note='')]",
+        ),
+        ("tuple[float, ...] | tuple[int, ...] = ()", "self.x = (7,)", "(7,)"),
+        (
+            "list[Decimal] = [Decimal('1.0')] * 2",
+            "self.x = [Decimal(1)] * 2",
+            "[Decimal('1'), Decimal('1')]",
+        ),
+    ],
+)
+def test_the_exact_value_is_stored(field, body, expected):
+    log, _ = log_of(field, body)
+
+    log.call("run")
+
+    assert {expected} == {repr(node.machine.x) for node in log.nodes}
+
+
+def test_a_snapshot_that_has_begun_does_not_see_later_effects():
+    log, _ = log_of("dict[int, set[int]] = {1: {1}}", "self.x[1].add(2); self.x[2] = set()")
+    expected, late = list(log.leader.snapshot(10)), log.leader.snapshot(10)
+
+    log.call("run")
+
+    assert expected == list(late)
+
+
+CART = "@record\nclass Cart:\n items: list[float]\n note: str\n"
+
+
+@pytest.mark.parametrize(
+    "edited",
+    [
+        CART.replace("items", "prices"),
+        CART.replace("float", "Decimal").replace("\n note: str", ""),
+        CART.replace("list[float]", "tuple[float, ...] | None").replace("str", "str | None"),
+        CART.replace("@record\nclass Cart", "class Cart(BaseModel, frozen=True)"),
+        CART.replace("@record\nclass Cart", "class Cart(NamedTuple)"),
+        CART + " extra: int = 0\n def __post_init__(self): self.items.sort(reverse=True)",
+    ],
+)
+def test_another_version_follows_a_small_change_of_a_large_value(edited):
+    field = "dict[int, Cart] = {1: Cart(list(range(200)), 'long' * 200)}"
+    old = load(program(field, "self.x[1].items[7] = 0.5", CART))["App"]
+    new = load(program("dict[int, Cart | None]", "pass", edited))["App"]
+    log = EffectsLog(old(), new())
+
+    log.call("run")
+
+    assert restored(new(), log.leader.snapshot(1 << 20)).machine.x == log.nodes[1].machine.x
+
+
+def test_a_custom_driver_gets_the_same_bytes_as_without_the_argument():
+    source = program("list[int]", "self.x.append(self.now_ms)")
+    nodes = [BytesAdapter(load(each)["App"]()) for each in (source, with_effects(source))]
+
+    for node in nodes:
+        call(node, "run")
+
+    assert (nodes[0].snapshot(), [0]) == (nodes[1].snapshot(), nodes[1].machine.x)
+
+
+TAG = "@record\nclass Tag:\n number: int\n"
+
+
+@pytest.mark.parametrize(
+    "old, new, text",
+    [
+        (("list[int] = [1]", "self.x.append(1)"), ("set[int]", "pass"), "1 would occur twice"),
+        (("list[int] = [1, 1]", "pass"), ("set[int]", "pass"), "element twice"),
+        (
+            ("dict[Tag, int] = {Tag(1, 'a'): 1}", "self.x[Tag(1, 'b')] = 2", TAG + " note: str"),
+            ("dict[Tag, int]", "pass", TAG),
+            "the same key",
+        ),
+        (
+            ("dict[Tag, int] = {Tag(1): 1}", "self.x[Tag(1)] += 1", TAG),
+            ("dict[Tag, int]", "pass", TAG + " id: UUID = field(default_factory=uuid4)"),
+            "is missing",
+        ),
+    ],
+)
+def test_a_version_that_would_get_other_data_from_the_changes_stops(old, new, text):
+    def call_twice():
+        log = EffectsLog(*[load(program(*version))["App"]() for version in (old, new)])
+        log.call("run")
+        log.call("run")
+
+    with pytest.raises(ProgramTooOld, match=text):
+        call_twice()
+
+
+def test_a_list_follows_the_order_of_a_sorted_list():
+    versions = [
+        program(kind, "self.x.update([5, 1, 3])") for kind in ("SortedSet[int]", "list[int]")
+    ]
+    log = EffectsLog(*[load(version)["App"]() for version in versions])
+
+    log.call("run")
+
+    assert [1, 3, 5] == log.nodes[1].machine.x
+
+
+def test_a_reference_to_a_collection_stays_valid():
+    log, _ = log_of(JOBS, "self.x.clear()")
+    jobs = log.leader.machine.x
+
+    log.call("run")
+
+    assert {} == jobs
+
+
+def test_an_unrecorded_sort_does_not_make_the_nodes_remove_another_element():
+    log, _ = log_of("list[int] = [3, 1, 2]", "list.sort(self.x); self.x.pop(0)")
+
+    log.call("run")
+
+    assert [[2, 3]] * 2 == [sorted(node.machine.x) for node in log.nodes]
+
+
+def test_a_version_that_gives_keys_random_defaults_can_follow_its_own_changes():
+    old = load(program("set[Tag] = {Tag(1), Tag(2), Tag(3)}", "pass", TAG))["App"]
+    new = load(
+        program("set[Tag]", "self.x.pop()", TAG + " id: UUID = field(default_factory=uuid4)")
+    )
+    log = EffectsLog(old(), new["App"](), new["App"]())
+    log.leader = log.nodes[1]
+
+    log.call("run")
+    log.call("run")
+
+    assert (1, log.leader.machine.x) == (len(log.leader.machine.x), log.nodes[2].machine.x)
