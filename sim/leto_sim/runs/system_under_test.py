@@ -5,7 +5,7 @@ import attrs
 from leto.machine import StateMachine
 from leto_sim.runs.invariants import Invariant, ScheduledFault
 from leto_sim.workloads import Registers, RegisterWorkload, Workload
-from leto_sim.workloads.classes import AnyFactory, as_state_machine
+from leto_sim.workloads.classes import AnyFactory, Outcomes, as_state_machine
 
 
 @attrs.frozen(kw_only=True)
@@ -20,10 +20,11 @@ class SystemUnderTest:
     invariants: tuple[Invariant, ...] = ()
     faults: tuple[ScheduledFault, ...] = ()  # in addition to the scenario's plan
     compares_every_content: bool = False  # compare after each command, not only at snapshots
+    _outcomes: Outcomes = attrs.field(factory=dict, init=False, eq=False, repr=False)
 
     def new_machine(self) -> StateMachine:
         """Create a state machine, in an adapter if it is a class with `@command`."""
-        return as_state_machine(self.machine())
+        return as_state_machine(self.machine(), self._outcomes)
 
     @property
     def has_user_machine(self) -> bool:

@@ -3,21 +3,59 @@
 `ClassAdapter` runs such a class as a `StateMachine`, and `encoded_calls` turns calls into commands.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from hashlib import blake2b
+from itertools import chain
 from typing import Any, TypeAlias, TypeVar
 
 from leto.machine import StateMachine
 from leto.replicated import BytesAdapter, CommandTable, Machine
+from leto.replicated.effects.draft import FieldWriter, unrecorded_change
+from leto.replicated.encoding import from_bytes
 
 AnyFactory: TypeAlias = Callable[[], StateMachine | Machine]
 """A factory, such as a class, of either kind of state machine."""
 CallHandler: TypeAlias = Callable[[str, bytes], object]
 """A function that receives the name of a command, and the encoded call."""
+Outcomes: TypeAlias = dict[bytes, tuple[bytes, bytes]]
+"""The response and the effects of each call, by a digest of that call and all earlier ones."""
 MachineT = TypeVar("MachineT")
 
 
 class ClassAdapter(BytesAdapter):
-    """A `BytesAdapter` through which tests can also read the fields of the wrapped machine."""
+    """A `BytesAdapter` through which tests can also read the fields of the wrapped machine.
+
+    The adapters of one run share their `outcomes`. For a class with `effects=True`, the first one
+    that reaches a call runs it, as a leader would, and the others apply its changes.
+    """
+
+    def __init__(self, machine: Machine, outcomes: Outcomes | None = None) -> None:
+        super().__init__(machine)
+        self._outcomes = {} if outcomes is None else outcomes
+        self._calls_digest = b"-"
+
+    def apply(self, command: bytes) -> bytes:
+        if not self._has_effects:
+            return super().apply(command)
+        digest = blake2b(self._calls_digest + command, digest_size=12).hexdigest().encode()
+        if digest not in self._outcomes:
+            outcome = self._run_on_draft(command)
+            if self._draft is not None and (paths := self._draft.find_unrecorded_changes()):
+                raise unrecorded_change(paths[0])
+            self._outcomes[digest] = outcome
+        elif effects := self._outcomes[digest][1]:
+            self._draft = None
+            FieldWriter(self.machine).apply(from_bytes(effects), {})
+        self._calls_digest = digest
+        return self._outcomes[digest][0]
+
+    def snapshot_lines(self) -> Iterable[bytes]:
+        return chain(super().snapshot_lines(), [self._calls_digest] if self._has_effects else [])
+
+    def restore_lines(self, lines: Iterable[bytes]) -> None:
+        if self._has_effects:
+            *lines, self._calls_digest = lines
+        super().restore_lines(lines)
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - any field
         return getattr(object.__getattribute__(self, "machine"), name)
@@ -26,9 +64,9 @@ class ClassAdapter(BytesAdapter):
         return repr(self.machine)
 
 
-def as_state_machine(machine: StateMachine | Machine) -> StateMachine:
+def as_state_machine(machine: StateMachine | Machine, outcomes: Outcomes) -> StateMachine:
     """Wrap an instance of a class with commands in an adapter; return other machines unchanged."""
-    return ClassAdapter(machine) if isinstance(machine, Machine) else machine
+    return ClassAdapter(machine, outcomes) if isinstance(machine, Machine) else machine
 
 
 def unwrap_machine(machine: StateMachine, cls: type[MachineT]) -> MachineT:

@@ -22,6 +22,7 @@ from hypothesis.errors import Flaky, NoSuchExample
 from hypothesis.strategies import SearchStrategy
 
 from leto.replicated import CommandTable
+from leto.replicated.machine import declares_effects
 from leto_sim.api.machine_check.classes import (
     ClassFactory,
     as_bytes_factory,
@@ -112,7 +113,8 @@ def check_machine(
     The same commands must give the same results and the same content: on every instance, after a
     restore from a snapshot at any point, in processes with other hash seeds, and on every node of a
     simulated cluster with faults. The `now_ms` of a `Machine` advances before each call, by a
-    seeded step of up to a month.
+    seeded step of up to a month. For a class with `effects=True`, each call runs only once, and
+    its recorded changes must give that content.
 
     Args:
         machine: A factory, such as the class. Its objects either have `apply`, `snapshot` and
@@ -129,7 +131,8 @@ def check_machine(
         level: The simulation level: `"node"`, or `"server"` for whole servers.
         earlier: The deployed version of a `Machine`, or the path of a backup that it has written.
             The new version must then get the same data from its calls and from its snapshots. With
-            a class, each seed also simulates a cluster of both versions.
+            a class, each seed also simulates a cluster of both versions. If the deployed one has
+            `effects=True`, each version leads in turn, and both must store its changes.
         earlier_commands: The calls that the earlier version makes; see `encoded_calls`. The default
             is generated calls of all its commands. Use this to leave out what is no longer used.
 
@@ -159,6 +162,8 @@ def check_machine(
         try:
             if isinstance(earlier, str | PathLike):
                 skipped_in_upgrade = check_backup(Path(earlier), class_factory, earlier_commands)
+            elif declares_effects(earlier()):
+                _check_upgrade(class_factory, earlier, earlier_commands, examples)
             elif calls := _check_upgrade(class_factory, earlier, earlier_commands, examples):
                 call_text = f"{machine_name}, earlier=..."
                 mixed = partial(alternating_versions, earlier, class_factory)
@@ -172,7 +177,12 @@ def check_machine(
     factory_for = partial(as_bytes_factory, machine)
     strategy = _as_strategy(commands)
     tried_lists, skipped = _check_without_cluster(
-        factory_for(0), machine_name, strategy, examples, watches=watches_calls
+        factory_for(0),
+        machine_name,
+        strategy,
+        examples,
+        watches=watches_calls,
+        is_deterministic=class_factory is None or not declares_effects(class_factory()),
     )
     # Each snapshot (one per command, plus the first) is restored into a new and a used machine.
     simulated["snapshots_restored"] += sum(2 * (len(commands) + 1) for commands in tried_lists)
@@ -309,6 +319,7 @@ def _check_without_cluster(
     examples: int,
     *,
     watches: bool,
+    is_deterministic: bool,
 ) -> tuple[Sequence[Sequence[bytes]], tuple[str, ...]]:
     """Try generated command lists in this process and under other hash seeds.
 
@@ -318,6 +329,7 @@ def _check_without_cluster(
         strategy: Generates single commands.
         examples: The number of lists to try.
         watches: Whether it is a failure if `apply` reads a clock or a random source.
+        is_deterministic: Whether the commands must be. If not, neither that nor hash seeds matter.
 
     Returns:
         The lists that were tried, and the reasons for any skipped tests.
@@ -327,7 +339,7 @@ def _check_without_cluster(
     """
     tried_lists: list[Sequence[bytes]] = []
     findings: list[Finding] = []  # keep all of them, because a failure may be flaky
-    location = locate_factory(factory)
+    location = locate_factory(factory) if is_deterministic else None
     with HashSeedProcesses(location) as subprocesses:
 
         def reveals_failure(commands: Sequence[bytes], after_restore: int = COMMANDS_MAX) -> bool:
@@ -342,7 +354,7 @@ def _check_without_cluster(
                     steps = MachineTrial(
                         factory,
                         commands,
-                        watches_calls=watches,
+                        watches_calls=watches and is_deterministic,
                         commands_after_restore=after_restore,
                     ).run()
                 finally:
@@ -359,7 +371,7 @@ def _check_without_cluster(
     if findings:
         shortest = min(findings, key=lambda finding: finding.size)
         raise MachineBroken(shortest.render(name), finding=shortest)
-    if subprocesses.is_ready:
+    if subprocesses.is_ready or not is_deterministic:
         return tried_lists, ()
     if location is None:
         return tried_lists, (f"other hash seeds: {name} cannot be imported by name",)

@@ -13,7 +13,7 @@ from hypothesis.strategies import SearchStrategy
 from leto.machine import StateMachine
 from leto.replicated import CommandTable, Machine, NotPlain
 from leto_sim.api.machine_check.log_time import TimedAdapter
-from leto_sim.workloads.classes import AnyFactory, public_commands
+from leto_sim.workloads.classes import AnyFactory, Outcomes, public_commands
 
 Factory: TypeAlias = Callable[[], StateMachine]
 ClassFactory: TypeAlias = Callable[[], Machine]
@@ -30,11 +30,12 @@ def as_bytes_factory(factory: AnyFactory, seed: int = 0) -> Factory:
 
     `seed` decides how the time of a `Machine` advances.
     """
+    outcomes: Outcomes = {}
 
     @wraps(factory)  # so that a subprocess can import it by name
     def make() -> StateMachine:
         machine = factory()
-        return TimedAdapter(machine, seed) if isinstance(machine, Machine) else machine
+        return TimedAdapter(machine, seed, outcomes) if isinstance(machine, Machine) else machine
 
     return make
 

@@ -12,7 +12,7 @@ from typing import Final
 from leto.replicated import Machine
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.machine import context_of
-from leto_sim.workloads.classes import ClassAdapter
+from leto_sim.workloads.classes import ClassAdapter, Outcomes
 
 _START_MS: Final = 1_700_000_000_000
 _SECOND, _MINUTE, _HOUR, _DAY = 1_000, 60_000, 3_600_000, 86_400_000
@@ -41,8 +41,8 @@ class LogTime:
 class TimedAdapter(ClassAdapter):
     """The adapter of a class whose `now_ms` advances. The last line of a snapshot has the time."""
 
-    def __init__(self, machine: Machine, seed: int) -> None:
-        super().__init__(machine)
+    def __init__(self, machine: Machine, seed: int, outcomes: Outcomes | None = None) -> None:
+        super().__init__(machine, outcomes)
         self._log_time = LogTime(seed)
         context_of(machine).now_ms = self._log_time.now_ms
 

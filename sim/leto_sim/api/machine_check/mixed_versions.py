@@ -27,6 +27,7 @@ class _MixedVersionMachine(TimedAdapter):
 
     def __init__(self, old: Machine, new: Machine, seed: int, *, is_new: bool) -> None:
         super().__init__(new if is_new else old, seed)
+        self._has_effects = False  # the cluster switches only when no earlier version is left
         self._old, self._new = old, new
         tables = [DescribedCommandTable(machine, lambda: None) for machine in (old, new)]
         self._old_schemas, self._new_schemas = (table.schemas for table in tables)

@@ -3,6 +3,9 @@
 One node of each version applies the same log, which has calls from both. For the newer node, that
 is a rolling deploy as well as a replay after a restart. After each call, each version also restores
 the other's snapshot, as it would after a restart, on a new host, or in a rollback.
+
+If the earlier version has `effects=True`, the version that makes a call also leads. The bodies may
+then differ, but each version must be able to store what the earlier one does.
 """
 
 import warnings
@@ -13,7 +16,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from leto.control_commands import level_command
-from leto.levels import PROGRAMS_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.replicated import Call
 from leto.replicated.call_format import command_name_of, outcome_without_own_names, schema_prefix
@@ -21,8 +23,9 @@ from leto.replicated.digests import Digests, differing_fields, digest_fields
 from leto.replicated.schema.model import Incompatible
 from leto.replicated.schema.record_edits import irreversible_removals
 from leto.resp import Request
-from leto.server.program.replicated_machine import VERSION, ReplicatedMachine
-from leto.server.program.session_machine import NAMED, ProgramTooOld
+from leto.server.program.replicated_machine import ReplicatedMachine
+from leto.server.program.session_machine import NAMED, VERSION, ProgramTooOld
+from leto.server.settings import Limits
 from leto.steps import Incremental, run_to_end
 from leto_sim.api.machine_check.classes import ClassFactory
 from leto_sim.api.machine_check.log_time import LogTime
@@ -60,7 +63,7 @@ class UpgradeTrial:
 
     def run(self, calls: Iterable[VersionedCall]) -> None:
         """Start a cluster on the earlier version, replace one host, and make the calls."""
-        self._apply(level_command(PROGRAMS_LEVEL))
+        self._apply(level_command(self._nodes[_OLD].newest_level))
         for name, node in self._nodes.items():
             node.deployment.own_name, node.deployment.member_names = name, lambda: (_OLD, _NEW)
             self._apply(node.deployment.announcement())
@@ -78,13 +81,25 @@ class UpgradeTrial:
             return  # it uses something new, so it is refused until the deploy has finished
         self._logged_calls.append(call.body)
         self._log_time.advance(call.body)
-        old, new = self._apply((NAMED, b"%d" % len(self._logged_calls), body))
+        request = NAMED, b"%d" % len(self._logged_calls), body
+        if caller.needs_preparation:
+            self._lead(caller, request)
+            return
+        old, new = self._apply(request)
         commands = self._nodes[_OLD if call.is_new else _NEW].commands
         translator = commands.schemas.translator(caller.commands.schemas.own.id)
         is_compared = translator.has_same_result(name) or any(map(commands.is_failure, (old, new)))
         old, new = outcome_without_own_names(old), outcome_without_own_names(new)
         if is_compared and old != new:
             raise self._error(DETERMINISTIC, f"{name} returns a different result", old, new)
+        self._compare_data()
+
+    def _lead(self, leader: ReplicatedMachine, request: Request) -> None:
+        """Let one version run a call, and check that both can apply and restore its effects."""
+        # The earlier version has written its log before the new one was there to object.
+        leader.deployment.is_host_down = lambda name: name == _NEW
+        preparation = leader.effects.prepare(self._log_time.now_ms, Limits().write_bytes_max)
+        self._apply(preparation.rewrite_at_once(request))
         self._compare_data()
 
     def _apply(self, request: Request) -> list[bytes]:
@@ -106,6 +121,8 @@ class UpgradeTrial:
         schemas = replayed.commands.schemas
         self.losses |= dict.fromkeys(restored.commands.schemas.losses() + schemas.losses())
         for path in differing_fields(_digests_of(restored), _digests_of(replayed)):
+            if replayed.needs_preparation and path in schemas.edited_fields:
+                continue  # the leader would send its copy to all hosts
             values = [_format_field(node, path) for node in (restored, replayed)]
             texts = [
                 f"the same calls give the field {path} another value",

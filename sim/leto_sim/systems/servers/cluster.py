@@ -424,6 +424,8 @@ class ServerCluster:
             embedded_machine if self._new_object is None else self._new_object(),
             show_answer=None if user_state_machine else incarnation.reply_comparer.record,
         )
+        if not runs_old_release:
+            machine.command_level = max(COMMAND_LEVEL, server.status.machine.newest_level)
         process = self._new_process(machine.name, machine.host, server, machine.clock, incarnation)
         process.handle_all, process.round_us = server.handle_all, self.scenario.round_us
         if self.scenario.costs != WorkCosts():

@@ -80,7 +80,7 @@ class CommandLevelChecker:
                 self._allows_newest_level |= (
                     sets_level
                     and self._is_log_unused
-                    and required_level == COMMAND_LEVEL
+                    and required_level >= COMMAND_LEVEL
                     and not self._has_promoted_old_node(entry.id.term)
                 )
                 self._is_log_unused &= isinstance(command_for(unwrap_envelope(request)), ErrorReply)

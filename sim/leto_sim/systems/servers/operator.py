@@ -360,7 +360,10 @@ class ServerOperator(Operator[ServerMachine]):
             if not is_leaving:
                 self._request_leave(machine, self._wipe_and_restart)
         elif not (is_leaving and REMOVED_MESSAGE in stop.message):
-            is_too_old = machine.command_level < COMMAND_LEVEL and _TOO_OLD_MESSAGE in stop.message
+            newest_level = max(
+                COMMAND_LEVEL, *[each.command_level for each in self._cluster.machines]
+            )
+            is_too_old = machine.command_level < newest_level and _TOO_OLD_MESSAGE in stop.message
             if not machine.may_stop and not is_too_old:
                 message = f"{machine.name} exits {stop.exit_code}: {stop.message}"
                 raise PropertyViolated(NO_UNEXPECTED_EXIT, message, node=machine.name)

@@ -21,7 +21,7 @@ from leto_sim.systems.servers.checks.bounds import check_busy_memory, make_idle_
 from leto_sim.systems.servers.checks.client_sockets import blocking_timeout_us
 from leto_sim.systems.servers.checks.key_comparison import describe_key_changes, format_request
 from leto_sim.systems.servers.checks.reply_checker import ReplyChecker
-from leto_sim.systems.servers.clients.objects import new_object
+from leto_sim.systems.servers.clients.objects import ObjectFactory
 from leto_sim.systems.servers.clients.redis_client import ClientBehaviour
 from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
 from leto_sim.systems.servers.nemesis import ServerNemesis
@@ -73,7 +73,9 @@ class ServerSystem(ClusterSystem):
             None if is_built_in else under_test,
             traced=traced,
             reply_checker=None if has_tokens else ReplyChecker(lambda _: ()),
-            new_object=new_object if under_test.machine is replicated_object else None,
+            new_object=ObjectFactory(scenario.seed, scenario.nodes)
+            if under_test.machine is replicated_object
+            else None,
         )
         self.server_operator = operator_kind(self.cluster)
         nemesis = self._nemesis_kind(self.cluster, self.server_operator)

@@ -1,7 +1,8 @@
 """A walk that compares a replicated object with a plain Python object.
 
 Calls arrive in sessions and by idempotency key. Snapshots are written lazily while calls go on, and
-are restored over the older state of another node, which then replays the log.
+are restored over the older state of another node, which then replays the log. After a switch to
+effects, either node prepares each call, and sometimes loses a prepared one.
 """
 
 from contextlib import suppress
@@ -12,11 +13,12 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from leto.control_commands import level_command
-from leto.levels import NESTED_ROLLBACK_LEVEL, PROGRAMS_LEVEL
+from leto.levels import EFFECTS_LEVEL, NESTED_ROLLBACK_LEVEL, PROGRAMS_LEVEL
 from leto.replicated import ReadOnly
 from leto.resp import Reply as ServerReply
 from leto.resp import Request
 from leto.server.program import session_machine as requests
+from leto.server.program.effects.requests import NOT_PREPARED
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.sessions import Reply, Verdict, idempotency_keys, reply_of
 from leto.steps import run_to_end
@@ -76,6 +78,8 @@ class ObjectWalk(SessionClients):
         has_distinct_equal_keys = "Ticket" in str(self._sample.fields)
         is_old = not has_distinct_equal_keys and stream(scenario.seed, "level").randrange(2)
         self._first_level = NESTED_ROLLBACK_LEVEL if is_old else PROGRAMS_LEVEL
+        self._has_effects = bool(stream(scenario.seed, "effects").randrange(2))
+        self._is_leading = True
         self._reference_object = self._sample.new_plain_object()
         self._node, self._spare = (
             ReplicatedMachine(self._sample.machine_class()) for _ in range(2)
@@ -96,6 +100,13 @@ class ObjectWalk(SessionClients):
             "a new object must have a request with its initial state"
         )
         self._apply(initial_request, self._now_ms)
+        if self._has_effects and self._first_level == PROGRAMS_LEVEL:
+            self._switch_to_effects()
+
+    def _switch_to_effects(self) -> None:
+        self.journal.log_event("the log switches to effects")
+        self._apply(level_command(EFFECTS_LEVEL), self._now_ms)
+        self._apply(self._node.deployment.announcement(), self._now_ms)
 
     def take(self, step: Step, rng: Random) -> None:
         """Perform one step, and fail unless the replicated and the plain object are still equal."""
@@ -147,6 +158,20 @@ class ObjectWalk(SessionClients):
         """Raise the log to the newest command level, which converts the fields."""
         self.journal.log_event("the command level is raised")
         self._apply(level_command(PROGRAMS_LEVEL), self._now_ms)
+        if self._has_effects:
+            self._switch_to_effects()
+
+    @action(share=0.6, weight=2)
+    def change_leader(self, _rng: Random) -> None:
+        """Let the other node prepare the next calls."""
+        self.journal.log_event("the leader changes")
+        self._is_leading = not self._is_leading
+
+    @action(share=0.6, weight=2)
+    def lose_an_entry(self, rng: Random) -> None:
+        """Let the node prepare a call that never reaches the log."""
+        self.journal.log_event("an entry is lost")
+        self._prepare((requests.NAMED, b"lost", self._draw_command(rng)), self._now_ms)
 
     @action(share=0.6, weight=2)
     def change_outside_a_command(self, rng: Random) -> None:
@@ -169,10 +194,7 @@ class ObjectWalk(SessionClients):
             self._snapshot = len(self._log), self._node.snapshot(rng.choice((3, 50, 1 << 16)))
             return
         (snapshot_log_length, chunks), self._snapshot, spare = self._snapshot, None, self._spare
-        spare.begin_restore()
-        for chunk in chunks:
-            spare.restore_chunk(chunk)
-        spare.finish_restore()
+        _restore(spare, chunks)
         for request, stamp_ms in self._log[snapshot_log_length:]:
             run_to_end(spare.begin(request, stamp_ms))
         restored_content, active_content = (
@@ -181,14 +203,26 @@ class ObjectWalk(SessionClients):
         check_equal(SAME_CONTENT, restored_content, active_content)
         self._node, self._spare = spare, self._node
 
+    def _prepare(self, request: Request, stamp_ms: int) -> Request:
+        """Return what a leader logs for a request."""
+        if not self._node.runs_at_leader(request):
+            return request
+        leader = self._node if self._is_leading else self._spare
+        if not self._is_leading:
+            _restore(leader, self._node.snapshot(1 << 16))
+        return leader.effects.prepare(stamp_ms, 1 << 30).rewrite_at_once(request)
+
     def _apply(self, request: Request, stamp_ms: int) -> ServerReply:
         """Append a request with its timestamp to the log, apply it, and return the reply."""
+        request = self._prepare(request, stamp_ms)
         self._log.append((request, stamp_ms))
         return run_to_end(self._node.begin(request, stamp_ms))
 
     def _apply_session_request(self, request: Request, stamp_ms: int) -> Reply:
         """Apply a session request with the given timestamp, and return its decoded reply."""
         encoded = self._apply(request, stamp_ms)
+        if encoded == NOT_PREPARED:  # a repeat whose session has just expired; a caller retries
+            encoded = self._apply(request, stamp_ms)
         assert isinstance(encoded, bytes), encoded
         return reply_of(encoded)
 
@@ -250,3 +284,10 @@ class ObjectWalk(SessionClients):
             return describe(self._node.commands.decode_result("run", response)).encode()
         except Exception as error:  # noqa: BLE001 - the plain object says which one is right
             return type(error).__name__.encode()
+
+
+def _restore(node: ReplicatedMachine, chunks: "Iterator[bytes]") -> None:
+    node.begin_restore()
+    for chunk in chunks:
+        node.restore_chunk(chunk)
+    node.finish_restore()

@@ -16,6 +16,7 @@ from sortedcontainers import SortedDict, SortedList
 
 from leto.replicated import Machine, command
 from leto.replicated.codec import Type
+from leto.replicated.machine import context_of
 from leto_sim.systems.layers.sessions.object_operations import change, describe
 from leto_sim.systems.layers.sessions.object_types import (
     draw_field_type,
@@ -137,7 +138,9 @@ def _assign(owner: Any, name: str, value: Any) -> None:
     """Assign a field. As in a machine, a sorted collection keeps the key function of its field."""
     old = getattr(owner, name)
     key = getattr(old, "key", None)
-    if isinstance(owner, SimpleNamespace) and key is not None and value is not old:
+    # Like a plain object, a draft holds the assigned object itself until the command ends.
+    converts = isinstance(owner, Machine) and context_of(owner).recorder is None
+    if not converts and key is not None and value is not old:
         value = SortedDict(key, value) if isinstance(old, dict) else SortedList(value, key)
     setattr(owner, name, value)
 

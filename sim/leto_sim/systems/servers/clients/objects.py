@@ -5,27 +5,35 @@ no failed call.
 
 Some commands are deliberately faulty, as a user's may be. Each program also watches for changes, as
 `until()` does.
+
+In most runs, the class replicates effects, from the start or once all hosts have restarted. Each
+process then has its own random body, whose results must agree with every copy.
 """
 
 from collections import Counter
+from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from random import Random
 from typing import ClassVar, Final, cast
 
-from leto.levels import TAGGED_VALUES_LEVEL
+from leto.levels import EFFECTS_LEVEL, TAGGED_VALUES_LEVEL
 from leto.replicated import Machine, ReadOnly, command, decode_response
+from leto.replicated.machine import context_of
 from leto.server.program import NodeStopped, NotDone
 from leto.server.program.calls import CallSubmitter
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.world import ClockTicked, Stop
 from leto.steps import run_to_end
 from leto_sim.checkers.observed_node import node_violation
+from leto_sim.checkers.state_machine import SAME_CONTENT
 from leto_sim.systems.servers.checks.key_comparison import client_requests_in
 from leto_sim.systems.servers.checks.reply_checker import RequestOutcome
 from leto_sim.systems.servers.checks.server_log import timestamp_of
 from leto_sim.systems.servers.clients.program_clients import outcome_of_result
 from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
 from leto_sim.systems.servers.observer import ServerIncarnation
+from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
 
@@ -35,23 +43,55 @@ WATCHERS_NOTIFIED: Final = "a waiting program wakes when its object changes or i
 _COMMANDS: Final = ("add", "add", "add", "add_and_raise", "add_outside")
 _IDEMPOTENT_CALL_PROBABILITY: Final = 0.3  # probability that a call has an idempotency key
 _THINK_US: Final = 40 * MS  # the maximum time between calls
+_GROUP_CHANGES: Final[Sequence[Callable[[dict[int, list[int]], int], object]]] = (
+    lambda groups, key: groups.setdefault(key, []).append(sum(map(len, groups.values()))),
+    lambda groups, key: groups.pop(key, None),
+    lambda groups, key: groups.get(key, []).reverse(),
+    lambda groups, key: groups.update({key: groups.pop(key + 1, [])}),
+    lambda groups, key: groups.update({key: groups.get(key, [])[1:]}),
+)
 
 
-def new_object() -> ReplicatedMachine:
+class ObjectFactory:
+    """The creator of the object for each process of a run with `node_count` nodes."""
+
+    def __init__(self, seed: int, node_count: int) -> None:
+        self._rng = stream(seed, "bodies")
+        self._processes_without_effects = self._rng.choice((inf, node_count, 0, 0))
+
+    def __call__(self) -> ReplicatedMachine:
+        self._processes_without_effects -= 1
+        return new_object(self._rng.getrandbits(32), effects=self._processes_without_effects < 0)
+
+
+def new_object(seed: int = 0, *, effects: bool = False) -> ReplicatedMachine:
     """Create a replicated object of a new class, so that class variables are per process."""
+    rng = Random(seed)
+    body = [_GROUP_CHANGES[0], *rng.sample(_GROUP_CHANGES, 2)]
 
-    class Ledger(Machine):
+    class Ledger(Machine, effects=effects):
         tokens: list[str]
+        marks: list[int]  # for each token, a number that its call has also returned
+        groups: dict[int, list[int]]
         outside: ClassVar[list[str]] = []  # not replicated
 
         @command
-        def add(self, token: str) -> None:
+        def add(self, token: str) -> tuple[int, int]:
+            return self.append(token)
+
+        def append(self, token: str) -> tuple[int, int]:
+            """Append the token, and return its position and its mark."""
             self.tokens.append(token)
+            self.marks.append(0)
+            if context_of(self).level >= EFFECTS_LEVEL:
+                self.marks[-1] = rng.randrange(1_000)
+                rng.choice(body)(self.groups, rng.randrange(4))
+            return len(self.tokens) - 1, self.marks[-1]
 
         @command
         def add_and_raise(self, token: str) -> None:
             """Append the token and then fail, so that the change must be rolled back."""
-            self.tokens.append(token)
+            self.append(token)
             raise ValueError(token)
 
         @command
@@ -92,6 +132,8 @@ class Callers:
         self._outcomes: dict[
             str, tuple[RequestOutcome, str]
         ] = {}  # by token, with the result as text
+        self._results: dict[str, object] = {}  # of the successful calls, by token
+        self._groups: dict[int, str] = {}  # of the first checked copy with this many tokens
         self._pending_calls: dict[str, ServerIncarnation] = {}  # calls without a result, by token
         self._watching: dict[
             str, tuple[ServerIncarnation, int]
@@ -166,7 +208,7 @@ class Callers:
         if isinstance(result, bytes):
             self.result_count += 1
             try:
-                decode_response(result)
+                self._results[token] = decode_response(result)
             except (ValueError, ReadOnly):
                 self._outcomes[token] = RequestOutcome.REJECTED, repr(result)
 
@@ -206,12 +248,28 @@ class Callers:
             ):
                 message = f"{incarnation.name} has applied the call {token!r} {counts[token]} times"
                 raise PropertyViolated(CALLED_ONCE, f"{message}; its caller got {result_text}")
+        self._check_results(incarnation)
         watching_incarnation, seen_count = self._watching.get(incarnation.name, (None, 0))
         if watching_incarnation is incarnation and seen_count != counts.total():
             raise node_violation(
                 WATCHERS_NOTIFIED,
                 incarnation,
                 f"has applied {counts.total()} calls, but its waiting program has seen {seen_count}",
+            )
+
+    def _check_results(self, incarnation: ServerIncarnation) -> None:
+        """Check that the node's copy agrees with each reply, and with the other copies."""
+        fields = vars(cast("ReplicatedMachine", incarnation.server.status.machine).machine)
+        for position, (token, mark) in enumerate(
+            zip(fields["tokens"], fields["marks"], strict=True)
+        ):
+            if (result := self._results.get(token, [position, mark])) != [position, mark]:
+                text = f"has {[position, mark]} for the call {token!r}, which returned {result}"
+                raise node_violation(CALLED_ONCE, incarnation, text)
+        own = repr(fields["groups"])
+        if (other := self._groups.setdefault(len(fields["tokens"]), own)) != own:
+            raise node_violation(
+                SAME_CONTENT, incarnation, f"has {own}, but another node has {other}"
             )
 
 

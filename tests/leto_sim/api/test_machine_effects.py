@@ -1,0 +1,72 @@
+"""The simulator's tools accept what `effects=True` allows, and find the changes that it loses."""
+
+import pytest
+
+from leto_sim import MachineBroken, check_machine, simulate
+from tests.support.programs import load
+
+SHOP = """
+@record
+class Order:
+    id: UUID
+    count: int
+class App(Machine, effects=True):
+    orders: list[Order]
+    #field
+    @command
+    def order(self, count: int) -> UUID:
+        #first
+        self.orders.append(Order(uuid4(), count))
+        return self.orders[-1].id
+"""
+QUICK = {"examples": 5, "seeds": ()}
+
+
+def upgrade_from(source):
+    return {"earlier": load(source)["App"], "earlier_commands": [b'["order",[1]]'], "examples": 1}
+
+
+@pytest.mark.parametrize("level", ["node", "server"])
+def test_all_nodes_get_the_same_random_values(level):
+    simulate(load(SHOP)["App"], level=level, seed=1, nodes=3, events=300).raise_if_violated()
+
+
+def test_an_edited_body_and_a_new_field_pass():
+    newer = SHOP.replace("#field", "total: int").replace(
+        "#first", "count += 1; self.total += count"
+    )
+
+    report = check_machine(
+        load(newer)["App"], earlier=load(SHOP)["App"], examples=5, seeds=[0], events=200
+    )
+
+    assert (1, ()) == (report.runs, report.skipped)
+
+
+def test_a_version_that_cannot_store_the_earlier_effects_fails():
+    newer = SHOP.replace("id: UUID", "id: UUID\n    owner: str").replace(
+        "(), count", "(), '', count"
+    )
+
+    with pytest.raises(MachineBroken, match=r"Order\.owner has no default"):
+        check_machine(load(newer)["App"], **upgrade_from(SHOP))
+
+
+def test_a_body_must_not_change_in_the_release_that_switches():
+    newer = SHOP.replace("uuid4()", "UUID(int=1)")
+    earlier = newer.replace(", effects=True", "").replace("int=1", "int=2")
+
+    with pytest.raises(MachineBroken, match="different result"):
+        check_machine(load(newer)["App"], **upgrade_from(earlier))
+
+
+@pytest.mark.parametrize(
+    "line, text",
+    [
+        ("list.reverse(self.orders)", "cannot record"),
+        ("for each in self.orders: object.__setattr__(each, 'count', 99)", "different state"),
+    ],
+)
+def test_a_change_that_would_be_lost_fails(line, text):
+    with pytest.raises(MachineBroken, match=text):
+        check_machine(load(SHOP.replace("#first", line))["App"], [b'["order",[1]]'], **QUICK)
