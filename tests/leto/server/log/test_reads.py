@@ -79,7 +79,7 @@ def test_reads_that_wait_share_one_request(world):
     assert replica._last_request_id - before <= 3
 
 
-def read_again_and_again(until_leave):
+def read_again_and_again(world, until_leave):
     """Two clients read, and again two turns after each answer; to get leave takes so many turns.
 
     Yields how many reads are given leave together, and whether others still wait then.
@@ -90,7 +90,7 @@ def read_again_and_again(until_leave):
     log_clock = LogClock(turn, timers, machine, Limits())
     background = BackgroundJobs(timers)
     slow_reads = SlowReadLimiter(turn, timers, background, OverloadControl(turn, timers, Limits()))
-    availability = None  # only local reads need it
+    availability = world.founded().log.availability  # only local reads use it
     reads = ReadBatcher(
         turn, timers, machine, log_clock, background, ReadPolicy.INDEX, slow_reads, availability
     )
@@ -116,15 +116,15 @@ def read_again_and_again(until_leave):
             yield len(ready), bool(reads.queued)
 
 
-def test_clients_that_read_again_and_again_come_to_share_their_requests():
-    together = [count for count, _ in read_again_and_again(until_leave=4)]
+def test_clients_that_read_again_and_again_come_to_share_their_requests(world):
+    together = [count for count, _ in read_again_and_again(world, until_leave=4)]
 
     assert 1 == together[0]
     assert {2} == set(together[10:])
 
 
-def test_nobody_waits_for_others_where_leave_is_given_at_once():
-    assert not any(others_wait for _, others_wait in read_again_and_again(until_leave=0))
+def test_nobody_waits_for_others_where_leave_is_given_at_once(world):
+    assert not any(others_wait for _, others_wait in read_again_and_again(world, until_leave=0))
 
 
 @pytest.mark.parametrize("by", ["connection", "settings"])
