@@ -322,6 +322,9 @@ class Connection(sqlite3.Connection):
             self._leave_abort(Control.COMMIT)
             try:
                 return self._call(_READ, method, *arguments)
+            except sqlite3.OperationalError as error:  # also SQLite's own, as for a full disk
+                self._remember_abort(error)
+                raise
             finally:
                 if self._leto_abort is not None:
                     self._leto_abort.on_caused_by(Control.COMMIT)
@@ -476,7 +479,13 @@ class Cursor(sqlite3.Cursor):
             file.transaction.first_sql = sql
         try:
             connection._call(intent, method, sql, parameters)
-        except BaseException:
+        except BaseException as error:
+            if (
+                is_in_transaction
+                and isinstance(error, sqlite3.OperationalError)
+                and parse_control(sql) in {Control.COMMIT, Control.RELEASE}
+            ):
+                connection._remember_abort(error)  # also SQLite's own, as for a full disk
             if connection._leto_abort is not None:
                 connection._leto_abort.on_caused_by(parse_control(sql))
             raise

@@ -81,6 +81,20 @@ def test_a_repeated_commit_fails_until_another_statement_runs(
     assert [1, 1, 1] == values(db)
 
 
+@pytest.mark.parametrize("route", COMMITS)
+def test_a_commit_cannot_be_repeated_after_an_error_of_the_local_disk(cluster, fail_once, route):
+    db = cluster.connect(isolation_level="")
+    db.execute(INCREMENT)
+    fail_once("write", OSError)
+    with pytest.raises(sqlite3.OperationalError, match="disk I/O error"):
+        COMMITS[route](db)
+
+    with pytest.raises(TransactionFailed):
+        COMMITS[route](db)
+
+    assert [0, 0, 0] == values(db)
+
+
 def test_the_transaction_of_a_script_cannot_be_committed_again(cluster, fail_once):
     db = cluster.connect()
     fail_once("_send_overlay")
