@@ -237,7 +237,8 @@ def test_a_rollback_takes_one_run_that_waits_and_leaves_no_state(
 
     assert (0, [0, 1, 2, 3]) == (exit_code, site.read(0, 4)), output
     assert 3 == len(site.world.leader().members)
-    assert "Waiting for you to stop id2 and id3." in output
+    restored_name = min(local_names, default="id1")  # this node stops last
+    assert f"Waiting for you to stop {restored_name} and id3." in output
     assert [] == [*site.root.rglob("staged-*"), *site.root.glob("state.json")]
 
 
