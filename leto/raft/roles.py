@@ -108,7 +108,7 @@ class TransferReason(Enum):
 
 @attrs.define
 class LeaderDisk:
-    """What a leader has measured of its own disk; see `leto.raft.slow_disks`."""
+    """A leader's measurements of its own disk; see `leto.raft.slow_disks`."""
 
     behind_since: Micros | None = None  # None while it has stored all committed entries
     behind_us: Micros = 0  # how long it was behind between the last heartbeat and `timed_at`

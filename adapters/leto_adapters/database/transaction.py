@@ -36,7 +36,7 @@ class WriteLock:
 
 @attrs.define
 class Transaction:
-    """What a connection is reading and writing.
+    """The state of a connection's reads and writes.
 
     Attributes:
         overlay: The pages that it has written.

@@ -1,4 +1,4 @@
-"""What a library that embeds a node tells the server about itself, once, before the start."""
+"""The description of a library that embeds a node, which the server gets before its start."""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Protocol, TypeAlias
@@ -16,7 +16,7 @@ LeaderHandler: TypeAlias = Callable[[Request, Callable[[Reply], None]], None]
 
 
 class EmbedderStatus(Protocol):
-    """What a library adds to its node's status."""
+    """A library's additions to its node's status."""
 
     def info_fields(self, section: str) -> InfoFields:
         """Yield further fields for the section of INFO that has this title."""

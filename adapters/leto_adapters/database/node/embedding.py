@@ -15,7 +15,7 @@ _CHECK_INTERVAL_US: Final = 1_000_000  # each comparison of checksums costs a lo
 
 
 class ServiceProxy:
-    """What the server calls in place of the `Service`, which exists once the node has joined."""
+    """The server's stand-in for the `Service`, which exists once the node has joined."""
 
     service: Service | None = None
 

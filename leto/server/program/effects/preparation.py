@@ -51,7 +51,7 @@ _ENTRY_MAX_US: Final = 2_000_000  # far below the time after which the proposer 
 
 @attrs.frozen
 class Leader:
-    """What a preparation needs from its node: the time within a turn, and leadership transfers."""
+    """The node's services for a preparation: the time within a turn, and leadership transfers."""
 
     clock: Callable[[], Micros] = int
     hand_over: Callable[[str, str], None] = lambda _successor, _reason: None

@@ -20,7 +20,7 @@ from leto_sim.systems.servers.system import ServerSystem
 
 
 class Access(Enum):
-    """What a client does."""
+    """The behaviour of a client."""
 
     WRITE = "writes"
     READ = "reads"
