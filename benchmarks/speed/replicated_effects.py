@@ -29,7 +29,7 @@ RATIO_MAX = 1.5
 
 
 class WithEffects(Workloads, effects=True):
-    """The same commands, which only the leader runs."""
+    """The commands of `Workloads`, which only the leader runs."""
 
 
 CLASSES = Workloads, WithEffects

@@ -40,7 +40,7 @@ class Wording:
 
     @property
     def secret_remedy(self) -> str:
-        """What to do if nodes do not accept each other."""
+        """The remedy for nodes that do not accept each other."""
         return f"start every node with the same {self.option('secret')}"
 
 

@@ -1,4 +1,4 @@
-"""What docs/install.md says about Windows, in a Python that hides what Windows lacks."""
+"""The claims of docs/install.md about Windows, in a Python that hides what Windows lacks."""
 
 import subprocess
 import sys

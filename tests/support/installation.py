@@ -1,4 +1,4 @@
-"""What a reader of the README has: a checkout, and an environment with only the extra `sim`."""
+"""The README's installation: a checkout, and an environment with only the extra `sim`."""
 
 import shutil
 import subprocess

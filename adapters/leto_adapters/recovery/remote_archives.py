@@ -22,7 +22,7 @@ def find_owner(shard: Shard, order: RestoreOrder, age_ms: int) -> Node | None:
 
 
 def needs_copy(shard: Shard, state: State | None, observations: Observations) -> bool:
-    """Return whether a rollback would lose writes only because nobody has fetched an archive.
+    """Return whether a rollback would lose writes only because an archive was not fetched.
 
     The local folder of a node that has left in a split offers the shard's state at that split. A
     backup file, in contrast, is the operator's choice.

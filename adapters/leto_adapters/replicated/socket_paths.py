@@ -32,7 +32,7 @@ def socket_path(directory: Path, name: str) -> Iterator[str]:
 
 @contextmanager
 def _alias_of(directory: Path) -> Iterator[Path]:
-    """Yield a short symbolic link, in a new directory of mode 700 so that nobody can replace it."""
+    """Yield a short symbolic link, in a new directory that other users cannot change (mode 700)."""
     is_short = len(os.fsencode(tempfile.gettempdir())) <= _TEMPORARY_BYTES_MAX
     parent = None if is_short else "/tmp"  # noqa: S108 - only the parent of a private directory
     with tempfile.TemporaryDirectory(prefix="leto-", dir=parent) as private:
@@ -53,7 +53,7 @@ def listen_in(directory: Path, name: str) -> socket.socket:
     with ExitStack() as on_failure, socket_path(directory, name) as path:
         listener = on_failure.enter_context(socket.socket(socket.AF_UNIX))
         listener.bind(path)
-        _make_private(directory / name)  # nobody can connect before `listen`
+        _make_private(directory / name)  # no client can connect before `listen`
         listener.listen(socket.SOMAXCONN)
         on_failure.pop_all()
     return listener

@@ -139,7 +139,7 @@ class _CopyingDraftSortedDict(_CheckingOut, _DraftSortedDict):
 
 
 class DraftSorted:
-    """What a sorted list or set of a draft adds to its base class, which undoes the changes.
+    """A mixin for the sorted lists and sets of a draft. Their base class undoes the changes.
 
     Attributes:
         steps: The kind, element and position of each change before the first `clear`.

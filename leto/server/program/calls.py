@@ -62,7 +62,7 @@ from leto.sessions import COMMANDS_IN_FLIGHT_MAX, Verdict, registered, reply_of
 
 _GROUP_CALLS_MAX: Final = 100  # a node handles no messages while it executes a group
 _GROUP_BYTES_MAX: Final = 64 << 10  # a larger call is a group of its own
-_LOST_LEADERS_MAX: Final = 3  # a command that blocks each leader must not be repeated for ever
+_LOST_LEADERS_MAX: Final = 3  # a command that blocks each leader must not be repeated forever
 _BLOCKS_LEADER: Final = (
     "the leader was lost each time that it had this call. If a command runs for more than about a"
     " second, make its change in several calls"

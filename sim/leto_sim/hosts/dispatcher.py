@@ -218,7 +218,7 @@ class Dispatcher:
         if running is not None:
             running.is_done = True
             _raise_killed_in(running.real_thread.ident or 0)
-            # Until some thread has received such an exception, Python 3.11 loops for ever in each
+            # Until some thread has received such an exception, Python 3.11 loops forever in each
             # traced function. The abandoned thread may never run again, so receive one here.
             with suppress(Killed):
                 _raise_killed_in(get_ident())

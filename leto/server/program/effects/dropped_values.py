@@ -46,7 +46,7 @@ class DroppedValues:
 
     @property
     def missing(self) -> set[str]:
-        """Those of them that this version has, so that it shows defaults instead of the values."""
+        """The dropped places that this version has, where it shows defaults instead of values."""
         return self.select(self.in_snapshot, self._schemas.own)
 
     @property

@@ -1,4 +1,4 @@
-"""What Django's test runners have prepared for a test: its database, and its loaded models.
+"""The state that Django's test runners prepare for a test: its database, and its loaded models.
 
 Django has a connection for each thread. But only the one of pytest's own thread sees what fixtures
 have written, and is rolled back after the test. So the test borrows it, like Django's live server.

@@ -51,7 +51,7 @@ _RELAXED_THINK_US: Final = SECOND
 
 
 class Sickness(Enum):
-    """What is wrong with a node."""
+    """The fault of a sick node."""
 
     SLOW_DISK = "a slow disk"
     THROTTLED_DISK = "a disk that works for a part of each second"
