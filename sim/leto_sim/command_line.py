@@ -73,7 +73,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return EXIT_USAGE
     except ModuleNotFoundError as error:
         if isinstance(error, import_module("leto.platforms").UnsupportedSystem):
-            sys.exit(f"leto-sim {subcommand_name}: {error}")
+            print(f"leto-sim {subcommand_name}: {error}", file=sys.stderr)
+            return EXIT_USAGE
         raise
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED

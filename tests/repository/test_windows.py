@@ -61,3 +61,7 @@ def test_whatever_needs_posix_recommends_wsl(program, tmp_path):
 
     assert 0 != done.returncode
     assert "run it in WSL" in done.stderr.splitlines()[-1], done.stderr
+
+
+def test_an_unsupported_command_does_not_exit_like_a_failed_simulation(tmp_path):
+    assert 2 == run_like_windows(LETO_SIM.format("mutants"), tmp_path).returncode
