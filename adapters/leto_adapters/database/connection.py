@@ -56,7 +56,7 @@ _READS: Final = StatementKind.READS
 _is_sqlite_in_transaction: Final = vars(sqlite3.Connection)["in_transaction"].__get__
 # The other methods that enter SQLite. `interrupt` is missing, because it must not wait.
 _LOCKED_METHODS: Final = (
-    *("backup", "close", "serialize", "load_extension", "enable_load_extension"),
+    *("backup", "serialize", "load_extension", "enable_load_extension"),
     *("create_aggregate", "create_collation", "create_function", "create_window_function"),
     *("set_authorizer", "set_progress_handler", "set_trace_callback"),
     *("getconfig", "setconfig", "getlimit", "setlimit"),
@@ -90,6 +90,7 @@ class Connection(sqlite3.Connection):
         self._leto_file: DatabaseFile = calls.opening
         self._leto_lock = threading.RLock()
         self._leto_unfinished: dict[int, weakref.ref[Cursor]] = {}  # by `id`
+        self._leto_failed: dict[int, weakref.ref[Cursor]] = {}  # those whose statement has raised
         self._leto_blobs = weakref.WeakSet[Blob]()
         self._leto_file.has_open_readers = partial(any, (self._leto_unfinished, self._leto_blobs))
         self._leto_deferred_closes: list[Callable[[], None]] = []
@@ -276,6 +277,16 @@ class Connection(sqlite3.Connection):
 
     def executescript(self, script: str, /) -> sqlite3.Cursor:
         return super().cursor(Cursor).executescript(script)
+
+    def close(self) -> None:
+        with self._leto_lock:
+            # SQLite keeps the transaction and its files until no cursor has a statement. An error's
+            # traceback refers to the failed cursor, even if the program has never seen that.
+            for reference in self._leto_failed.copy().values():
+                if (cursor := reference()) is not None:
+                    with suppress(sqlite3.Error):  # then `close` itself reports what matters
+                        self._call(_READ, sqlite3.Cursor.execute, cursor, "")
+            self._call(_READ, super().close)
 
     def commit(self) -> None:
         self._commit_by(super().commit)
@@ -475,11 +486,14 @@ class Cursor(sqlite3.Cursor):
         else:
             intent = _READ
         self._leto_may_have_statement = True
+        if connection._leto_failed:
+            connection._leto_failed.pop(id(self), None)
         if not is_in_transaction:
             file.transaction.first_sql = sql
         try:
             connection._call(intent, method, sql, parameters)
         except BaseException as error:
+            connection._leto_failed[id(self)] = weakref.ref(self)
             if (
                 is_in_transaction
                 and isinstance(error, sqlite3.OperationalError)
@@ -571,6 +585,7 @@ class Cursor(sqlite3.Cursor):
         super().close()
         self._leto_may_have_statement = False
         self.connection._leto_unfinished.pop(id(self), None)
+        self.connection._leto_failed.pop(id(self), None)
 
     def __del__(self) -> None:
         if self._leto_may_have_statement:

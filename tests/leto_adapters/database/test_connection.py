@@ -408,3 +408,15 @@ def test_stale_may_be_the_text_of_a_variable(cluster, monkeypatch, text, expecte
     values(cluster.connect(stale=text))
 
     assert {expected} == sent
+
+
+def test_close_releases_the_write_lock_while_an_error_refers_to_its_cursor(cluster):
+    db = cluster.connect()
+    db.execute("begin immediate")
+    with pytest.raises(sqlite3.IntegrityError) as raised:
+        db.execute("insert into t values (1, 'again')")
+
+    db.close()
+
+    assert 3 == cluster.connect(1, timeout=5).execute("update t set v = 1").rowcount
+    assert "UNIQUE" in str(raised.value)
