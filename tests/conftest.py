@@ -8,12 +8,14 @@ import os
 import shutil
 import signal
 from importlib import import_module
+from pathlib import Path
 
 import hypothesis
 import pytest
 from hypothesis.internal.conjecture import providers
 
 TIMEOUT_S = 120
+OPEN_FILES_MAX = 128  # half of the limit on macOS and in CI
 
 gc.set_threshold(50_000)  # tests create many objects, and little cyclic garbage
 
@@ -53,6 +55,13 @@ def pytest_configure(config):
 def pytest_runtest_setup(item):
     if item.get_closest_marker("root") and os.geteuid() != 0:
         pytest.skip("needs root")
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown():
+    """Close the files that only garbage refers to, before a later test runs out of descriptors."""
+    if len(list(Path("/dev/fd").glob("*"))) > OPEN_FILES_MAX:
+        gc.collect()
 
 
 def pytest_xdist_auto_num_workers():

@@ -1,3 +1,4 @@
+from contextlib import ExitStack, closing
 from zlib import crc32
 
 import pytest
@@ -25,13 +26,19 @@ def directory(tmp_path):
     return tmp_path / "a"
 
 
-def test_what_was_written_is_there_after_a_restart(directory, told):
-    disk = Disk(directory)
+@pytest.fixture
+def open_disk(directory):
+    with ExitStack() as stack:
+        yield lambda: stack.enter_context(closing(Disk(directory)))
+
+
+def test_what_was_written_is_there_after_a_restart(open_disk, told):
+    disk = open_disk()
     incarnation = disk.restored.incarnation
     disk.perform(FIRST_WRITE, told.append)
     disk.close()
 
-    restored = Disk(directory).restored
+    restored = open_disk().restored
 
     assert [Written(1)] == told
     assert (ENTRY,) == restored.entries
@@ -39,8 +46,8 @@ def test_what_was_written_is_there_after_a_restart(directory, told):
     assert incarnation + 1 == restored.incarnation
 
 
-def test_a_snapshot_is_taken_named_read_and_restored(directory, told):
-    disk = Disk(directory)
+def test_a_snapshot_is_taken_named_read_and_restored(open_disk, told):
+    disk = open_disk()
     assert disk.restored.snapshot is not None
     mark = SnapshotMark(
         last_included=ENTRY.id,
@@ -57,7 +64,7 @@ def test_a_snapshot_is_taken_named_read_and_restored(directory, told):
     disk.perform(Compact(ENTRY.id, ENTRY.id), told.append)
     disk.perform(chunk, told.append)
     disk.close()
-    again = Disk(directory)
+    again = open_disk()
     again.perform(RestoreSnapshot(mark), told.append)
 
     assert told == [
@@ -70,8 +77,8 @@ def test_a_snapshot_is_taken_named_read_and_restored(directory, told):
     assert mark == again.restored.snapshot
 
 
-def test_old_entries_are_read_from_the_log(directory, told):
-    disk = Disk(directory)
+def test_old_entries_are_read_from_the_log(open_disk, told):
+    disk = open_disk()
     disk.perform(FIRST_WRITE, told.append)
 
     disk.perform(ReadEntries(read=7, first=ENTRY.id, last_index=1), told.append)
@@ -84,23 +91,23 @@ def appends(*indexes):
 
 
 @pytest.mark.plain
-def test_consecutive_writes_are_reported_after_their_shared_sync(directory, told, monkeypatch):
-    disk, read = Disk(directory), ReadEntries(read=7, first=ENTRY.id, last_index=1)
+def test_consecutive_writes_are_reported_after_their_shared_sync(open_disk, told, monkeypatch):
+    disk, read = open_disk(), ReadEntries(read=7, first=ENTRY.id, last_index=1)
     monkeypatch.setattr(runtime_disk, "sync_descriptor", lambda *_, **__: told.append("sync"))
 
     disk.perform_all([FIRST_WRITE, *appends(2, 3), read, *appends(4, 5)], told.append)
     disk.close()
 
     assert ["sync", Written(3), EntriesRead(7, (ENTRY,)), "sync", Written(5)] == told
-    assert 5 == len(Disk(directory).restored.entries)
+    assert 5 == len(open_disk().restored.entries)
 
 
 @pytest.mark.plain
-def test_no_write_of_a_group_is_reported_if_its_sync_fails(directory, told, monkeypatch):
+def test_no_write_of_a_group_is_reported_if_its_sync_fails(open_disk, told, monkeypatch):
     def fail(*_, **__):
         raise OSError("broken")
 
-    disk = Disk(directory)
+    disk = open_disk()
     monkeypatch.setattr(runtime_disk, "sync_descriptor", fail)
 
     disk.perform_all([FIRST_WRITE, *appends(2), Content(ENTRY.id, b""), *appends(3)], told.append)

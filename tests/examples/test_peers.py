@@ -1,3 +1,5 @@
+from contextlib import closing
+
 import attrs
 import pytest
 
@@ -13,7 +15,8 @@ MESSAGE = TimeoutNow(term=3)
 @pytest.fixture
 def hellos(tmp_path):
     bootstrap(tmp_path, {"a": "127.0.0.1:1", "b": "127.0.0.1:2"})
-    return peers.hello(Disk(tmp_path / "a")), peers.hello(Disk(tmp_path / "b"))
+    with closing(Disk(tmp_path / "a")) as ours, closing(Disk(tmp_path / "b")) as theirs:
+        return peers.hello(ours), peers.hello(theirs)
 
 
 def test_messages_come_from_whoever_said_hello(hellos):

@@ -64,6 +64,7 @@ class DataDirectory:
                 be temporary.
         """
         self.path = path
+        self._is_closed = False
         self._remedy = f"choose another {wording.option('directory')}"
         try:
             create_durably(path.resolve())
@@ -89,9 +90,11 @@ class DataDirectory:
             )
 
     def close(self) -> None:
-        """Release the lock and close the directory."""
-        os.close(self._lock)
-        os.close(self.descriptor)
+        """Release the lock and close the directory. A second call does nothing."""
+        if not self._is_closed:  # the numbers may belong to other files by now
+            self._is_closed = True
+            os.close(self._lock)
+            os.close(self.descriptor)
 
     def _take_lock(self) -> None:
         """Lock the lock file and write this process's id to it, or raise `DirectoryInUse`.
