@@ -358,9 +358,10 @@ class Node:
         """
         state = self._state
         slow_disks.update_leads(state, leader)
-        disk_has_hung = slow_disks.has_hung_alone(state, leader, state.now)
+        disk_has_hung = self._give_up_if_disk_hangs(leader)
         if disk_has_hung or replication.has_lost_quorum(state, leader):
             state.trace(SteppedDown, Reason.DISK_HANGS if disk_has_hung else Reason.QUORUM_LOST)
+            state.write_queue.drop_held_messages()  # they would delay the election
             become_follower(state, state.current_term, None)
             return
         replication.measure_follower_lag(state, leader)
@@ -380,6 +381,16 @@ class Node:
         snapshot_sending.resend_lost_chunks(state, leader)
         replication.reset_probes(leader)
         replication.send_heartbeats(state, leader)
+
+    def _give_up_if_disk_hangs(self, leader: Leader) -> bool:
+        """Hold messages back and hand over if the disk hangs. Return whether to step down now."""
+        state = self._state
+        if not slow_disks.has_hung_alone(state, leader):
+            return False
+        state.write_queue.hold_messages()
+        if slow_disks.may_be_bad_luck(state, leader):
+            return False
+        return transfer.hand_over_from_hung_disk(state, leader)
 
     # --- follow-up --------------------------------------------------------------------
 

@@ -7,7 +7,10 @@ than that follower, and forgives a tenth of the elapsed time. When this *lead* r
 timeout, the leader transfers its leadership. It makes no difference whether the time comes from
 many slow syncs or from a few stalls, and the delays of equally bad disks mostly cancel out.
 
-A transfer can fail. So a leader whose disk hangs also steps down, one heartbeat after it has tried.
+A leader whose disk hangs for an election timeout hands over too, and steps down because a transfer
+can fail. Beside a slow majority, such a write may be bad luck, so the leader waits until a follower
+could time out. It holds its messages back meanwhile: if the disk does not recover, the followers'
+election timers have then been running as if it had stepped down at once.
 
 An election needs two syncs in a row, of the candidate and of the voter. Its timeouts therefore grow
 by the time that those have taken. Leases and the timeout for a silent leader never change.
@@ -88,8 +91,6 @@ def _time_majority(state: State, disk: LeaderDisk) -> None:
 
 def find_faster_followers(state: State, leader: Leader, eligible: list[Progress]) -> list[Progress]:
     """Return those of the `eligible` followers that should take over; none if the disk keeps up."""
-    if has_hung_alone(state, leader, state.now + state.config.heartbeat_interval_us):
-        return eligible
     if not any(each.lead_us >= _required_lead_us(state, leader, each) for each in eligible):
         return []
     # Equally fast followers get there at slightly different times, which must not matter.
@@ -102,20 +103,27 @@ def _required_lead_us(state: State, leader: Leader, progress: Progress) -> Micro
     return lead_us << min(progress.failed_transfer_count, _RETRY_DOUBLINGS_MAX)
 
 
-def has_hung_alone(state: State, leader: Leader, at: Micros) -> bool:
-    """Return whether the leader must step down at the time `at`, unless a write completes first.
+def has_hung_alone(state: State, leader: Leader) -> bool:
+    """Return whether the oldest write has taken an election timeout, and twice the commit's time.
 
-    Its oldest write must have taken an election timeout, and twice as long as the commit. If the
-    majority has been slow too, it gets at most as much longer as a transfer is faster than a
-    timeout. Without entries there is nothing to compare, so the disk's own recent speed decides.
+    Without entries there is nothing to compare, so the disk's own recent speed decides.
     """
     queue, disk, timeout_us = state.write_queue, leader.disk, state.config.election_timeout_min_us
-    pending_us = queue.pending_us(at)
-    timeout_max_us = 2 * timeout_us - state.config.heartbeat_interval_us
-    if pending_us <= max(timeout_us, min(_HUNG_SYNCS * disk.majority_us, timeout_max_us)):
+    pending_us = queue.pending_us(state.now)
+    if pending_us <= timeout_us:
         return False
     if disk.behind_since is not None:
-        return 2 * (at - disk.behind_since) > pending_us
+        return 2 * (state.now - disk.behind_since) > pending_us
     is_own_quorum = state.configuration.has_quorum(lambda node_id: node_id == state.node_id)
     has_stored_log = queue.durable_index == state.log.last.index
-    return has_stored_log and queue.has_hung(at, timeout_us) and not is_own_quorum
+    return has_stored_log and state.disk_has_hung and not is_own_quorum
+
+
+def may_be_bad_luck(state: State, leader: Leader) -> bool:
+    """Return whether to wait for a hung write, because the majority has been slow too."""
+    config = state.config
+    # The last heartbeat may have left one interval before the timeout, and the next check is one
+    # interval away.
+    wait_max_us = 2 * (config.election_timeout_min_us - config.heartbeat_interval_us)
+    wait_us = min(_HUNG_SYNCS * leader.disk.majority_us, wait_max_us)
+    return state.write_queue.pending_us(state.now) <= wait_us

@@ -181,11 +181,11 @@ class State:
             self.actions.append(Trace(self.current_term, record(*args, **kwargs)))
 
     def send(self, to: NodeId, message: Message) -> None:
-        """Send a message as soon as the current term and vote are durable (§3.8)."""
-        if self.write_queue.hard_state_seq <= self.write_queue.written_seq:
+        """Send a message once the current term and vote are durable (§3.8), and none is held."""
+        if self.write_queue.send_after_seq <= self.write_queue.written_seq:
             self.actions.append(Send(to, message))
         else:
-            self.write_queue.delay_message(Send(to, message), self.write_queue.hard_state_seq)
+            self.write_queue.delay_message(Send(to, message), self.write_queue.send_after_seq)
 
     def send_after(self, seq: int, to: NodeId, message: Message) -> None:
         """Send a message as soon as the write `seq` is durable."""

@@ -88,12 +88,24 @@ def transfer_if_disk_full(state: State, leader: Leader) -> None:
 
 def transfer_if_disk_slow(state: State, leader: Leader) -> None:
     """Hand over to the best follower with a faster disk, even if its priority is lower."""
-    followers = leader.progress.values()
-    eligible = [each for each in followers if _is_ready_to_take_over(state, leader, each)]
-    target = _best_among(state, leader, find_faster_followers(state, leader, eligible))
+    faster = find_faster_followers(state, leader, _ready_followers(state, leader))
+    target = _best_among(state, leader, faster)
     if target is not None:
         leader.progress[target].lead_us = 0
         _start_transfer(state, leader, target, TransferReason.SLOW_DISK)
+
+
+def hand_over_from_hung_disk(state: State, leader: Leader) -> bool:
+    """Try to name a successor, and return whether the leader can step down now.
+
+    A target that still lacks entries gets until the next heartbeat.
+    """
+    target = _best_among(state, leader, _ready_followers(state, leader))
+    if target is None:
+        return True
+    transfer = _start_transfer(state, leader, target, TransferReason.SLOW_DISK)
+    send_timeout_now_when_ready(state, leader)
+    return transfer.has_sent_timeout_now
 
 
 def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
@@ -163,6 +175,11 @@ def hand_over_after_removal(state: State, leader: Leader) -> bool:
     return transfer is None or transfer.has_sent_timeout_now
 
 
+def _ready_followers(state: State, leader: Leader) -> list[Progress]:
+    followers = leader.progress.values()
+    return [each for each in followers if _is_ready_to_take_over(state, leader, each)]
+
+
 def _is_ready_to_take_over(state: State, leader: Leader, progress: Progress) -> bool:
     """Return whether a transfer to this follower could start now, and would be quick."""
     return (
@@ -202,7 +219,9 @@ def send_timeout_now_when_ready(state: State, leader: Leader) -> None:
         if state.configuration.lease_us:
             state.trace(LeaseVoided)
         needs_space = transfer.reason in _REASONS_WITH_PRE_VOTE
-        state.send(transfer.to, TimeoutNow(term=state.current_term, needs_space=needs_space))
+        message = TimeoutNow(term=state.current_term, needs_space=needs_space)
+        # Unlike `State.send`, this does not wait for a hung disk.
+        state.send_after(state.write_queue.hard_state_seq, transfer.to, message)
 
 
 def abort_if_timed_out(state: State, leader: Leader) -> None:
@@ -287,7 +306,7 @@ def _start_transfer(
     target: NodeId,
     reason: TransferReason,
     request_id: RequestId | None = None,
-) -> None:
+) -> LeadershipTransfer:
     """Begin a transfer to `target`. From now on, the leader rejects proposals."""
     config = state.config
     # A removed leader that waits delays the election that would follow without a transfer.
@@ -297,6 +316,7 @@ def _start_transfer(
         target, reason, state.now + timeout_us, request_id
     )
     state.trace(TransferStarted, target)
+    return leader.leadership_transfer
 
 
 def _complete_request(state: State, request_id: RequestId | None, outcome: Outcome) -> None:

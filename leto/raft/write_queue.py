@@ -50,6 +50,7 @@ class WriteQueue:
     issued_seq: Seq = 0
     written_seq: Seq = 0
     hard_state_seq: Seq = 0  # the write that contains the current term and vote
+    send_after_seq: Seq = 0  # all messages wait for this write: that one, or a leader's hung one
     last_write_us: Micros = 0  # how long the last completed write was pending
     previous_write_us: Micros = 0  # the same for the write before it
     next_write: Write | None = None  # the write being assembled for the current event
@@ -95,7 +96,7 @@ class WriteQueue:
     def record_hard_state(self, hard_state: HardState) -> None:
         """Add a new term or vote to the next write. Later messages wait for that write."""
         self._ensure_next_write().hard_state = hard_state
-        self.hard_state_seq = self._ensure_next_write().seq
+        self.hard_state_seq = self.send_after_seq = self._ensure_next_write().seq
 
     def record_admission(self, hard_state: HardState) -> None:
         """Add a hard state to the next write whose only change is that this node became a member.
@@ -188,6 +189,15 @@ class WriteQueue:
         )
         previous_seq = self._delayed_messages[-1][0] if self._delayed_messages else 0
         self._delayed_messages.append((max(after_seq, previous_seq), send))
+
+    def hold_messages(self) -> None:
+        """Make a leader's further messages wait for its oldest pending write."""
+        self.send_after_seq = max(self.send_after_seq, self.written_seq + 1)
+
+    def drop_held_messages(self) -> None:
+        """Undo `hold_messages`, and discard what a leader has not sent yet."""
+        self.send_after_seq = self.hard_state_seq
+        self._delayed_messages.clear()
 
     def _ensure_next_write(self) -> Write:
         """Return the write that is being assembled, creating it if necessary."""

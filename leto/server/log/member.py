@@ -212,6 +212,7 @@ class LocalMember(LinkListener):
         self._destination_shard_id: ClusterId | None = None
         # True during a leadership transfer for a shutdown.
         self.is_transferring_for_shutdown = False
+        self._announced_role = RoleName.FOLLOWER
         self._has_logged_transfer = False  # true during a transfer that the core has started
         self._clock_check_timer = Timer(host.timers, self._compare_clocks)
         links.open(identity, self, self._events.append)
@@ -476,6 +477,9 @@ class LocalMember(LinkListener):
         forwards writes, it redirects the clients of its queued writes.
         """
         log = self._log
+        if self._announced_role is RoleName.LEADER and self.raft_driver.status.disk_has_hung:
+            self._turn.log_warning("stepping down: this node's disk hangs")
+        self._announced_role = announcement.role
         if announcement.leader not in {None, self.identity.node_id}:
             self.is_transferring_for_shutdown = False
         if announcement.role is RoleName.LEADER:

@@ -140,7 +140,78 @@ def test_a_hung_leader_is_replaced_without_waiting_for_another_timeout(is_changi
     if is_changing_members:
         leader.change(*[RemoveMember(each.id) for each in followers[:2]])
 
-    assert cluster.longest_outage_us(2 * SECOND) < 1100 * MS
+    # An election timeout, the wait for a heartbeat, and the transfer.
+    assert cluster.longest_outage_us(2 * SECOND) <= 1120 * MS
+
+
+def lose_timeout_now(hosts):
+    for host in hosts:
+        host.receive = lambda sender, message, receive=host.receive: (
+            isinstance(message, TimeoutNow) or receive(sender, message)
+        )
+
+
+@pytest.mark.parametrize("phase_ms", range(0, 100, 20))
+def test_one_stall_below_an_election_timeout_moves_no_leadership(phase_ms):
+    cluster = cluster_with_syncs([1, 1, 1])
+    leader, term = cluster.leader, cluster.leader.term
+    cluster.run(phase_ms * MS)
+    cluster.sync_us[leader.id] = 60 * SECOND
+    leader.propose(b"x")
+    cluster.run(995 * MS)
+
+    leader.written()
+    cluster.run(SECOND)
+
+    assert (leader, term) == (cluster.leader, cluster.leader.term)
+
+
+def hang_beside_slow_majority(cluster):
+    """Let the leader's disk hang after some writes that were slow everywhere; return the hosts."""
+    for _ in range(5):
+        write(cluster)
+    leader, *followers = cluster.elect()
+    cluster.sync_us[leader.id] = 60 * SECOND
+    leader.propose(b"x")
+    return leader, *followers
+
+
+@pytest.mark.parametrize("has_readers", [False, True])
+def test_a_slow_majority_and_a_failed_transfer_delay_no_election(has_readers):
+    cluster = cluster_with_syncs([400] * 3)
+    leader, *followers = hang_beside_slow_majority(cluster)
+    lose_timeout_now(followers)
+    hung_at = cluster.now
+
+    for _ in range(95):
+        if has_readers:
+            leader.read()
+        cluster.run(20 * MS)
+
+    # The election timers run from the time at which a leader beside fast disks steps down.
+    assert max(each.status.leader_seen_at for each in followers) - hung_at <= 1100 * MS
+    assert cluster.run(10 * SECOND, until=lambda: cluster.leader in followers)
+
+
+def test_a_hung_leader_beside_a_slow_majority_hands_over_before_a_follower_times_out():
+    cluster = cluster_with_syncs([400] * 3)
+    leader, *followers = hang_beside_slow_majority(cluster)
+
+    cluster.run(1910 * MS)
+
+    assert leader.term + 1 == max(each.term for each in followers)
+
+
+def test_a_leader_that_has_stepped_down_never_sends_the_heartbeats_that_it_held_back():
+    cluster = cluster_with_syncs([400] * 3)
+    leader, *followers = hang_beside_slow_majority(cluster)
+    lose_timeout_now(followers)
+    cluster.run(2 * SECOND, until=lambda: not cluster.leader)
+    cluster.run(MS)
+
+    leader.written()
+
+    assert not leader.outbox
 
 
 @pytest.mark.parametrize("common_stall_ms", [1, 900])
@@ -149,10 +220,7 @@ def test_a_hung_leader_steps_down_on_time_if_the_transfer_fails(common_stall_ms)
     write(cluster)
     cluster.sync_us.clear()
     leader, *followers = cluster.elect()
-    for host in followers:
-        host.receive = lambda sender, message, receive=host.receive: (
-            isinstance(message, TimeoutNow) or receive(sender, message)
-        )
+    lose_timeout_now(followers)
     cluster.sync_us[leader.id] = 60 * SECOND
 
     leader.propose(b"x")

@@ -43,6 +43,16 @@ def test_a_leader_with_a_full_disk_logs_its_successor(world):
     assert world.leader(machines[1:]).name == said["to"]
 
 
+def test_a_leader_whose_disk_hangs_logs_why_it_steps_down(world):
+    first, *others = world.cluster()
+    first.holds_disk = True
+
+    world.client(first).send("INCR a")
+    world.run_until(lambda: any(each.role is RoleName.LEADER for each in others))
+
+    assert [{}] == first.messages("stepping down: this node's disk hangs")
+
+
 def test_a_transfer_that_was_asked_for_is_not_blamed_on_the_disk(world):
     machines = world.cluster()
     first = machines[0]
