@@ -44,6 +44,7 @@ class Client:
     rows_to_import: int = 0
     only_reads: bool = False
     work_s: float = 0  # for which it holds the write lock
+    pause_s: float = PAUSE_S
     successes: int = 0
     errors: list = attrs.Factory(list)
 
@@ -60,7 +61,7 @@ class Client:
                 except sqlite3.OperationalError as error:
                     self.errors.append(error)
                     db.rollback()
-                time.sleep(PAUSE_S)
+                time.sleep(self.pause_s)
 
     def _run_transaction(self, db):
         if not self.successes:
@@ -294,6 +295,23 @@ def test_a_host_that_is_slow_but_can_catch_up_commits_beside_busy_writers(delay)
 
         wait_until(lambda: site.sick.successes >= goal, "the slow host starves")
         assert [] == site.sick.errors
+
+    simulate(test)
+
+
+@pytest.mark.thorough
+def test_a_host_whose_link_carries_less_than_the_others_write_still_commits():
+    def test(site):
+        site.throttle(20_000)
+        site.sick.pause_s = 4  # the backlog of that time takes 6 s, more than the limit of the lag
+        for client in site.healthy:
+            client.row_bytes, client.pause_s = 12_000, 0.5
+        site.count_healthy_commits(2)
+        successes = site.sick.successes
+
+        site.count_healthy_commits(25)
+
+        assert site.sick.successes >= successes + 2
 
     simulate(test)
 

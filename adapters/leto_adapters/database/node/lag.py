@@ -2,13 +2,22 @@
 
 Only the leader's clock is used. The measure is the same for every cause, whether that is a full or
 slow disk, a slow link, or a copy of the database that is still arriving.
+
+A node that lags normally catches up while the others write, or cannot catch up even if they wait.
+Between these lies a node that is *overloaded*: it makes progress, but the others write more than
+its link carries. Only such a node needs them to wait.
 """
 
 import math
 from collections import OrderedDict
 from collections.abc import Callable
+from typing import Final
 
 import attrs
+
+_BURST_MAX_S: Final = 1.25  # a backlog that grows for no longer, or only once, may soon shrink
+_INTERVAL_MAX_S: Final = 8.0  # a node that applies nothing for so long is stuck
+_OVERLOADED_S: Final = 60.0
 
 
 @attrs.define
@@ -17,12 +26,14 @@ class Progress:
 
     Attributes:
         version_number: Returns its last visible version.
+        applied_bytes: Returns the total size of the commands that it has applied.
         has_lagged: Whether it has missed a turn with the write lock, and has had none since.
         missed_turns: How often it has missed one.
         missing_versions: How many versions it lacked the last time.
     """
 
     version_number: Callable[[], int]
+    applied_bytes: Callable[[], int]
     has_lagged: bool = False
     missed_turns: int = 0
     missing_versions: int = 0
@@ -60,3 +71,39 @@ class RecentVersions:
                 break
             behind_since = applied_at
         return now - behind_since
+
+
+@attrs.define
+class OverloadDetector:
+    """The leader's comparison of a lagging node's progress with its own.
+
+    An interval ends with each report that shows progress. It is lost if the backlog has not shrunk.
+    """
+
+    _node_bytes: int = 0
+    _leader_bytes: int = 0
+    _progressed_at: float = -math.inf
+    _losing_since: float | None = None  # the start of the latest lost intervals in a row
+    _overloaded_until: float = -math.inf
+
+    def on_report(self, node_bytes: int, leader_bytes: int, now: float) -> None:
+        """Record how many bytes the node and the leader have applied since they started."""
+        if node_bytes == self._node_bytes:
+            return
+        is_lost = 0 < node_bytes - self._node_bytes <= leader_bytes - self._leader_bytes
+        is_lasting = self._losing_since is not None and now - self._losing_since > _BURST_MAX_S
+        if not (is_lost and self._is_moving(now)):
+            self._losing_since, is_lasting = None, False
+        elif self._losing_since is None:
+            self._losing_since = self._progressed_at
+        self._node_bytes, self._leader_bytes, self._progressed_at = node_bytes, leader_bytes, now
+        # The backlog grows during a detection, so a single lost interval prolongs the last one.
+        if is_lasting or (is_lost and self.is_overloaded(now)):
+            self._overloaded_until = now + _OVERLOADED_S
+
+    def is_overloaded(self, now: float) -> bool:
+        """Return whether the node makes progress, but has recently fallen further behind."""
+        return now < self._overloaded_until and self._is_moving(now)
+
+    def _is_moving(self, now: float) -> bool:
+        return now - self._progressed_at <= _INTERVAL_MAX_S

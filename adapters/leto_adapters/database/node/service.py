@@ -54,7 +54,7 @@ class Service:
         self._directory = directory
         self._loop = asyncio.get_running_loop()
         self.lock_queue = LockQueue(
-            node, lambda: machine.visible.head.number, {reserve.ACTION: self.reserve.on_request}
+            node, self.writers.progress, {reserve.ACTION: self.reserve.on_request}
         )
         self.status = DatabaseStatus(self.lock_queue)
         self._tasks: set[asyncio.Task[None]] = set()

@@ -19,17 +19,22 @@ disk hangs falls silent on purpose: between the parts of a commit, no new versio
 All hosts wait while the holder catches up, so a node that lags gets no place in the queue. The
 reply to its `wait` is then a string instead of an integer, and says how many versions it lacks.
 From then until it has caught up, the node adds `lagged` to its `wait`, and gets a lower limit.
+
+A node that is overloaded (see `lag`) would never catch up in this way, so it keeps its place. The
+leader recognizes it by the last arguments of `wait`: `applied`, the node's id, and the number of
+bytes that it has applied. A node leaves them out if its disk alone would keep it from catching up.
 """
 
 import asyncio
 import os
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias
 
 import attrs
 
 from leto.resp import Reply, Request
-from leto_adapters.database.node.lag import Progress, RecentVersions
+from leto_adapters.database.node.lag import OverloadDetector, Progress, RecentVersions
 from leto_adapters.replicated.node import ReplicatedNode
 
 COMMAND: Final = b"WRITELOCK"
@@ -37,6 +42,7 @@ _WAIT: Final = b"wait"
 _DROP: Final = b"drop"
 _HOLDER: Final = b"holder"
 _LAGGED: Final = b"lagged"
+_APPLIED: Final = b"applied"
 _HOLDER_TIMEOUT_S: Final = 0.5
 _SILENCE_S: Final = 2.0
 _REPEAT_S: Final = 0.5
@@ -45,6 +51,7 @@ _LAG_MAX_S: Final = 4.0  # by default, the other writers give up after five seco
 # The lag of a slow disk swings between one sync and two. With a single limit, its node would get
 # the lock again and again, and lose it each time before it could commit.
 _LAG_TO_RETURN_MAX_S: Final = _LAG_MAX_S / 2
+_SYNC_MAX_US: Final = _LAG_MAX_S / 2 * 1e6  # with longer syncs, that swing exceeds the limit
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 
@@ -62,19 +69,21 @@ class LockQueue:
 
     Args:
         node: This node.
-        version_number: Returns its last visible version.
+        progress: Its progress.
         other_actions: The handlers of further actions, which get the arguments after the owner.
     """
 
     def __init__(
         self,
         node: ReplicatedNode[Any],
-        version_number: Callable[[], int],
+        progress: Progress,
         other_actions: Mapping[bytes, Callable[[Request, ReplyCallback], None]],
     ) -> None:
         self._node = node
-        self._version_number = version_number
+        self._version_number = progress.version_number
+        self._applied_bytes = progress.applied_bytes
         self._recent_versions = RecentVersions(_LAG_MAX_S)
+        self._overload_detectors = defaultdict[bytes, OverloadDetector](OverloadDetector)  # by node
         self._other_actions = other_actions
         self._loop = asyncio.get_running_loop()
         self._places: dict[bytes, _Place] = {}  # the first owner holds the lock
@@ -109,13 +118,23 @@ class LockQueue:
         applied_number = int(arguments[1])
         is_returning = _LAGGED in arguments[2:] and owner not in self._places
         lag_s = self._recent_versions.lag_s(applied_number, self._loop.time())
-        if lag_s > (_LAG_TO_RETURN_MAX_S if is_returning else _LAG_MAX_S):
+        is_lagging = lag_s > (_LAG_TO_RETURN_MAX_S if is_returning else _LAG_MAX_S)
+        if is_lagging and not self._detect_overload(arguments[2:]):
             self._drop(owner)
             on_reply(b"%d" % (self._version_number() - applied_number))
         elif owner in self._recent_versions:  # it has committed, and does not know that yet
             on_reply(None)
         else:
             self._enqueue(owner, arguments[0], on_reply)
+
+    def _detect_overload(self, flags: Request) -> bool:
+        """Take a lagging node's report, and return whether the others must wait for that node."""
+        if _APPLIED not in flags:
+            return False
+        node_id, applied_bytes = flags[flags.index(_APPLIED) + 1 :][:2]
+        detector, now = self._overload_detectors[node_id], self._loop.time()
+        detector.on_report(int(applied_bytes), self._applied_bytes(), now)
+        return detector.is_overloaded(now)
 
     def _enqueue(self, owner: bytes, client: bytes, on_granted: ReplyCallback) -> None:
         granted_at = None
@@ -205,11 +224,17 @@ class LockRequest:
         leader, now = self._node.leader_address, self._loop.time()
         if not self._detect_hung_holder(now) and (leader != self._leader or now >= self._repeat_at):
             self._leader, self._repeat_at = leader, now + _REPEAT_S
-            flags = [_LAGGED] if self._progress.has_lagged else []
-            self._send(
-                _WAIT, self._client.encode(), b"%d" % self._progress.version_number(), *flags
-            )
+            self._send(_WAIT, self._client.encode(), *self._describe_progress())
         self._timer = self._loop.call_later(_POLL_S, self._poll)
+
+    def _describe_progress(self) -> list[bytes]:
+        progress, status = self._progress, self._node.status
+        arguments = [b"%d" % progress.version_number()]
+        if progress.has_lagged:
+            arguments.append(_LAGGED)
+        if status.slow_write_us < _SYNC_MAX_US:
+            arguments += (_APPLIED, b"%d" % status.node_id, b"%d" % progress.applied_bytes())
+        return arguments
 
     def _detect_hung_holder(self, now: float) -> bool:
         """Return whether to let the lock expire, `_LAG_MAX_S` after the disk has stopped."""

@@ -87,7 +87,7 @@ class WriterQueue:
     def __init__(self, node: DiskNode[PageMachine], machine: PageMachine) -> None:
         self._node = node
         self._machine = machine
-        self.progress = Progress(lambda: machine.visible.head.number)
+        self.progress = Progress(lambda: machine.visible.head.number, lambda: machine.applied_bytes)
         self._loop = asyncio.get_running_loop()
         self._waiting: list[Writer] = []
         self._changed: asyncio.Future[None] | None = None

@@ -57,6 +57,7 @@ class PageMachine(MachineHooks):
 
     Attributes:
         visible: The state as of the last commit.
+        applied_bytes: The total size of the commands that this object has applied.
         on_new_version: Called with a version's id once it is visible.
         on_damage: Called from any thread with the reason if a copy has found a damaged page.
     """
@@ -69,6 +70,7 @@ class PageMachine(MachineHooks):
     _head: Head
 
     def __init__(self) -> None:
+        self.applied_bytes = 0
         self.on_new_version: Callable[[bytes], None] = lambda _version_id: None
         self.on_damage: Callable[[str], None] = lambda _reason: None
         self._is_open = False
@@ -140,6 +142,7 @@ class PageMachine(MachineHooks):
     def apply(self, command: bytes, now_ms: int) -> bytes:  # noqa: ARG002 - of `DiskMachine`
         """Apply a part of a commit. Return the verdict, and the root for the nodes to compare."""
         part, before = CommitPart.decode(command), self._head
+        self.applied_bytes += len(command)
         try:
             verdict = self._apply(part)
             self._reclaimer.on_applied(before, self._head, part.pages)
