@@ -59,8 +59,8 @@ class Group:
             NotCommitted: The transaction has not committed, and never will.
             OutcomeUnknown: It may have committed, or may still do so.
         """
-        own = attrs.evolve(self.earlier, new_id=self._own_id, size_bytes=size_bytes, pages=pages)
-        merged = attrs.evolve(own, pages={**self.earlier.pages, **pages})
+        own = self.earlier.with_content(self._own_id, size_bytes, pages)
+        merged = own.with_content(self._own_id, size_bytes, {**self.earlier.pages, **pages})
         return self._commit(RequestType.JOIN, own.encode(compresses=False), merged)
 
     def _commit(

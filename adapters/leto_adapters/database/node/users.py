@@ -13,6 +13,7 @@ share the files, so their names must not change.
 import fcntl
 import os
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -116,16 +117,17 @@ class UserMonitor:
 
     def __init__(self, directory: Path) -> None:
         self._folder = directory / FOLDER
+        self._node_lock = self._folder / NODE_LOCK
         self._node_lock_inode = self._find_node_lock()
         self._descriptors: dict[str, int] = {}  # by file name
 
     def find_users(self) -> list[UserKey]:
         """Return the keys of the living users, and delete the files of the others."""
         is_same_folder, users = self._find_node_lock() == self._node_lock_inode, []
-        for path in self._folder.glob(f"{_USER_PREFIX}?-*-*") if is_same_folder else ():
-            if path.name not in self._descriptors:
+        for name in self._list_files() if is_same_folder else ():
+            if name not in self._descriptors and fnmatchcase(name, f"{_USER_PREFIX}?-*-*"):
                 with suppress(FileNotFoundError, PermissionError):
-                    self._descriptors[path.name] = os.open(path, os.O_RDWR)
+                    self._descriptors[name] = os.open(self._folder / name, os.O_RDWR)
         for name, descriptor in list(self._descriptors.items()):
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -144,8 +146,14 @@ class UserMonitor:
         while self._descriptors:
             os.close(self._descriptors.popitem()[1])
 
+    def _list_files(self) -> list[str]:
+        try:
+            return os.listdir(self._folder)  # noqa: PTH208 - `Path.glob` is slow, and nodes poll
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
+            return []
+
     def _find_node_lock(self) -> int | None:
         try:
-            return (self._folder / NODE_LOCK).stat().st_ino
+            return self._node_lock.stat().st_ino
         except OSError:
             return None

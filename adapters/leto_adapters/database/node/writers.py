@@ -249,9 +249,7 @@ class WriterQueue:
             writer.reply.set_result(_failure_of_others())
             return
         pages = {**tenure.group.pages, **part.pages}
-        tenure.group = attrs.evolve(
-            tenure.group, new_id=new_id, size_bytes=part.size_bytes, pages=pages
-        )
+        tenure.group = tenure.group.with_content(new_id, part.size_bytes, pages)
         tenure.members.append(writer)
 
     async def _propose(self, tenure: _Tenure, new_id: bytes) -> None:
@@ -259,7 +257,7 @@ class WriterQueue:
         members, tenure.members, group = tenure.members, [], tenure.group
         if not members:
             return
-        command = attrs.evolve(group, new_id=new_id).encode()
+        command = group.with_content(new_id, group.size_bytes, group.pages).encode()
         try:
             verdict = await propose(self._node, command, max(each.timeout_s for each in members))
             # Even after a conflict, a member that has lost its socket may have committed others.

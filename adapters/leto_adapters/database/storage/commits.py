@@ -61,6 +61,20 @@ class CommitPart:
     size_bytes: int
     pages: Mapping[int, bytes] = attrs.field(repr=False)
 
+    def with_content(
+        self, new_id: bytes, size_bytes: int, pages: Mapping[int, bytes]
+    ) -> "CommitPart":
+        """Return another change of the same base. `attrs.evolve` is too slow for each commit."""
+        return CommitPart(
+            base_number=self.base_number,
+            base_id=self.base_id,
+            new_id=new_id,
+            part_number=self.part_number,
+            is_last=self.is_last,
+            size_bytes=size_bytes,
+            pages=pages,
+        )
+
     def encode(self, *, compresses: bool = True) -> bytes:
         """Return the command for the log."""
         header = _HEADER.pack(
