@@ -47,8 +47,7 @@ class BytesAdapter:
         draft = self._draft = self._draft or Draft(self.machine, self.commands)
         draft.update_context()
         outcome = draft.run(command, propagated_error=ReadOnly)
-        if draft.pending:
-            draft.commit()
+        draft.commit(len(draft.pending))
         return outcome
 
     def snapshot(self) -> bytes:

@@ -70,6 +70,11 @@ class UndoLog:
         self._undo: list[tuple[Undo, tuple[object, ...]]] = []
         self._views: list[ref[FrozenView]] = []  # weak, because a snapshot may be abandoned
 
+    @property
+    def has_views(self) -> bool:
+        """Whether a view is in use, so that `prepare_change` has to copy collections."""
+        return bool(self._views)
+
     def freeze(self) -> FrozenView:
         """Return a view of the collections as they are now. Call this between commands."""
         view = FrozenView()

@@ -32,6 +32,7 @@ class Codec:
     encode_unchecked: Convert  # like `encode`, but only for values that `normalize` returned
     decode: Convert  # from plain data; raises NotPlain
     normalize: Convert  # returns the value as it would be after encoding and decoding
+    round_trip: Convert  # returns both the result of `encode`, and what `decode` makes of that
 
 
 def format_type(annotation: Type) -> str:

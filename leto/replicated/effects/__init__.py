@@ -5,5 +5,7 @@
   `draft_contents` and `draft_lists`, remember what the command has replaced (`journal`).
 - `differences` turns that into changes. It matches sequences with `alignment`, and
   rejects what `default_factories` finds.
-- `application` makes the changes, and `translation` rewrites them for another version's types.
+- `field_writer` makes the changes in a machine, by means of `application` and `operations`.
+  `translation` rewrites them for another version's types.
+- `shortcuts` saves the leader most of that work for a command that changes only a few elements.
 """

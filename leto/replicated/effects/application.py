@@ -1,9 +1,4 @@
-"""The application of changes to the fields of a machine, or of its draft.
-
-A list may have another order than the draft's, after an edit of types or an unrecorded change.
-So a removal looks for its element if that is not at the logged position. A missing or repeated
-key or element of a set raises `LookupError`, because going on would lose data silently.
-"""
+"""The application of logged changes to the fields of a machine, or of its draft."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,7 +7,7 @@ from typing import Any, Final
 
 from leto.replicated.changes import UndoLog
 from leto.replicated.codec import NotPlain
-from leto.replicated.contents import SharedDict, SharedSet
+from leto.replicated.effects import operations
 from leto.replicated.effects.draft_lists import DraftList
 from leto.replicated.effects.formats import (
     ADD,
@@ -29,7 +24,7 @@ from leto.replicated.effects.formats import (
 )
 from leto.replicated.effects.journal import Journal
 from leto.replicated.schema.model import Plain
-from leto.replicated.sorted_contents import SharedSortedDict, SharedSortedSet
+from leto.replicated.sorted_contents import SharedSortedDict
 from leto.replicated.value_types import ValueType
 
 # ruff: noqa: ANN401 - values, collections and their stored types
@@ -73,7 +68,7 @@ class ChangeApplier:
         if kind == DICT:
             self._change_dict(old, *change[1:])
         elif kind == REPLACE:
-            _refill(old, self._decode(stored_type, change[1]))
+            operations.refill(old, self._decode(stored_type, change[1]))
         elif isinstance(old, list):
             self._change_list(old, change[1:])
         else:
@@ -94,21 +89,17 @@ class ChangeApplier:
 
     def _change_dict(self, target: Any, removed: Plain, entries: Plain, order: Plain) -> None:
         decode_key, element = target.stored_type.key.codec.decode, target.stored_type.element
-        is_sorted = isinstance(target, SharedSortedDict)
         for key in map(decode_key, removed):
-            (SharedSortedDict if is_sorted else dict).__delitem__(target, key)
+            operations.delete_key(target, key)
         for plain_key, change in entries:
             key = decode_key(plain_key)
             if change[0] == INSERT:
-                _require_new(key, target)
+                operations.require_new(target, key)
                 value = self._decode(element, change[1])
             else:
                 value = self.apply(element, dict.__getitem__(target, key), change)
-            if is_sorted:
-                target.fill([key], [value])
-            else:
-                dict.__setitem__(target, key, value)
-        if order and not is_sorted:
+            operations.set_key(target, key, value)
+        if order and not isinstance(target, SharedSortedDict):
             items = list(dict.items(target))
             dict.clear(target)
             for start, stop in [*order, (max(stop for _, stop in order), None)]:
@@ -126,7 +117,7 @@ class ChangeApplier:
                 start, removed = (0, step[2:]) if step[0] == POP else step[1:3]
                 if _get(target, slice(start, start + len(removed))) != removed:
                     with suppress(NotPlain):  # the writer's elements are collections
-                        _move_into_place(target, start, list(map(decode, removed)))
+                        operations.move_into_place(target, start, list(map(decode, removed)))
             _apply_list_step(target, step, decode)
         if isinstance(target, DraftList):
             target.recorded_length = len(target)
@@ -135,42 +126,9 @@ class ChangeApplier:
         for step in steps:
             value = self._decode(target.stored_type.element, step[1])
             if step[0] == ADD:
-                if isinstance(target, SharedSet | SharedSortedSet):
-                    _require_new(value, target)
-                target.fill([value])
-            elif type(target) is SharedSet:
-                dict.__delitem__(target.elements, value)
+                operations.add_element(target, value)
             else:
-                target.pop(_find(target, value, step[2]))
-
-
-def _refill(target: Any, source: Any) -> None:
-    """Give a collection the content of another, so that a reader's reference to it stays valid."""
-    if isinstance(source, SharedDict):
-        (SharedSortedDict if isinstance(source, SharedSortedDict) else dict).clear(target)
-        target.fill(*source.stored_copy())
-        return
-    if isinstance(source, list):
-        list.clear(target)
-    elif type(source) is SharedSet:
-        dict.clear(target.elements)
-    else:
-        target.clear()
-    target.fill(source.stored_copy())
-
-
-def _require_new(value: object, target: Any) -> None:
-    if value in target:
-        raise LookupError(f"{value!r:.100} would occur twice")
-
-
-def _find(target: Any, value: object, position: int | None) -> int:
-    """Return the position of an element, and prefer the logged one."""
-    if position is not None and position < len(target) and target[position] == value:
-        return position
-    if value not in target:
-        raise KeyError(value)
-    return int(target.index(value))
+                operations.remove_element(target, value, step[2])
 
 
 def _apply_list_step(target: list[Any], step: Step, decode: Callable[[Plain], object]) -> None:
@@ -178,39 +136,13 @@ def _apply_list_step(target: list[Any], step: Step, decode: Callable[[Plain], ob
     kind = step[0]
     if kind == SPLICE:
         _, start, removed, added = step
-        if start + len(removed) > len(target):
-            raise LookupError("the list is too short")
-        _put(target, slice(start, start + len(removed)), map(decode, added))
+        operations.splice(target, start, len(removed), list(map(decode, added)))
     elif kind == PUSH:
-        value = decode(step[2])
-        list.append(target, value)
-        position = len(target) - 1
-        while position > step[1]:
-            _put(target, position, _get(target, (position - 1) // 2))
-            position = (position - 1) // 2
-        _put(target, position, value)
+        operations.push(target, step[1], decode(step[2]))
     elif kind == POP:
-        position, value = step[1], list.pop(target)
-        get, put = _get.__get__(target), _put.__get__(target)  # faster in the loop
-        while target and position >= 0:
-            displaced = get(position)
-            put(position, value)
-            position, value = (position - 1) // 2, displaced
+        operations.pop(target, step[1])
     elif kind == ADD:
         list.insert(target, len(target) if step[2] is None else step[2], decode(step[1]))
     else:
         assert kind == REMOVE, f"{kind!r} is not a step of a list"
-        list.pop(target, _find(target, decode(step[1]), step[2]))
-
-
-def _move_into_place(target: list[Any], start: int, values: list[object]) -> None:
-    """Swap the elements that are about to be removed to `start`, if they are elsewhere."""
-    if _get(target, slice(start, start + len(values))) == values:
-        return
-    for position, value in enumerate(values, start):
-        for bounds in (position, len(target)), (0, start):
-            with suppress(ValueError):
-                found = list.index(target, value, *bounds)
-                _put(target, found, _get(target, position))
-                _put(target, position, value)
-                break
+        list.pop(target, operations.find(target, decode(step[1]), step[2]))

@@ -114,15 +114,21 @@ def _change_of_list(list_type: Any, new: Any, old: Any) -> Change | None:
     else:
         old_elements = old.old_content() if is_recorded else old.stored_copy()
         ranges = [(0, old_elements, list(list_type.elements_of(new)))]
-        if len(new) <= _SHORT_ELEMENTS_MAX and not list_type.is_nested and new != old_elements:
-            content = encode(list_type, new)
-            if len(to_bytes(content)) < _SHORT_BYTES_MAX:
-                return [REPLACE, content]
+        if (content := encode_if_short(list_type, new, old_elements)) is not None:
+            return [REPLACE, content[0]]
     for start, before, after in ranges:
         if len(before) > 2 * len(new):
             return [REPLACE, encode(list_type, new)]  # shorter than the removed elements
         steps += _list_steps(element, start, before, after)
     return [LIST, *steps] if steps else None
+
+
+def encode_if_short(list_type: Any, new: Any, old: list[Any]) -> tuple[Plain, list[Any]] | None:
+    """Return the result of `encode_values` for a list that is best logged whole, or else None."""
+    if len(new) > _SHORT_ELEMENTS_MAX or list_type.is_nested or new == old:
+        return None
+    content = encode_values(list_type.element, new)
+    return content if len(to_bytes(content[0])) < _SHORT_BYTES_MAX else None
 
 
 def _list_steps(element: Any, start: int, old: list[Any], new: list[Any]) -> Iterator[Step]:
@@ -296,16 +302,31 @@ def is_same_value(value_type: ValueType, new: object, old: object) -> bool:
     return repr(encode_value(new)) == repr(encode_value(old))
 
 
+def encode_value(value_type: ValueType, value: object) -> tuple[Plain, object]:
+    """Return a value's plain data and the copy to store, or raise `NotPlain`."""
+    codec = value_type.codec
+    result: tuple[Plain, object] = codec.round_trip(value)
+    if value_type.may_have_mutable_part and has_defaultdict(codec.kind):
+        check_factories(value, result[1])
+    return result
+
+
+def encode_values(value_type: ValueType, values: list[Any]) -> tuple[list[Plain], list[Any]]:
+    """Return the plain data of each value, and the copy of each to store."""
+    plain, stored = [], []
+    for value in values:
+        encoded, copy = encode_value(value_type, value)
+        plain.append(encoded)
+        stored.append(copy)
+    return plain, stored
+
+
 def encode(stored_type: Any, value: Any) -> Plain:
     """Return the plain data of a value or of a whole collection, or raise `NotPlain`."""
+    if type(stored_type) is SortableType:
+        return stored_type.codec.encode_unchecked(_normalize(stored_type, value))
     if isinstance(stored_type, ValueType):
-        codec = stored_type.codec
-        if type(stored_type) is SortableType:
-            return codec.encode_unchecked(_normalize(stored_type, value))
-        plain = codec.encode(value)
-        if stored_type.may_have_mutable_part and has_defaultdict(codec.kind):
-            check_factories(value, codec.normalize(value))
-        return plain
+        return encode_value(stored_type, value)[0]
     if isinstance(stored_type, DictType):
         return [
             [encode(stored_type.key, key), encode(stored_type.element, element)]

@@ -4,6 +4,7 @@ The draft has its own collections, but shares the frozen values with the machine
 inner collection only when a command first reads it. While a command runs, the draft holds the
 command's own objects, so every change has the effect that it has in Python. When the command has
 ended, its changes are computed and undone. They are then applied in the same way as on each node.
+Most commands need only a part of that work; see `shortcuts`.
 
 Invariants:
     1. Between commands, the draft equals the machine with the `pending` outcomes applied,
@@ -15,7 +16,8 @@ Invariants:
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import repeat
+from itertools import islice, repeat
+from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from leto.recursion_limit import call_with_full_stack
@@ -23,15 +25,23 @@ from leto.replicated.calls import CommandTable, UnknownCommand
 from leto.replicated.changes import FrozenView, ReadOnly
 from leto.replicated.codec import NotPlain
 from leto.replicated.effects.application import ChangeApplier
-from leto.replicated.effects.differences import change_of, encode
+from leto.replicated.effects.differences import change_of, encode, encode_value, is_same_value
 from leto.replicated.effects.draft_contents import copy_collection
+from leto.replicated.effects.draft_lists import DraftList
+from leto.replicated.effects.field_writer import FieldWriter, places_of
 from leto.replicated.effects.formats import REPLACE, Effects
 from leto.replicated.effects.journal import Journal
+from leto.replicated.effects.shortcuts import (
+    NeedsComparison,
+    Operation,
+    Plan,
+    plan_assignment,
+    plan_change,
+)
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.exceptions import encode_exception
-from leto.replicated.machine import Machine, MachineContext, context_of, share_fields, walk_fields
+from leto.replicated.machine import Machine, MachineContext, context_of, share_fields
 from leto.replicated.value_types import ValueType
-from leto.replicated.values import explain_decoding_error
 
 # ruff: noqa: ANN401 - values, collections and their stored types
 
@@ -45,49 +55,11 @@ class Declined(Exception):
     """The base class of the reasons for which a call that has run must not take effect."""
 
 
-class _Place(NamedTuple):
-    attributes: dict[str, Any]  # of the machine that has the field
-    name: str
-    stored_type: Any
+class _Decoded(NamedTuple):
+    """The effects of a call without a shortcut, and their values; see `ChangeApplier.decoded`."""
 
-
-class FieldWriter:
-    """The applier of effects to a machine. Create a new one when the command level changes."""
-
-    def __init__(self, machine: Machine) -> None:
-        self.places = _places_of(machine)
-        self._undo_log = context_of(machine).undo_log
-        self._applier = ChangeApplier(self._undo_log)
-
-    def apply(self, effects: Effects, decoded: dict[int, object]) -> list[str]:
-        """Apply the effects of one call, and describe each change that does not fit the data.
-
-        See `ChangeApplier` for `decoded`.
-
-        Raises:
-            NotPlain: The program's classes reject a value.
-        """
-        misfits = []
-        undo_log, applier = self._undo_log, self._applier
-        applier.decoded = decoded
-        if undo_log.guard is not None:
-            undo_log.guard.acquire()
-        undo_log.is_open = True
-        try:
-            for path, change in effects.items():
-                attributes, name, stored_type = self.places[path]
-                try:
-                    attributes[name] = applier.apply(stored_type, attributes[name], change)
-                except LookupError as error:
-                    reason = f"{error} is missing" if isinstance(error, KeyError) else str(error)
-                    misfits.append(f"its change of the field {path} does not fit: {reason}")
-                except NotPlain as error:
-                    raise NotPlain(f"the field {path}: {explain_decoding_error(error)}") from error
-        finally:
-            undo_log.commit()
-            if undo_log.guard is not None:
-                undo_log.guard.release()
-        return misfits
+    effects: Effects
+    values: dict[int, object]
 
 
 class Draft:
@@ -98,21 +70,21 @@ class Draft:
 
     Attributes:
         context: The time, version and epoch that commands see.
-        pending: The encoded effects that the machine lacks, with their plain and decoded data.
+        pending: The encoded effects that the machine lacks, each with the means to apply them.
     """
 
     def __init__(
         self, machine: Machine, commands: CommandTable, uncertain_fields: Iterable[str] = ()
     ) -> None:
         self._uncertain_fields = set(uncertain_fields)
-        self.pending = deque[tuple[bytes, Effects, dict[int, object]]]()
+        self.pending = deque[tuple[bytes, list[Operation] | _Decoded]]()
         self.context, self._machine_context = MachineContext(), context_of(machine)
         self.context.undo_log = self._journal = Journal(copy_collection)
         self.context.level, self.context.recorder = self._machine_context.level, self
         self.update_context()
         copy = share_fields(machine, self.context)
         self._commands = commands.bound_to(copy)
-        self._places, self._writer = _places_of(copy), FieldWriter(machine)
+        self._places, self._writer = places_of(copy), FieldWriter(machine)
         self._applier = ChangeApplier(self._machine_context.undo_log, self._journal)
         self._replaced: dict[str, object] = {}  # the old values of fields, by path
         self._collections: dict[str, Any] = {}  # those that the fields hold between commands
@@ -170,44 +142,99 @@ class Draft:
         try:
             response = self._commands.execute(body)
             journal.is_recording = False
-            encoded = self._encode_effects()
+            fields, plan, has_shortcut = self._changed_fields(), Plan(), True
+            try:
+                effects = self._plan_effects(fields, plan)
+            except (NeedsComparison, NotPlain):  # the comparison names the invalid field
+                effects, has_shortcut = self._compare_fields(fields), False
+            encoded = to_bytes(effects) if effects else b""
             if check is not None:
                 check(body, response, encoded)
         except BaseException:
             self._abort()
             raise
-        self._undo()
+        if not has_shortcut:
+            self._undo_and_apply(encoded)
+            return response, encoded
+        for function, target, arguments in plan.for_draft:
+            function(target, *arguments)
+        fields.clear()
+        journal.keep_command()
         if encoded:
-            outcome: tuple[bytes, Effects, dict[int, object]] = encoded, from_bytes(encoded), {}
-            try:
-                self._apply(*outcome[1:])
-            except BaseException:  # for example, a new sorted list has elements without an order
-                self._reset(outcome[1])
-                raise
-            self.pending.append(outcome)
-            self._uncertain_fields.difference_update(outcome[1])
+            self.pending.append((encoded, plan.for_machine))
         return response, encoded
 
-    def _touched_fields(self) -> dict[str, object]:
-        """Return the old content of each field that the command may have changed."""
+    def _undo_and_apply(self, encoded: bytes) -> None:
+        self._undo()
+        if not encoded:
+            return
+        decoded = _Decoded(from_bytes(encoded), {})
+        try:
+            self._apply(*decoded)
+        except BaseException:  # for example, a new sorted list has elements without an order
+            self._reset(decoded.effects)
+            raise
+        self.pending.append((encoded, decoded))
+        self._uncertain_fields.difference_update(decoded.effects)
+
+    def _changed_fields(self) -> dict[str, object]:
+        """Return the old content of each field that the command may have changed.
+
+        Raises:
+            ReadOnly: The command has made a change that these fields would not show.
+        """
+        if (bypassed := self._find_bypassed_list()) is not None:
+            raise unrecorded_change(bypassed.stored_type.name)
         fields = self._replaced
         for collection in self._journal.touched:
             if (path := self._paths.get(id(collection))) is not None:
                 fields[path] = self._collections[path]
+            elif id(collection) not in self._journal.inner_collections:
+                raise ReadOnly(
+                    f"a command has used {collection.stored_type.name} through a reference that an"
+                    " earlier command has kept, so its changes would be lost. Read it from the field"
+                )
         return fields
 
     def _find_bypassed_list(self) -> Any:
         """Return a list whose length shows a change that it has not recorded, or None."""
-        for each in (*self._lists.values(), *self._journal.inner_lists):
+        for each in self._lists.values():
             if len(each) != each.recorded_length:
                 return each
+        if inner_collections := self._journal.inner_collections:
+            for each in inner_collections.values():
+                if isinstance(each, DraftList) and len(each) != each.recorded_length:
+                    return each
         return None
 
-    def _encode_effects(self) -> bytes:
-        if (bypassed := self._find_bypassed_list()) is not None:
-            raise unrecorded_change(bypassed.stored_type.name)
+    def _plan_effects(self, fields: dict[str, object], plan: Plan) -> Effects:
+        """Return the changes of the touched `fields`, or raise `NeedsComparison` or `NotPlain`."""
         effects = {}
-        for path, old in self._touched_fields().items():
+        for path, old in fields.items():
+            if path in self._uncertain_fields:
+                raise NeedsComparison
+            attributes, name, stored_type = self._places[path]
+            new = attributes[name]
+            if type(stored_type) is not ValueType:
+                change = plan_change(plan, old) if new is old else plan_assignment(plan, old, new)
+                stored = old
+            elif is_same_value(stored_type, new, old):
+                change, stored = None, old
+            else:
+                plain, stored = encode_value(stored_type, new)
+                change = [REPLACE, plain]
+                target = self._writer.places[path].attributes
+                plan.for_machine.append((dict.__setitem__, target, (name, stored)))
+            if stored is not new:
+                plan.for_draft.append((dict.__setitem__, attributes, (name, stored)))
+            if change is not None:
+                effects[path] = change
+        return effects
+
+    def _compare_fields(self, fields: dict[str, object]) -> Effects:
+        """Return the changes of the touched `fields`, or raise `NotPlain`."""
+        effects = {}
+        for path, old in fields.items():
             attributes, name, stored_type = self._places[path]
             try:
                 change = change_of(stored_type, attributes[name], old)
@@ -217,7 +244,7 @@ class Draft:
                 effects[path] = change
                 if path in self._uncertain_fields and self._can_log_whole(path):
                     effects[path] = [REPLACE, encode(stored_type, attributes[name])]
-        return to_bytes(effects) if effects else b""
+        return effects
 
     def _can_log_whole(self, path: str) -> bool:
         attributes, name, stored_type = self._writer.places[path]
@@ -228,12 +255,15 @@ class Draft:
             path, old = self._replaced.popitem()
             attributes, name, _ = self._places[path]
             attributes[name] = old
-        self._journal.end_command()
+        self._journal.undo_command()
 
     def _abort(self) -> None:
         """Undo a failed command. Fields that this cannot restore exactly are copied again."""
         self._journal.is_recording = False
-        inexact = list(self._touched_fields()) if self._journal.has_lost_order else []
+        inexact = []
+        if self._journal.has_lost_order:
+            touched = set(map(id, self._journal.touched))
+            inexact = [path for identity, path in self._paths.items() if identity in touched]
         if self._find_bypassed_list() is not None:
             inexact = list(self._places)
             self._journal.commit()  # its records no longer fit
@@ -267,16 +297,29 @@ class Draft:
         for path in paths:
             attributes, name, _ = self._writer.places[path]
             self._install(path, attributes[name])
-            for _, effects, decoded in self.pending:
+            for encoded, work in self.pending:
+                effects, values = work if isinstance(work, _Decoded) else (from_bytes(encoded), {})
                 if path in effects:
-                    self._apply({path: effects[path]}, decoded)
+                    self._apply({path: effects[path]}, values)
 
     # --- the machine ---
 
-    def commit(self) -> None:
-        """Apply the oldest pending effects to the machine."""
-        _, effects, decoded = self.pending.popleft()
-        self._writer.apply(effects, decoded)
+    def is_next(self, effects: list[bytes]) -> bool:
+        """Return whether the pending effects begin with these."""
+        return effects == list(map(itemgetter(0), islice(self.pending, len(effects))))
+
+    def commit(self, count: int) -> None:
+        """Apply the effects of the `count` oldest pending calls to the machine."""
+        planned: list[Operation] = []
+        for _ in range(count):
+            _, work = self.pending.popleft()
+            if isinstance(work, list):
+                planned += work
+            else:
+                self._writer.perform(planned)
+                self._writer.apply(*work)
+                planned.clear()
+        self._writer.perform(planned)
 
     def encode_field(self, path: str) -> Iterator[object]:
         """Yield a field's content in at least one chunk, or nothing if there is no such field."""
@@ -304,13 +347,6 @@ def unrecorded_change(field: str) -> ReadOnly:
         " lost. Use assignments and the collection's own methods, and call the functions of heapq"
         " directly, in a module of your program"
     )
-
-
-def _places_of(machine: Machine) -> dict[str, _Place]:
-    return {
-        path: _Place(vars(owner), field.name, field.stored_type)
-        for path, owner, field in walk_fields(machine)
-    }
 
 
 def _is_equal(stored_type: Any, drafted: Any, stored: Any) -> bool:

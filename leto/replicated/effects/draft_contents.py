@@ -62,6 +62,10 @@ class DraftDict(SharedDict[Any, Any]):
         self._undo_replacements_in(self)
         if self.cleared or self.removed:
             dict.update(self, (self.cleared or {}) | self.removed)
+        self.forget_changes()
+
+    def forget_changes(self) -> None:
+        """Drop the records of the command that has ended."""
         self.is_touched = False
         del self.replaced, self.removed, self.cleared
 
@@ -152,9 +156,10 @@ class DraftSorted:
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
-        self._forget()
+        self.forget_changes()
 
-    def _forget(self) -> None:
+    def forget_changes(self) -> None:
+        """Drop the records of the command that has ended."""
         self.steps: list[tuple[str, object, int]] = []
         self.cleared: list[object] | None = None
 
@@ -164,7 +169,7 @@ class DraftSorted:
 
     def _add_step(self, kind: str, element: object, position: int) -> None:
         if self.undo_log.is_recording and self.cleared is None:
-            self.undo_log.touch(self, self._forget)
+            self.undo_log.touch(self, self.forget_changes)
             self.steps.append((kind, element, position))
 
     def add(self, value: object) -> None:
@@ -181,7 +186,7 @@ class DraftSorted:
 
     def clear(self) -> None:
         if self.undo_log.is_recording and self.cleared is None:
-            self.undo_log.touch(self, self._forget)
+            self.undo_log.touch(self, self.forget_changes)
             self.cleared = self._base.stored_copy()
         self._base.clear()
 
@@ -199,13 +204,17 @@ class _DraftSortedSet(DraftSorted, SharedSortedSet):
 
 
 def copy_collection(stored: Any, journal: Journal) -> Any:
-    """Return a collection of a draft with the same elements, including any inner collections."""
+    """Return a collection of a draft with the same elements, including any inner collections.
+
+    Its attribute `original` is `stored`, which gets the same changes when they are committed.
+    """
     stored_type = stored.stored_type
     if type(stored) is SharedSet:
         return SharedSet(copy_collection(stored.elements, journal), stored_type)
     plain_class, copying_class = _CLASSES[type(stored)]
     has_mutable_elements = stored_type.is_nested or stored_type.may_have_mutable_part
     copy = (copying_class if has_mutable_elements else plain_class)(stored_type, journal)
+    copy.original = stored
     if isinstance(stored, SharedDict):
         copy.fill(*stored.stored_copy())
     else:

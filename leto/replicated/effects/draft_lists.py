@@ -13,6 +13,7 @@ from leto.replicated.contents import SharedList
 from leto.replicated.copying_contents import CopyingList
 from leto.replicated.effects.formats import POP, PUSH
 from leto.replicated.effects.journal import Journal
+from leto.replicated.mutable_parts import ATOMIC_TYPES
 
 # ruff: noqa: ANN401 - elements of any type
 
@@ -52,6 +53,11 @@ class DraftList(SharedList[Any], heaps.SelfRecordingHeap):
         list.extend(self, values)
         self.recorded_length = len(self)
 
+    def replace_content(self, values: list[Any]) -> None:
+        """Replace all elements without recording the change."""
+        list.__setitem__(self, slice(None), values)
+        self.recorded_length = len(values)
+
     def old_content(self) -> list[Any]:
         """Return the elements as they were before the first hunk."""
         content = list.copy(self)
@@ -65,6 +71,10 @@ class DraftList(SharedList[Any], heaps.SelfRecordingHeap):
     def _revert(self) -> None:
         self._undo_hunks_in(self)
         self.hunks, self.recorded_length = [], len(self)
+
+    def forget_changes(self) -> None:
+        """Drop the records of the command that has ended."""
+        self.hunks, self.heap_steps = [], []
 
     def _touch(self, start: int, stop: int, growth: int = 0) -> None:
         """Record that a range is about to be replaced with one that is longer by `growth`."""
@@ -164,53 +174,53 @@ class DraftList(SharedList[Any], heaps.SelfRecordingHeap):
 
     # --- heaps ---
 
-    @property
-    def _can_log_heap_steps(self) -> bool:
-        return not (self.hunks or self.stored_type.is_nested)
-
     def _touch_path_to(self, position: int) -> None:
         while position >= 0:
             self._touch(position, position + 1)
             position = (position - 1) // 2
 
-    def _add_heap_step(self, kind: str, element: object, moved: object, leaf: int) -> None:
-        """Record a push or pop, after which `moved` is on the path between `leaf` and the root."""
-        position = max(leaf, 0)
-        while position and _get(self, position) is not moved:
-            position = (position - 1) // 2
-        self.heap_steps.append((kind, position, element))
-        self.recorded_length += 1 if kind == PUSH else -1
-
-    def _undo_heap_step(self, undo: Callable[..., None], *arguments: object) -> None:
-        if self.recorded_length == len(self):  # otherwise the draft replaces this list
-            undo(self, *arguments)
-            self.recorded_length = len(self)
-        self.heap_steps.clear()
+    def _undo_heap_step(self) -> None:
+        kind, position, element = self.heap_steps.pop()
+        if self.recorded_length != len(self):
+            return  # the draft replaces this list
+        if kind == PUSH:
+            heaps.undo_push(self, element)
+        else:
+            heaps.undo_pop(self, element, _get(self, position) if self else element, position)
+        self.recorded_length = len(self)
 
     def push_with(self, push: Callable[..., None], item: object) -> None:
         self._note_stored([item])
-        if not self._can_log_heap_steps:
-            self._touch_path_to((len(self) - 1) // 2)
-            self._touch(len(self), len(self), 1)
+        position = len(self)
+        if self.hunks or self.stored_type.is_nested:
+            self._touch_path_to((position - 1) // 2)
+            self._touch(position, position, 1)
             push(self, item)
             return
-        self.undo_log.touch(self, self._undo_heap_step, heaps.undo_push, item)
+        self.undo_log.touch(self, self._undo_heap_step)
         try:
             push(self, item)
         finally:  # the command may catch the error of a comparison
-            self._add_heap_step(PUSH, item, item, len(self) - 1)
+            while position and _get(self, position) is not item:
+                position = (position - 1) // 2
+            self.heap_steps.append((PUSH, position, item))
+            self.recorded_length += 1
 
     def pop_with(self, pop: Callable[..., object], leaf: int) -> object:
         root, last = self[0], _get(self, -1)
-        if not self._can_log_heap_steps:
+        if self.hunks or self.stored_type.is_nested:
             self._touch_path_to(leaf)
             self._touch(len(self) - 1, len(self), -1)
             return pop(self)
-        self.undo_log.touch(self, self._undo_heap_step, heaps.undo_pop, root, last, leaf)
+        self.undo_log.touch(self, self._undo_heap_step)
         try:
             return pop(self)
         finally:
-            self._add_heap_step(POP, root, last, leaf)
+            position = leaf if len(self) else 0
+            while position and _get(self, position) is not last:
+                position = (position - 1) // 2
+            self.heap_steps.append((POP, position, root))
+            self.recorded_length -= 1
 
     def replace_with(self, replace: Callable[..., object], item: object, leaf: int) -> object:
         root = self[0]
@@ -224,7 +234,8 @@ class CopyingDraftList(DraftList, CopyingList[Any]):
     """A draft's list of elements that a command can change in place, so a read touches them."""
 
     def _note_stored(self, values: list[Any]) -> None:
-        self.undo_log.owned.update(zip(map(id, values), values, strict=True))
+        for value in values:
+            self.undo_log.owned[id(value)] = value
 
     def __getitem__(self, index: Any) -> Any:
         if isinstance(index, slice):
@@ -232,6 +243,8 @@ class CopyingDraftList(DraftList, CopyingList[Any]):
         stored, journal = _get(self, index), self.undo_log
         if not journal.is_recording or id(stored) in journal.owned:
             return stored
+        if type(stored) is tuple and ATOMIC_TYPES.issuperset(map(type, stored)):
+            return stored  # the usual entry of a heap, which needs no copy
         kept, value = journal.check_out(stored, self.stored_type)
         if value is not stored or self.stored_type.is_nested:
             list.__setitem__(self, index, kept)

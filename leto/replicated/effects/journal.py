@@ -15,14 +15,15 @@ class Journal(UndoLog):
         is_recording: Whether a command's body is running. At other times, reads make no copies.
         touched: The collections that the command has changed, or has read a mutable element of.
         owned: The elements of lists that the command has stored or received, by identity.
-        inner_lists: The lists inside other collections that it has received.
+        inner_collections: The collections inside others that it has received, by the identity of
+            the object that records their changes.
         has_lost_order: Whether a rollback would put a deleted key back at another position.
     """
 
     __slots__ = (
         "_copy_collection",
         "has_lost_order",
-        "inner_lists",
+        "inner_collections",
         "is_recording",
         "owned",
         "touched",
@@ -34,8 +35,8 @@ class Journal(UndoLog):
         self._copy_collection = copy_collection
         self.is_recording = self.has_lost_order = False
         self.owned: dict[int, object] = {}
-        self.inner_lists: list[Any] = []
-        self.touched: list[object] = []
+        self.inner_collections: dict[int, Any] = {}
+        self.touched: list[Any] = []
 
     def touch(self, collection: object, undo: Undo, *arguments: object) -> None:
         """Record that the command touches a collection, and how to revert that."""
@@ -57,14 +58,23 @@ class Journal(UndoLog):
         if not collection_type.is_nested:
             return stored, collection_type.element.copy(stored)
         inner = self.adopt(stored)
-        if isinstance(inner, list):
-            self.inner_lists.append(inner)
+        self.inner_collections[id(getattr(inner, "elements", inner))] = inner
         return inner, inner
 
-    def end_command(self) -> None:
+    def keep_command(self) -> None:
+        """Keep all that the command has done, and forget it."""
+        for collection in self.touched:
+            collection.forget_changes()
+        self._undo.clear()
+        self._end_command()
+
+    def undo_command(self) -> None:
         """Revert all that the command has done, and forget it."""
         self.roll_back()
-        self.has_lost_order = False
+        self._end_command()
+
+    def _end_command(self) -> None:
+        self.is_open = self.has_lost_order = False
         self.touched.clear()
         self.owned.clear()
-        self.inner_lists.clear()
+        self.inner_collections.clear()

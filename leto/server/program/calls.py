@@ -380,7 +380,8 @@ class CallSubmitter:
         outcome = reply_of(reply)
         if outcome.verdict is Verdict.DONE:
             results = [outcome.result] if count == 1 else unpack_responses(outcome.result, count)
-            self._finish_group(session_id, group, results)
+            may_decline = self._machine.needs_preparation and DECLINED_PREFIX in outcome.result
+            self._finish_group(session_id, group, results, may_decline=may_decline)
         elif may_have_run:
             failure = Unknown(
                 "the session has expired: the command may or may not have been applied"
@@ -396,13 +397,21 @@ class CallSubmitter:
             self._send_queued()
 
     def _finish_group(
-        self, session_id: int, group: _Group, results: Sequence[bytes | NotDone]
+        self,
+        session_id: int,
+        group: _Group,
+        results: Sequence[bytes | NotDone],
+        *,
+        may_decline: bool = False,
     ) -> None:
-        """Deliver the results of calls, and use the freed window capacity for queued calls."""
+        """Deliver the results of calls, and use the freed window capacity for queued calls.
+
+        `may_decline` is false if the leader has certainly declined none of them.
+        """
         if session_id == self._session_id and group.sequence_number in self._in_flight:
             del self._in_flight[group.sequence_number]
             self._calls_in_flight -= len(results)
-        postponed, may_decline = [], self._machine.needs_preparation
+        postponed = []
         for body, on_result, result in zip(group.bodies, group.callbacks, results, strict=True):
             if (
                 not may_decline

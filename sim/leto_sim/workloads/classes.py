@@ -10,7 +10,8 @@ from typing import Any, TypeAlias, TypeVar
 
 from leto.machine import StateMachine
 from leto.replicated import BytesAdapter, CommandTable, Machine
-from leto.replicated.effects.draft import FieldWriter, unrecorded_change
+from leto.replicated.effects.draft import unrecorded_change
+from leto.replicated.effects.field_writer import FieldWriter
 from leto.replicated.encoding import from_bytes
 
 AnyFactory: TypeAlias = Callable[[], StateMachine | Machine]

@@ -10,7 +10,8 @@ from collections.abc import Callable
 
 from leto.replicated import Machine
 from leto.replicated.described_calls import DescribedCommandTable
-from leto.replicated.effects.draft import Draft, FieldWriter
+from leto.replicated.effects.draft import Draft
+from leto.replicated.effects.field_writer import FieldWriter
 from leto.replicated.effects.translation import translate_effects
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.schema.model import Incompatible
@@ -125,16 +126,11 @@ class EffectsReplication:
         (schema_id, packed), self._outcomes = self._outcomes, ()
         parts = unpack_responses(packed, 2 * len(bodies))
         self._revision += 1
-        for encoded in filter(None, parts[1::2]):
-            draft = self._draft
-            if (
-                draft
-                and draft.pending
-                and draft.pending[0][0] == encoded
-                and schema_id == self._own_id
-            ):
-                draft.commit()
-            else:
+        effects, draft = list(filter(None, parts[1::2])), self._draft
+        if draft is not None and schema_id == self._own_id and draft.is_next(effects):
+            draft.commit(len(effects))
+        else:
+            for encoded in effects:
                 self._apply_effects(schema_id, encoded)
         if self._is_draft_check_due:
             self.check_draft()

@@ -28,7 +28,14 @@ N = range(1_000)
 
 
 def program(field, body, types=TYPES):
-    return f"{types}\nclass App(Machine):\n x: {field}\n @command\n def run(self) -> None: {body}"
+    return f"""{types}
+class App(Machine):
+    x: {field}
+    @command
+    def run(self) -> None: {body}
+    @command
+    def show(self) -> str: return repr(self.x)
+"""
 
 
 def log_of(field, body):
@@ -67,6 +74,7 @@ JOBS, FILTER = (
             "self.x[:] = [c for c in self.x if c.items != [7]]",
         ),
         ("list[int] = list(N)", "self.x.append(7); self.x.sort()"),
+        ("list[int] = list(N)", "del self.x[1:]"),
         ("list[int] = list(N)", "self.x = self.x[3:] + self.x[:3]"),
         ("list[int] = list(N)", "heapq.heappush(self.x, heapq.heappop(self.x))"),
         ("set[int] = set(N)", "self.x = self.x - {7}"),
@@ -115,6 +123,12 @@ def test_a_failed_command_leaves_the_draft_equal_to_the_object(field, body, erro
             "[Cart(items=[], note='')]",
         ),
         ("tuple[float, ...] | tuple[int, ...] = ()", "self.x = (7,)", "(7,)"),
+        ("list[float]", "heapq.heappush(self.x, 2); heapq.heappush(self.x, 1)", "[1.0, 2.0]"),
+        ("list[float]", "heapq.heappush(self.x, 1); heapq.heappush(self.x, 2)", "[1.0, 2.0]"),
+        ("list[float] = [0.5]", "self.x.insert(0, 1)", "[1.0, 0.5]"),
+        ("list[float]", "self.x = [1]", "[1.0]"),
+        ("dict[int, float]", "self.x[1] = 2", "{1: 2.0}"),
+        ("float", "self.x = 2", "2.0"),
         (
             "list[Decimal] = [Decimal('1.0')] * 2",
             "self.x = [Decimal(1)] * 2",
@@ -128,10 +142,33 @@ def test_the_exact_value_is_stored(field, body, expected):
     log.call("run")
 
     assert {expected} == {repr(node.machine.x) for node in log.nodes}
+    assert expected == log.call("show")
 
 
-def test_a_snapshot_that_has_begun_does_not_see_later_effects():
-    log, _ = log_of("dict[int, set[int]] = {1: {1}}", "self.x[1].add(2); self.x[2] = set()")
+def test_a_reference_from_an_earlier_command_loses_no_change():
+    log, scope = log_of("dict[int, list[int]] = {1: []}", "first_of(self).append(7)")
+    exec("first_of = __import__('functools').cache(lambda app: app.x[1])", scope)
+    log.call("run")
+
+    with pytest.raises(ReadOnly, match="an element of x through a reference"):
+        log.call("run")
+
+    log.leader.effects.check_draft()
+    assert ({1: [7]}, {}) == (log.leader.machine.x, log.leader.effects.lost_fields)
+
+
+@pytest.mark.parametrize(
+    "field, body",
+    [
+        ("dict[int, set[int]] = {1: {1}}", "self.x[1].add(2); self.x[2] = set()"),
+        ("dict[int, set[int]] = {1: {1}}", "self.x[1].add(2)"),
+        ("list[int] = [1, 2]", "heapq.heappop(self.x)"),
+        ("list[int] = [1, 2]", "self.x = [3]"),
+        ("SortedDict[int, SortedSet[int]] = SortedDict({1: [1]})", "self.x[1].add(2)"),
+    ],
+)
+def test_a_snapshot_that_has_begun_does_not_see_later_effects(field, body):
+    log, _ = log_of(field, body)
     expected, late = list(log.leader.snapshot(10)), log.leader.snapshot(10)
 
     log.call("run")
@@ -155,10 +192,11 @@ CART = "@record\nclass Cart:\n items: list[float]\n note: str\n"
 )
 def test_another_version_follows_a_small_change_of_a_large_value(edited):
     field = "dict[int, Cart] = {1: Cart(list(range(200)), 'long' * 200)}"
-    old = load(program(field, "self.x[1].items[7] = 0.5", CART))["App"]
+    old = load(program(field, "self.x[1].items[7] += 0.5", CART))["App"]
     new = load(program("dict[int, Cart | None]", "pass", edited))["App"]
     log = EffectsLog(old(), new())
 
+    log.call("run")
     log.call("run")
 
     assert restored(new(), log.leader.snapshot(1 << 20)).machine.x == log.nodes[1].machine.x

@@ -147,7 +147,9 @@ def run_seed(seed):
         node.begin_restore()
         node.restore_chunk(start)
         node.finish_restore()
-    bodies = [[expand(rng, "line") for _ in range(rng.randint(1, 7))] for _ in range(3)]
+    bodies = [
+        [expand(rng, "line") for _ in range(rng.choice((1, 1, 2, 3, 5, 7)))] for _ in range(3)
+    ]
     scope["bodies"], plain = (), copied(scope["Plain"]())
     for lines in bodies:
         head = ["def body(self, a, b):", "out, held, own = [], [1, 2], cart(0)"]
