@@ -11,7 +11,7 @@ import pytest
 
 from leto_adapters.archive.folders import find_folders, format_time
 from leto_adapters.processes import wait_until
-from tests.support.order_nodes import TIMEOUT_S, DatabaseNode, ObjectNode, ServerNode
+from tests.support.order_nodes import TIMEOUT_S, DatabaseNode, EffectsNode, ObjectNode, ServerNode
 from tests.support.real_nodes import free_ports
 
 pytestmark = pytest.mark.timeout(200)
@@ -56,7 +56,10 @@ def make_a_mistake(node, leto):
     return format_time(moment_ms)
 
 
-@pytest.mark.parametrize("kind", [ServerNode, ObjectNode, DatabaseNode])
+@pytest.mark.parametrize(
+    "kind",
+    [ServerNode, EffectsNode, DatabaseNode, pytest.param(ObjectNode, marks=pytest.mark.thorough)],
+)
 def test_a_backup_a_past_moment_and_a_lost_majority(kind, nodes, leto):
     a, b, c = nodes
     moment = make_a_mistake(a, leto)

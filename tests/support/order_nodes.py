@@ -57,10 +57,28 @@ class Shop(Machine):
         self.orders.clear()
 
 
+class ShopWithEffects(Machine, effects=True):
+    text: str = "orders:" * 100  # so long that the log has deltas
+
+    @property
+    def orders(self):
+        return self.text.split()[1:]
+
+    @command
+    def add(self, order: str) -> None:
+        self.text += f" {order}"
+
+    @command
+    def clear(self) -> None:
+        self.text = self.text.split()[0]
+
+
 class ObjectNode(Node):
+    shop_class = Shop
+
     def start(self, first=None):
         self.shop = replicate_blocking(
-            Shop(),
+            self.shop_class(),
             name=self.name,
             directory=self.directory,
             address=self.address,
@@ -71,6 +89,10 @@ class ObjectNode(Node):
 
     def orders(self):
         return self.shop.read(lambda shop: list(shop.orders))
+
+
+class EffectsNode(ObjectNode):
+    shop_class = ShopWithEffects
 
 
 class DatabaseNode(Node):
