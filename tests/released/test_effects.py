@@ -1,7 +1,8 @@
 """A directory at command level 11 opens completely, and one at level 10 can switch to it.
 
 This file wrote `object-level-11`, with the directory as its argument. That is never written again.
-It has a snapshot and, after it, each kind of change and of step, and each request of that level.
+It has a snapshot and, after it, each kind of change and of step, each request of that level, and a
+delta whose base is in the snapshot.
 """
 
 import re
@@ -28,6 +29,7 @@ class Bank(Machine, effects=True):
     tags: set[int] = {0}
     ranks: SortedList[int] = SortedList([5, 6, 7])
     copied: int = 7
+    history: tuple[int, ...] = tuple(range(200))
 
     @command
     def add(self, number: int) -> int:
@@ -39,6 +41,7 @@ class Bank(Machine, effects=True):
         heapq.heappush(self.heap, number)
         self.tags ^= {number - 1, number}
         self.ranks.add(self.ranks.pop() - 5)
+        self.history += (number,)
         return self.total
 """
 
@@ -50,6 +53,7 @@ def test_the_object_is_complete_without_running_a_command(tmp_path):
         assert (3, 7, 1) == (bank.total, bank.copied, bank.add.outcome("first"))
         assert [(b"\0\0", []), (b"\0", []), (b"a", [[0, 1, 2]])] == list(bank.accounts.items())
         assert ([2, 4, 7, 5], {2}, [1, 2, 5]) == (bank.heap, bank.tags, bank.ranks)
+        assert (*range(200), 1, 2) == bank.history
 
 
 def test_an_object_of_level_10_switches(tmp_path):

@@ -67,7 +67,7 @@ class EffectsLog:
 
     def __init__(self, *machines):
         self.nodes = list(map(ReplicatedMachine, machines))
-        self.leader = self.nodes[0]
+        self.leader, self.stamp_ms = self.nodes[0], 2_000
         self.apply(level_command(EFFECTS_LEVEL))
         for node in self.nodes:
             self.apply(node.deployment.announcement())
@@ -78,11 +78,11 @@ class EffectsLog:
         return NAMED, b"%d" % next(_numbers), body
 
     def prepare(self, *requests, bytes_max=1 << 25):
-        return list(map(self.leader.prepare(2_000, bytes_max).rewrite_at_once, requests))
+        return list(map(self.leader.prepare(self.stamp_ms, bytes_max).rewrite_at_once, requests))
 
     def apply(self, request):
         self.last_bytes = sum(map(len, request))
-        [reply] = {run_to_end(node.begin(request, 2_000)) for node in self.nodes}
+        [reply] = {run_to_end(node.begin(request, self.stamp_ms)) for node in self.nodes}
         return reply
 
     def call(self, name, *arguments):

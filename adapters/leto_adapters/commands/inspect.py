@@ -11,6 +11,7 @@ import sys
 import zlib
 from argparse import Namespace
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import TypeAlias
 
 from leto.archive.replay import correction_after
@@ -21,8 +22,8 @@ from leto.raft.types import Index
 from leto.resp import Request
 from leto.resp.quoting import quote_arg
 from leto.server.log.entries import decode_entry_requests, decode_stamp
-from leto.server.program.effects.requests import OUTCOMES
-from leto.server.program.session_machine import CALL, unpack_responses
+from leto.server.program.effects.requests import OUTCOMES, decode_outcomes
+from leto.server.program.session_machine import CALL
 from leto.wal import Corrupt, Recovered
 from leto_adapters.archive.folders import Damage, Folder, OnDamage, find_folders, format_time
 from leto_adapters.commands import subcommand
@@ -205,8 +206,8 @@ def _searchable_texts(request: Request) -> Iterable[bytes]:
 def _format_request(request: Request) -> str:
     """Return a request's arguments, or a summary if they are the pages of a database."""
     if request[0] == OUTCOMES:  # the calls first, and then the result and the changes of each
-        parts = unpack_responses(request[3], 2 * len(request[6:]))
-        request = *request[4:], b"->", *parts
+        _, calls, responses, effects = decode_outcomes(request)
+        request = *calls, b"->", *chain.from_iterable(zip(responses, effects, strict=True))
     part = _decode_commit(request)
     if part is None:
         return " ".join(map(quote_arg, request))

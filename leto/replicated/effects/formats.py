@@ -27,8 +27,8 @@ The steps of a set:
 Removed elements are logged, so that a version which has a set instead of a list can follow. Heap
 steps have positions, so that applying them calls no comparison of the program.
 
-A value is always logged whole: its constructor may change between versions, so that no position
-inside it is reliable.
+A value always appears whole: its constructor may change between versions, so that no position
+inside it is reliable. The log compresses the effects; see `leto.server.program.effects.deltas`.
 
 A change states what it expects: a removed or changed key exists, and an added key or element of a
 set does not. So a version whose types merge or alter them notices that it cannot follow.

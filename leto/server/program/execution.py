@@ -21,7 +21,7 @@ class Execution(Protocol):
         """Apply a request with calls. `deduplicate` leads to `execute`, unless they are repeats."""
         ...
 
-    def execute(self, bodies: Request) -> list[bytes]:
+    def execute(self, bodies: Request, /) -> list[bytes]:
         """Give each of these calls its effect atomically, and return their responses."""
         ...
 

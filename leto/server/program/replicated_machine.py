@@ -54,7 +54,7 @@ from leto.server.program.change_log import CallRecord
 from leto.server.program.deployment import DESCRIBE, Deployment
 from leto.server.program.effects.preparation import NoPreparation
 from leto.server.program.effects.replication import EffectsReplication
-from leto.server.program.effects.requests import OUTCOMES, REQUESTS, REWRITE
+from leto.server.program.effects.requests import OUTCOMES, REQUESTS, REWRITE, count_outcomes
 from leto.server.program.execution import CallReplication, Execution
 from leto.server.program.session_machine import (
     CALL,
@@ -93,7 +93,7 @@ _FRAME: Final = Struct(">cI")
 _VERSION_FRAME, _SESSIONS_FRAME, _NAMED_FRAME, _FIELD_FRAME = b"V", b"S", b"N", b"F"
 _EPOCH_FRAME: Final = b"E"  # only after a recovery
 _DEPLOYMENT_FRAME, _ORIGIN_FRAME = b"D", b"O"  # from `DESCRIBED_TYPES_LEVEL` on
-_EFFECTS_FRAME: Final = b"R"  # from `EFFECTS_LEVEL` on
+_EFFECTS_FRAME, _BASE_FRAME = b"R", b"B"  # from `EFFECTS_LEVEL` on
 _CALL_REQUESTS: Final = (CALL, CALLS, NAMED)
 _REMEDY: Final = (
     "Start the version of the program that has written it. If the object no longer has such data,"
@@ -232,7 +232,7 @@ class ReplicatedMachine(SessionMachine):
         return encode_reply(reply)
 
     def _count_calls(self, request: Request) -> int:
-        return super()._count_calls(request[4:] if request[0] == OUTCOMES else request)
+        return count_outcomes(request) if request[0] == OUTCOMES else super()._count_calls(request)
 
     def _raise_level(self, level: int) -> None:
         old_level = self.command_level
@@ -322,6 +322,7 @@ class ReplicatedMachine(SessionMachine):
             [(_ORIGIN_FRAME, b"%d" % origin_ms)] if origin_ms else [],
             zip(repeat(_DEPLOYMENT_FRAME), self.deployment.snapshot()) if is_described else [],
             [(_EFFECTS_FRAME, self.effects.snapshot())] if self.needs_preparation else [],
+            zip(repeat(_BASE_FRAME), self.effects.bases.snapshot()),
             ((_SESSIONS_FRAME, chunk) for chunk in write_sessions(sessions)),
             (
                 (_NAMED_FRAME, to_bytes([idempotency_key, at_ms, to_stored_format(result)]))
@@ -386,7 +387,7 @@ class ReplicatedMachine(SessionMachine):
 
         V is the program version, E the epoch, S holds sessions, N is the result for an idempotency
         key, O the time of the cluster's creation, D a record of `Deployment`, R the state of
-        `EffectsReplication`, and F a field.
+        `EffectsReplication`, B one of its bases for deltas, and F a field.
         """
         assert self._reader is not None, "a frame cannot precede the snapshot's format byte"
         match kind:
@@ -401,6 +402,8 @@ class ReplicatedMachine(SessionMachine):
                 self.deployment.restore_record(content)
             case b"R":
                 self.effects.restore(content)
+            case b"B":
+                self.effects.bases.expand(content)
             case b"S":
                 session_bytes = self._unread_session_bytes + content
                 self._unread_session_bytes = session_bytes[

@@ -22,9 +22,9 @@ from leto.replicated.encoding import to_bytes
 from leto.replicated.schema.model import Plain, Schema
 from leto.replicated.schema.snapshots import join_chunk
 from leto.resp import ErrorReply, Request
+from leto.server.program.effects.delta_encoder import DeltaEncoder
 from leto.server.program.effects.requests import (
     CONTENTS,
-    DECLINED_PREFIX,
     NOT_PREPARED,
     OUTCOMES,
     REPLY,
@@ -78,6 +78,7 @@ class CallPreparation:
     _draft: Draft
     _schema: Schema
     _guard: VersionGuard
+    _deltas: DeltaEncoder
     _leader: Leader
     _revision: int
     _bytes_max: int
@@ -137,32 +138,37 @@ class CallPreparation:
         if identity in self._seen or self._machine.has_cached_reply(request):
             return request[:2]  # enough to find the reply
         parts: list[bytes] = []
-        bodies = list(request[2:])
-        for number, body in enumerate(bodies):
-            now = self._leader.clock()
+        clock = self._leader.clock
+        for body in request[2:]:
+            now = clock()
             if now - self._step_started_at > _STEP_US:
                 yield
-                self._step_started_at = self._leader.clock()
-            is_late = self._used_bytes and now - self._started_at > _ENTRY_MAX_US
-            parts += (NOT_PREPARED, b"") if is_late else self._run(body)
-            if parts[-2].startswith(DECLINED_PREFIX):
-                bodies[number] = b""
-        if request[0] == NAMED and not bodies[0]:
-            return REPLY, parts[0]  # the idempotency key stays unused
+                self._step_started_at = clock()
+            is_late = now - self._started_at > _ENTRY_MAX_US and self._used_bytes
+            parts += (b"", NOT_PREPARED, b"") if is_late else self._run(body)
+        if request[0] == NAMED and not parts[0]:
+            return REPLY, parts[1]  # the idempotency key stays unused
         self._seen.add(identity)
-        return OUTCOMES, *self._next_header(), pack_responses(parts), *request[:2], *bodies
+        count = b"%d" % len(request[2:])
+        return OUTCOMES, *self._next_header(), *request[:2], count, pack_responses(parts)
 
     def _next_header(self) -> Request:
         self._revision += 1
         return b"%d" % (self._revision - 1), self._schema.id.encode()
 
-    def _run(self, body: bytes) -> tuple[bytes, bytes]:
+    def _run(self, body: bytes) -> tuple[bytes, bytes, bytes]:
+        """Return the call, or nothing if it is declined, its response and its logged effects."""
         try:
-            return self._draft.run(body, self._check)
+            response, effects = self._draft.run(body, self._check)
         except UnknownCommand as error:
-            return self._decline(self._guard.decline_unreadable(body, error)), b""
+            return b"", self._decline(self._guard.decline_unreadable(body, error)), b""
         except CallDeclined as declined:
-            return self._decline(declined), b""
+            return b"", self._decline(declined), b""
+        if len(effects) >= self._deltas.effects_bytes_min:
+            self._used_bytes -= len(effects)
+            effects = self._deltas.encode(effects, self._bytes_max - self._used_bytes)
+            self._used_bytes += len(effects)
+        return body, response, effects
 
     def _decline(self, declined: CallDeclined) -> bytes:
         if declined.successor:

@@ -17,6 +17,8 @@ from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.schema.model import Incompatible
 from leto.resp import Reply, Request
 from leto.server.program.deployment import Deployment
+from leto.server.program.effects.delta_encoder import DeltaEncoder
+from leto.server.program.effects.deltas import Bases
 from leto.server.program.effects.dropped_values import DroppedValues
 from leto.server.program.effects.preparation import CallPreparation, Leader
 from leto.server.program.effects.requests import (
@@ -26,9 +28,11 @@ from leto.server.program.effects.requests import (
     OUTCOMES,
     REPLY,
     REWRITE,
+    Outcomes,
+    decode_outcomes,
 )
 from leto.server.program.effects.version_guard import VersionGuard
-from leto.server.program.session_machine import SessionMachine, unpack_responses
+from leto.server.program.session_machine import SessionMachine
 
 
 class EffectsReplication:
@@ -36,6 +40,7 @@ class EffectsReplication:
 
     Attributes:
         leader: The node's services for preparations.
+        bases: The logged values to which later deltas may refer.
         dropped: The values that this and the other copies lack.
         lost_fields: The fields in which the draft has had a change that it could not record.
     """
@@ -54,12 +59,13 @@ class EffectsReplication:
         self._commands = commands
         self._deployment = deployment
         self._own_id = commands.schemas.own.id.encode()
-        self._outcomes: Request = ()  # the schema and the packed part of the current OUTCOMES
+        self._outcomes: Outcomes | None = None  # of the request that is being applied
         self.reset()
 
     def reset(self) -> None:
         """Start without outcomes, because the object is converted or restored."""
         self.dropped = DroppedValues(self._commands.schemas)
+        self.bases = Bases()
         self._revision = 0
         self._writer = FieldWriter(self._machine)
         self._draft: Draft | None = None
@@ -87,6 +93,7 @@ class EffectsReplication:
             draft=self._draft,
             schema=schemas.own,
             guard=VersionGuard(self._deployment, schemas, self.dropped),
+            deltas=DeltaEncoder(self.bases, context.now_ms),
             leader=self.leader,
             revision=self._revision,
             bytes_max=bytes_max,
@@ -109,24 +116,24 @@ class EffectsReplication:
         if name == REPLY:
             return request[1]
         if name == OUTCOMES and int(request[1]) == self._revision:
-            self._outcomes = request[2:4]
-            return deduplicate(request[4:])
+            self._outcomes = decode_outcomes(request)
+            return deduplicate(self._outcomes.calls)
         if name == CONTENTS and int(request[1]) == self._revision:
             self._revision += 1
             self._apply_effects(*request[2:])
         elif name == DROPPED:
             self.dropped.apply_report(*map(bytes.decode, request[1:]))
         elif name not in (CONTENTS, REWRITE):
-            call = request[4:] if name == OUTCOMES else request
+            call = decode_outcomes(request).calls if name == OUTCOMES else request
             return deduplicate(call) if self._node.has_cached_reply(call) else NOT_PREPARED
         return b""
 
-    def execute(self, bodies: Request) -> list[bytes]:
+    def execute(self, _bodies: Request, /) -> list[bytes]:
         """Apply the effects of the current OUTCOMES request, and return its responses."""
-        (schema_id, packed), self._outcomes = self._outcomes, ()
-        parts = unpack_responses(packed, 2 * len(bodies))
+        assert self._outcomes is not None, "only `apply` leads here"
+        (schema_id, _, responses, logged), self._outcomes = self._outcomes, None
         self._revision += 1
-        effects, draft = list(filter(None, parts[1::2])), self._draft
+        effects, draft = list(map(self.bases.expand, filter(None, logged))), self._draft
         if draft is not None and schema_id == self._own_id and draft.is_next(effects):
             draft.commit(len(effects))
         else:
@@ -134,7 +141,7 @@ class EffectsReplication:
                 self._apply_effects(schema_id, encoded)
         if self._is_draft_check_due:
             self.check_draft()
-        return parts[::2]
+        return responses
 
     def _apply_effects(self, schema_id: bytes, encoded: bytes) -> None:
         """Apply effects that the draft lacks. Raise `NotPlain` if this program cannot."""

@@ -1,8 +1,10 @@
 """The requests of a log at `EFFECTS_LEVEL`, and the responses to calls that had no effect.
 
-    OUTCOMES revision schema packed request...
-        A CALL, CALLS or NAMED `request` that the leader has prepared. `packed` has the response and
-        the effects of each call (`pack_responses`), in the types of the leader's `schema`.
+    OUTCOMES revision schema name identity count packed
+        A CALL, CALLS or NAMED request (`name`) that the leader has prepared, with its header or
+        idempotency key. `packed` has each of its `count` calls, each followed by its response and
+        its effects (`pack_responses`). These have the types of the leader's `schema`, and the
+        effects may be one of the `deltas`. A single argument is parsed much faster than many.
     REPLY reply
         Takes the place of a request that the leader has declined, and changes nothing.
     REWRITE path ...
@@ -18,9 +20,11 @@ its cached reply, or else `NOT_PREPARED`.
 """
 
 from enum import Enum
-from typing import Final
+from typing import Final, NamedTuple
 
 from leto.replicated.effects.draft import Declined
+from leto.resp import Request
+from leto.server.program.session_machine import unpack_responses
 
 OUTCOMES: Final = b"OUTCOMES"
 REPLY: Final = b"REPLY"
@@ -34,6 +38,27 @@ DECLINED_PREFIX: Final = b"{!"
 
 Like the response for an exception, it starts with a brace, so change feeds leave it out.
 """
+
+
+class Outcomes(NamedTuple):
+    """The content of an OUTCOMES request. `calls` is the request that the leader has prepared."""
+
+    schema_id: bytes
+    calls: Request
+    responses: list[bytes]
+    effects: list[bytes]
+
+
+def decode_outcomes(request: Request) -> Outcomes:
+    """Decode an OUTCOMES request."""
+    _, _, schema_id, name, identity, count, packed = request
+    parts = unpack_responses(packed, 3 * int(count))
+    return Outcomes(schema_id, (name, identity, *parts[::3]), parts[1::3], parts[2::3])
+
+
+def count_outcomes(request: Request) -> int:
+    """Return the number of calls in an OUTCOMES request."""
+    return int(request[5])
 
 
 class Retry(Enum):

@@ -199,6 +199,7 @@ def test_another_version_follows_a_small_change_of_a_large_value(edited):
     log.call("run")
     log.call("run")
 
+    assert log.last_bytes < 300
     assert restored(new(), log.leader.snapshot(1 << 20)).machine.x == log.nodes[1].machine.x
 
 

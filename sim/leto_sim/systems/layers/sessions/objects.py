@@ -63,6 +63,10 @@ class ObjectWalk(SessionClients):
         "FIELD_CHUNK_ELEMENTS": (None, 1, 3),
         "FIELD_CHUNK_BYTES": (None, 30),
         "REQUESTS_PER_STEP": (None, 2),
+        "DELTA_VALUE_BYTES_MIN": (None, 4, 4),
+        "DELTA_MATCH_BYTES_MIN": (2, 8),
+        "DELTA_BASES_BYTES_MAX": (None, 200),
+        "DELTA_BASES_TTL_MS": (None, 1_000),
     }
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:

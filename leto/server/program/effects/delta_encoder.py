@@ -1,0 +1,142 @@
+"""The leader's choice of `deltas`: which values get a base, and which of its ranges they reuse.
+
+Each large value in a call's effects becomes the base for its place in the object. So a record is
+logged whole once, and then only as far as it changes. All bases are deleted when they are too large
+together. That also happens each hour, so that data which the program has deleted leaves the
+snapshots.
+
+Invariants:
+    1. A delta expands to exactly the effects that it replaces, whichever bases it refers to.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from xxhash import xxh3_64_hexdigest
+
+from leto.replicated.effects.formats import DICT, EDIT, INSERT, LIST, REPLACE, SPLICE, Change
+from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.schema.model import Plain
+from leto.server.program.effects.deltas import DELTA_PREFIX, Bases
+
+VALUE_BYTES_MIN: Final = 512  # a delta would save little of a smaller value
+BASES_BYTES_MAX: Final = 8 << 20
+BASES_TTL_MS: Final = 3_600_000
+MATCH_BYTES_MIN: Final = 32  # a range and the part after it take about as much
+_SEARCHES_MAX: Final = 200  # for one value, because each may read the whole base
+
+_Part = bytes | list[int]
+
+
+class DeltaEncoder:
+    """The encoder for one log entry, which starts from the applied `bases` at the time `now_ms`.
+
+    Attributes:
+        effects_bytes_min: The size below which `encode` need not be called.
+    """
+
+    def __init__(self, bases: Bases, now_ms: int) -> None:
+        self._applied = self._bases = bases
+        self._now_ms = max(now_ms, 1)
+        self.effects_bytes_min = 1 if bases.by_name and self._have_expired() else VALUE_BYTES_MIN
+
+    def _have_expired(self) -> bool:
+        cleared_at_ms = self._bases.cleared_at_ms
+        return not cleared_at_ms or self._now_ms - cleared_at_ms > BASES_TTL_MS
+
+    def encode(self, effects: bytes, bytes_max: int) -> bytes:
+        """Return what to log for a call's effects: themselves, or a delta of up to `bytes_max`."""
+        values = _find_large_values(effects) if len(effects) <= BASES_BYTES_MAX else []
+        sizes = {name: stop - start for name, start, stop in values}
+        latest = {name: self._bases.by_name.get(name, b"") for name in sizes}
+        growth_bytes = sum(sizes.values()) - sum(map(len, latest.values()))
+        pieces: list[object] = []
+        if self._have_expired() or self._bases.size_bytes + growth_bytes > BASES_BYTES_MAX:
+            pieces, latest = [self._now_ms], dict.fromkeys(latest, b"")
+        if not values and not (pieces and self._bases.by_name):
+            return effects
+        offset = 0
+        for name, start, stop in values:
+            content = effects[start:stop]
+            pieces += [effects[offset:start], [name, *_compare(latest[name], content)]]
+            latest[name], offset = content, stop
+        delta = DELTA_PREFIX + to_bytes([*pieces, effects[offset:]])
+        if len(delta) > bytes_max:
+            return effects
+        if self._bases is self._applied:
+            self._bases = self._applied.copy()
+        expanded = self._bases.expand(delta)
+        assert expanded == effects, "a delta expands to its effects"
+        return delta
+
+
+def _find_large_values(effects: bytes) -> list[tuple[str, int, int]]:
+    """Return the name of the base, the start and the stop of each large value, in order."""
+    texts, binaries = [], []  # the encoding puts all `bytes` after the JSON text
+    for path, change in from_bytes(effects).items():
+        for place, plain in _values_in(change, [path]):
+            text, _, binary = to_bytes(plain).partition(b"\0")
+            if len(text) >= VALUE_BYTES_MIN:
+                texts.append((place, text))
+            if len(binary) >= VALUE_BYTES_MIN:
+                binaries.append(([*place, "bytes"], binary))
+    found, stop = [], 0
+    for place, content in texts + binaries:
+        if (start := effects.find(content, stop)) >= 0:
+            stop = start + len(content)
+            found.append((xxh3_64_hexdigest(to_bytes(place)), start, stop))
+    return found
+
+
+def _values_in(change: Change, place: list[Plain]) -> Iterator[tuple[list[Plain], Plain]]:
+    """Yield the path, keys and positions of each value that a change stores or replaces."""
+    if change[0] in (REPLACE, INSERT):
+        yield place, change[1]
+    elif change[0] == DICT:
+        for key, inner in change[2]:
+            yield from _values_in(inner, [*place, key])
+    elif change[0] == LIST:
+        for step in change[1:]:
+            if step[0] == EDIT:
+                yield from _values_in(step[2], [*place, step[1]])
+            elif step[0] == SPLICE:
+                for position, plain in (*enumerate(step[2], step[1]), *enumerate(step[3], step[1])):
+                    yield [*place, position], plain
+
+
+def _compare(base: bytes, content: bytes) -> list[_Part]:
+    """Return `content` as ranges of `base`, and the bytes between them."""
+    parts: list[_Part] = []
+    done = probe = expected = (
+        0  # `content[done:]` has no part yet, and may resume `base[expected:]`
+    )
+    for _ in range(_SEARCHES_MAX if base else 0):
+        sample = content[probe : probe + MATCH_BYTES_MIN]
+        if len(sample) < MATCH_BYTES_MIN:
+            break
+        found = base.find(sample, expected)
+        if found < 0:
+            found = base.find(sample, 0, expected + MATCH_BYTES_MIN)
+        if found < 0:
+            probe += max(MATCH_BYTES_MIN // 4, (probe - done) // 2, 1)
+            continue
+        before, after = _measure_match(base, found, memoryview(content)[done:], probe - done)
+        if probe - before > done:
+            parts.append(content[done : probe - before])
+        parts.append([found - before, found + after])
+        done = probe = probe + after
+        expected = found + after
+    return [*parts, content[done:]] if done < len(content) else parts
+
+
+def _measure_match(base: bytes, base_at: int, content: memoryview, at: int) -> tuple[int, int]:
+    """Count the equal bytes before these two positions, and those that start there."""
+    return (
+        _longest(at, lambda size: base.endswith(content[at - size : at], 0, base_at)),
+        _longest(len(content) - at, lambda size: base.startswith(content[at : at + size], base_at)),
+    )
+
+
+def _longest(size_max: int, matches: Callable[[int], bool]) -> int:
+    return bisect_left(range(1, size_max + 1), True, key=lambda size: not matches(size))  # noqa: FBT003
