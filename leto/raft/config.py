@@ -103,6 +103,9 @@ class Config:
         has_initial_state: Whether the state machine may hold data that no log entry has put there.
             The only member of a cluster then takes a snapshot before it accepts a membership
             change, so that every new member starts from that snapshot.
+        sends_snapshot_to_new_members: Whether a follower with an empty log gets the leader's
+            snapshot even if the leader still has all entries. Then no node applies an entry again
+            once all members have a snapshot that covers it.
         checks_snapshot_receivers: Whether a leader sends a snapshot only after the follower has
             shown that it still has the entries that it acknowledged. This takes up to two heartbeat
             intervals. A follower that has lost them gets no snapshot, and appears in the leader's
@@ -146,6 +149,7 @@ class Config:
     snapshots_on_demand: bool = False
     has_initial_state: bool = False
     checks_snapshot_receivers: bool = False
+    sends_snapshot_to_new_members: bool = False
 
     def __attrs_post_init__(self) -> None:
         problems = [*self._check_values()] or [*self._check_relations()]

@@ -186,7 +186,9 @@ def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
         progress.mode is _PROBE and not state.is_responsive(progress)
     ):
         return
-    if progress.next_index <= state.log.before_log.index:
+    if progress.next_index <= state.log.before_log.index or (
+        progress.next_index == 1 and _has_snapshot_for_new_members(state)
+    ):
         if not progress.is_disk_full:
             start_transfer(state, leader, progress)
     elif progress.next_index <= state.log.released_index:
@@ -260,6 +262,13 @@ def on_entries_read(state: State, event: EntriesRead) -> None:
             progress.pending_read_id = 0
             if progress.next_index == index > state.log.before_log.index:
                 _send_entries(state, leader, progress, event.entries)
+
+
+def _has_snapshot_for_new_members(state: State) -> bool:
+    snapshot = state.snapshot
+    if snapshot is None or not state.config.sends_snapshot_to_new_members:
+        return False
+    return snapshot.last_included.index > 0 and not snapshot.is_checkpoint
 
 
 def _entries_match_request(request: ReadEntries, entries: tuple[Entry, ...]) -> bool:

@@ -1,11 +1,15 @@
 """The library's features work with `effects=True`, which the outermost class decides."""
 
+import asyncio
+from functools import partial
 from uuid import UUID, uuid4
 
 import pytest
 
 from leto.levels import PROGRAMS_LEVEL
 from leto.server.program.replicated_machine import ReplicatedMachine
+from leto_adapters.commands import restore
+from leto_adapters.processes import wait_until
 from leto_adapters.replicated import Machine, Queue, command, replicate_blocking
 from tests.support.real_nodes import free_ports
 
@@ -55,6 +59,42 @@ def test_feeds_locks_and_jobs_work_and_random_values_survive_a_restart(tmp_path,
     with opened(Site(), tmp_path) as site:
         assert ("tickets.issue", ticket) == (change.name, change.result)
         assert ([ticket], 0) == (site.tickets.issued, len(site.mails))
+
+
+def bank(*, effects, fee):
+    class Bank(Machine, effects=effects):
+        fees: list[int]
+
+        @command
+        def charge(self) -> None:
+            self.fees.append(fee)
+
+    return Bank()
+
+
+def test_neither_a_new_host_nor_a_restore_runs_the_calls_from_before_the_switch(tmp_path):
+    def has_backups(count):
+        return wait_until(lambda: len([*tmp_path.glob("archive/*/*.backup")]) >= count, 60)
+
+    address, other_address = (f"127.0.0.1:{port}" for port in free_ports(2))
+    host = partial(replicate_blocking, name="a", directory=tmp_path / "a", address=address)
+    with host(bank(effects=False, fee=1), archive=tmp_path / "archive") as old:
+        assert has_backups(1)
+        old.charge()
+    with host(bank(effects=True, fee=1), archive=tmp_path / "archive") as switched:
+        switched.charge()
+        asyncio.run(switched.node.snapshot())
+        assert has_backups(2)
+
+    new_host = {"name": "b", "directory": tmp_path / "b", "address": other_address}
+    with (
+        host(bank(effects=True, fee=2)),
+        host(bank(effects=True, fee=2), join=address, **new_host) as joined,
+    ):
+        assert [1, 1] == joined.read(lambda bank: list(bank.fees))
+    assert 0 == restore.main([str(tmp_path / "archive"), "-id=a", f"-raftdir={tmp_path}/restored"])
+    with host(bank(effects=True, fee=2), directory=tmp_path / "restored") as restored:
+        assert [1, 1] == restored.read(lambda bank: list(bank.fees))
 
 
 def test_a_nested_class_does_not_switch_its_cluster():

@@ -22,6 +22,7 @@ from leto.raft.types import Index
 from leto.server.admin.backups import describe_backup
 from leto.server.admin.status import ServerStatus
 from leto.server.log.machine_files import as_machine_files
+from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import SessionMachine
 from leto.server.world import LogLevel, LogLine
 from leto_adapters import logs
@@ -58,8 +59,9 @@ class BackupArchiver:
     async def run_backups(self) -> None:
         """Delete expired files and take backups: periodically, and at once when one is needed.
 
-        A new backup is needed after a gap in the archived entries, after damage, and after a split
-        has changed the shard's hash slots. A failed attempt is repeated after a delay.
+        A new backup is needed after a gap in the archived entries, after damage, after a split has
+        changed the shard's hash slots, and after an object's switch to effects. A failed attempt is
+        repeated after a delay.
         """
         disk, loop = self._disk, asyncio.get_running_loop()
         last_checked: tuple[Folder, Index, range | None] | None = None
@@ -71,7 +73,8 @@ class BackupArchiver:
             if not (end and raft and raft.leader and raft.last_applied >= max(1, end.last_index)):
                 continue
             folder = end.folder
-            gap_end_index, slots = self._entries.find_gap_end(folder), self._own_slots()
+            switch_index, slots = self._switch_index(raft.last_applied), self._own_slots()
+            gap_end_index = max(self._entries.find_gap_end(folder), switch_index)
             has_new_slots = last_checked is not None and last_checked[2] != slots
             is_urgent = self._needs_backup_after_damage or last_checked != (
                 folder,
@@ -136,6 +139,12 @@ class BackupArchiver:
                 end.complete_until_ms or unix_ms, end.backup_times_ms, monotonic_ms
             )
         return self._retention_clock.observe(unix_ms, monotonic_ms)
+
+    def _switch_index(self, last_applied: Index) -> Index:
+        """Return the entry before which a replay would run calls with a later version's code."""
+        machine = self._disk.status().machine
+        index = machine.effects.switch_index if isinstance(machine, ReplicatedMachine) else 0
+        return index if index <= last_applied else 0  # otherwise it is that of a restored cluster
 
     def _own_slots(self) -> range | None:
         """Return the hash slots of the node's shard, or None if the cluster has only one."""

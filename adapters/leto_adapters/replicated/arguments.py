@@ -208,6 +208,8 @@ def _build_raft_config(machine: object, config: object, *, is_on_disk: bool) -> 
         with_defaults(config or Config(), defaults),
         snapshots_on_demand=is_on_disk,
         has_initial_state=not isinstance(machine, Machine),  # a `Machine` logs its initial state
+        # Its code changes with each deploy, and need not be able to apply the old entries.
+        sends_snapshot_to_new_members=isinstance(machine, Machine),
     )
     if is_on_disk and not raft_config.log_memory_bytes:
         return attrs.evolve(raft_config, log_memory_bytes=DISK_RAFT_CONFIG.log_memory_bytes)

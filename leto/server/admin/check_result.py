@@ -71,7 +71,7 @@ class CheckResult:
             return (
                 "a command or a default was edited, or is not deterministic. Start the previous"
                 " version to get the data back, or send SNAPSHOT to keep the new data. To edit"
-                " commands freely, first deploy the previous version with effects=True"
+                " commands freely, a class needs effects=True: add that to the previous version first"
             )
         if self.has_majority and not self.fields:
             return "the differing data is being replaced with a copy from the majority"

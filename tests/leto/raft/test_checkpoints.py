@@ -190,6 +190,23 @@ def test_a_new_member_starts_from_a_snapshot_of_the_initial_state(make):
     assert [b"initial"] == list(cluster[2].disk.contents.values())
 
 
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_a_new_member_gets_a_snapshot_although_the_log_is_complete(make, is_sent):
+    cluster = make.cluster(1, config=Config(sends_snapshot_to_new_members=is_sent), blank=[2])
+    founder = cluster[1]
+    cluster.settle()
+    founder.request_snapshot()
+    founder.take(b"so far")
+    cluster.settle()
+
+    founder.change(AddMember(make.member(2, MemberRole.JOINING)))
+    cluster.settle()
+    cluster.beat(1)
+
+    assert [b"so far"] * is_sent == list(cluster[2].disk.contents.values())
+    assert founder.node.status.last_applied == cluster[2].node.status.last_applied
+
+
 def test_a_switch_is_a_bool():
     with pytest.raises((InvalidConfig, TypeError)):
         Config(snapshots_on_demand=1)

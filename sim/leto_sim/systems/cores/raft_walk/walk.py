@@ -94,6 +94,7 @@ class RaftWalk(ClusterWalk):
         "checks_snapshot_receivers": (None,),  # its name in the scenario files of earlier releases
         "raft.snapshots_on_demand": (None, None, 1),
         "raft.has_initial_state": (None, None, 1),
+        "raft.sends_snapshot_to_new_members": (None, None, 1),
         "raft.commit_delay_us": (None, None, 10 * MS),
         "raft.hand_back_after_us": (None, None, None, HEARTBEAT_US, 4 * HEARTBEAT_US),
         "raft.log_memory_bytes": (None, 1, 200),

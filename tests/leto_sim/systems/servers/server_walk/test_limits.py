@@ -24,6 +24,7 @@ NOT_DRAWN = {
         "checks_snapshot_receivers": BY_RAFT_WALK,
         "snapshots_on_demand": BY_RAFT_WALK,
         "has_initial_state": BY_RAFT_WALK,
+        "sends_snapshot_to_new_members": BY_RAFT_WALK,
     },
     Limits: {
         "memory_max_bytes": BY_CONFIG_SET,
