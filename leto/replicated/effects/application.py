@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from leto.replicated.changes import UndoLog
 from leto.replicated.codec import NotPlain
+from leto.replicated.contents import SharedSet
 from leto.replicated.effects import operations
-from leto.replicated.effects.draft_lists import DraftList
 from leto.replicated.effects.formats import (
     ADD,
     DICT,
@@ -23,6 +23,7 @@ from leto.replicated.effects.formats import (
     Step,
 )
 from leto.replicated.effects.journal import Journal
+from leto.replicated.encoding import to_bytes
 from leto.replicated.schema.model import Plain
 from leto.replicated.sorted_contents import SharedSortedDict
 from leto.replicated.value_types import ValueType
@@ -73,6 +74,8 @@ class ChangeApplier:
             self._change_list(old, change[1:])
         else:
             self._change_set(old, change[1:])
+        if self._journal is not None:
+            getattr(old, "elements", old).recorded_length = len(old)
         return old
 
     def _decode(self, stored_type: Any, plain: Plain) -> Any:
@@ -88,15 +91,17 @@ class ChangeApplier:
         return stored_type.add_chunk(stored_type.empty(self._undo_log), plain, self._undo_log)
 
     def _change_dict(self, target: Any, removed: Plain, entries: Plain, order: Plain) -> None:
-        decode_key, element = target.stored_type.key.codec.decode, target.stored_type.element
-        for key in map(decode_key, removed):
-            operations.delete_key(target, key)
+        key_type, element = target.stored_type.key, target.stored_type.element
+        for plain_key in removed:
+            key = key_type.codec.decode(plain_key)
+            operations.delete_key(target, _stored_equivalent(target, key_type, key))
         for plain_key, change in entries:
-            key = decode_key(plain_key)
+            key = key_type.codec.decode(plain_key)
             if change[0] == INSERT:
                 operations.require_new(target, key)
                 value = self._decode(element, change[1])
             else:
+                key = _stored_equivalent(target, key_type, key)
                 value = self.apply(element, dict.__getitem__(target, key), change)
             operations.set_key(target, key, value)
         if order and not isinstance(target, SharedSortedDict):
@@ -119,16 +124,40 @@ class ChangeApplier:
                     with suppress(NotPlain):  # the writer's elements are collections
                         operations.move_into_place(target, start, list(map(decode, removed)))
             _apply_list_step(target, step, decode)
-        if isinstance(target, DraftList):
-            target.recorded_length = len(target)
 
     def _change_set(self, target: Any, steps: list[Step]) -> None:
+        element = target.stored_type.element
         for step in steps:
-            value = self._decode(target.stored_type.element, step[1])
+            value = self._decode(element, step[1])
             if step[0] == ADD:
                 operations.add_element(target, value)
             else:
+                value = _stored_equivalent(target, element, value, step[2])
                 operations.remove_element(target, value, step[2])
+
+
+def _stored_equivalent(
+    target: Any, value_type: ValueType, decoded: object, position: int | None = None
+) -> object:
+    """Return the key or element of a collection to which a decoded one refers.
+
+    That is usually an equal one. But NaN, a record that is compared by identity, and a model that
+    has filled a private cache equal no copy of themselves. They are found by their encoding.
+
+    Raises:
+        KeyError: No element has that encoding, or several have it.
+    """
+    if decoded in target:
+        return decoded
+    encode = value_type.codec.encode_unchecked
+    wanted = to_bytes(encode(decoded))
+    has_position = position is not None and type(target) is not SharedSet and position < len(target)
+    if has_position and to_bytes(encode(target[position])) == wanted:
+        return target[position]
+    matches = [each for each in target if to_bytes(encode(each)) == wanted]
+    if len(matches) != 1:
+        raise KeyError(decoded)
+    return matches[0]
 
 
 def _apply_list_step(target: list[Any], step: Step, decode: Callable[[Plain], object]) -> None:

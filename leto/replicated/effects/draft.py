@@ -26,7 +26,7 @@ from leto.replicated.changes import FrozenView, ReadOnly
 from leto.replicated.codec import NotPlain
 from leto.replicated.effects.application import ChangeApplier
 from leto.replicated.effects.differences import change_of, encode, encode_value, is_same_value
-from leto.replicated.effects.draft_contents import copy_collection
+from leto.replicated.effects.draft_contents import DraftDict, copy_collection
 from leto.replicated.effects.draft_lists import DraftList
 from leto.replicated.effects.field_writer import FieldWriter, places_of
 from leto.replicated.effects.formats import REPLACE, Effects
@@ -183,7 +183,7 @@ class Draft:
         Raises:
             ReadOnly: The command has made a change that these fields would not show.
         """
-        if (bypassed := self._find_bypassed_list()) is not None:
+        if (bypassed := self._find_bypassed()) is not None:
             raise unrecorded_change(bypassed.stored_type.name)
         fields = self._replaced
         for collection in self._journal.touched:
@@ -196,10 +196,13 @@ class Draft:
                 )
         return fields
 
-    def _find_bypassed_list(self) -> Any:
-        """Return a list whose length shows a change that it has not recorded, or None."""
+    def _find_bypassed(self) -> Any:
+        """Return a list, or a touched dict, whose length shows an unrecorded change, or None."""
         for each in self._lists.values():
             if len(each) != each.recorded_length:
+                return each
+        for each in self._journal.touched:
+            if isinstance(each, DraftDict) and len(each) != each.recorded_length:
                 return each
         if inner_collections := self._journal.inner_collections:
             for each in inner_collections.values():
@@ -264,7 +267,7 @@ class Draft:
         if self._journal.has_lost_order:
             touched = set(map(id, self._journal.touched))
             inexact = [path for identity, path in self._paths.items() if identity in touched]
-        if self._find_bypassed_list() is not None:
+        if self._find_bypassed() is not None:
             inexact = list(self._places)
             self._journal.commit()  # its records no longer fit
         self._undo()

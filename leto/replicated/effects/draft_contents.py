@@ -24,12 +24,13 @@ from leto.replicated.sorted_contents import (
 
 
 class DraftDict(SharedDict[Any, Any]):
-    """A dict of a draft. The attributes exist while the command has touched it.
+    """A dict of a draft. Its first three attributes exist while the command has touched it.
 
     Attributes:
         replaced: The old value of each touched key that the dict has; `MISSING` if it was appended.
         removed: The old entries that were deleted, even if their keys were appended again.
         cleared: The old entries that `clear` has deleted, if it was called.
+        recorded_length: The length that follows from the recorded changes.
     """
 
     stored_type: Any
@@ -38,6 +39,7 @@ class DraftDict(SharedDict[Any, Any]):
     replaced: dict[Any, Any]
     removed: dict[Any, Any]
     cleared: dict[Any, Any] | None
+    recorded_length: int
 
     def _touch(self) -> None:
         self.undo_log.touch(self, self._revert)
@@ -62,6 +64,7 @@ class DraftDict(SharedDict[Any, Any]):
         self._undo_replacements_in(self)
         if self.cleared or self.removed:
             dict.update(self, (self.cleared or {}) | self.removed)
+        self.recorded_length = len(self)
         self.forget_changes()
 
     def forget_changes(self) -> None:
@@ -72,8 +75,12 @@ class DraftDict(SharedDict[Any, Any]):
     def __setitem__(self, key: Any, value: Any) -> None:
         if not self.is_touched:
             self._touch()
-        key = self._index_key(key)
-        self.replaced.setdefault(key, dict.get(self, key, MISSING))
+        # The normalized copy of a key may not equal it, as with NaN.
+        is_stored = type(key).__hash__ is not None and key in self
+        key = self._stored_key(key) if is_stored else self._index_key(key)
+        old = dict.get(self, key, MISSING)
+        self.replaced.setdefault(key, old)
+        self.recorded_length += old is MISSING
         dict.__setitem__(self, key, value)
 
     def __delitem__(self, key: Any) -> None:
@@ -84,11 +91,13 @@ class DraftDict(SharedDict[Any, Any]):
         if (old := self.replaced.pop(key, value)) is not MISSING:
             self.removed[key] = old
         dict.__delitem__(self, key)
+        self.recorded_length -= 1
 
     def clear(self) -> None:
         if not self.is_touched:
             self._touch()
         self.cleared, self.replaced = self.old_content(), {}
+        self.recorded_length -= len(self)
         dict.clear(self)
 
     def _index_key(self, key: object) -> object:
@@ -217,6 +226,7 @@ def copy_collection(stored: Any, journal: Journal) -> Any:
     copy.original = stored
     if isinstance(stored, SharedDict):
         copy.fill(*stored.stored_copy())
+        copy.recorded_length = len(copy)
     else:
         copy.fill(stored.stored_copy())
     return copy

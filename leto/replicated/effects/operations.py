@@ -43,8 +43,10 @@ def require_new(target: Any, value: object) -> None:
 
 def find(target: Any, value: object, position: int | None) -> int:
     """Return the position of an element, and prefer the logged one."""
-    if position is not None and position < len(target) and target[position] == value:
-        return position
+    if position is not None and position < len(target):
+        logged = target[position]
+        if logged is value or logged == value:
+            return position
     if value not in target:
         raise KeyError(value)
     return int(target.index(value))

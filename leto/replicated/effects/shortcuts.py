@@ -37,11 +37,12 @@ from leto.replicated.effects.formats import (
     Change,
     Step,
 )
+from leto.replicated.schema.model import Plain
 from leto.replicated.sorted_types import SortedDictType, SortedListType, SortedSetType
+from leto.replicated.value_types import ValueType
 
 # ruff: noqa: ANN401 - values, collections and their stored types
 
-_REMOVED_MAX: Final = 8  # for more, the list's remaining content may be the smaller change
 _get: Final[Any] = list.__getitem__
 _put: Final[Any] = list.__setitem__
 _ALL: Final = slice(None)
@@ -92,16 +93,24 @@ def plan_assignment(plan: Plan, old: Any, new: Any) -> Change:
     return [REPLACE, plain]
 
 
+def _encode_key(key_type: ValueType, key: object) -> Plain:
+    """Encode a key or an element of a set, provided that other nodes can find it with `==`."""
+    plain, decoded = key_type.codec.round_trip(key)
+    if decoded != key:
+        raise NeedsComparison  # which tries the change as those nodes will
+    return plain
+
+
 def _plan_dict(plan: Plan, draft: Any) -> Change | None:
     if not draft.is_touched:
         return None
     if draft.cleared is not None:
         raise NeedsComparison
     dict_type, original = draft.stored_type, draft.original
-    element, encode_key = dict_type.element, dict_type.key.codec.encode_unchecked
+    element, key_type = dict_type.element, dict_type.key
     removed, entries = [], []
     for key in draft.removed:
-        removed.append(encode_key(key))
+        removed.append(_encode_key(key_type, key))
         plan.for_machine.append((operations.delete_key, original, (key,)))
     for key, old in draft.replaced.items():
         value = dict.__getitem__(draft, key)
@@ -109,13 +118,14 @@ def _plan_dict(plan: Plan, draft: Any) -> Change | None:
             if value is not old:
                 raise NeedsComparison
             if change := plan_change(plan, value):
-                entries.append([encode_key(key), change])
+                entries.append([_encode_key(key_type, key), change])
             continue
         if old is not MISSING and is_same_value(element, value, old):
             stored = old
         else:
             plain, stored = encode_value(element, value)
-            entries.append([encode_key(key), [INSERT if old is MISSING else REPLACE, plain]])
+            kind = INSERT if old is MISSING else REPLACE
+            entries.append([_encode_key(key_type, key), [kind, plain]])
             plan.for_machine.append((operations.set_key, original, (key, stored)))
         if stored is not value:
             plan.for_draft.append((dict.__setitem__, draft, (key, stored)))
@@ -128,13 +138,13 @@ def _plan_set(plan: Plan, draft: Any) -> Change | None:
         return None
     if entries.cleared is not None:
         raise NeedsComparison
-    encode, steps = draft.stored_type.element.codec.encode_unchecked, []
+    element, steps = draft.stored_type.element, []
     for value in entries.removed:
-        steps.append([REMOVE, encode(value), None])
+        steps.append([REMOVE, _encode_key(element, value), None])
         plan.for_machine.append((dict.__delitem__, entries.original, (value,)))
     for value, old in entries.replaced.items():
         if old is MISSING:
-            steps.append([ADD, encode(value), None])
+            steps.append([ADD, _encode_key(element, value), None])
             plan.for_machine.append((dict.__setitem__, entries.original, (value, None)))
     return [SET, *steps] if steps else None
 
@@ -142,9 +152,9 @@ def _plan_set(plan: Plan, draft: Any) -> Change | None:
 def _plan_sorted(plan: Plan, draft: Any) -> Change | None:
     if draft.cleared is not None:
         raise NeedsComparison
-    encode, steps = draft.stored_type.element.codec.encode_unchecked, []
+    element, steps = draft.stored_type.element, []
     for kind, value, position in draft.steps:
-        steps.append([kind, encode(value), position])
+        steps.append([kind, _encode_key(element, value), position])
         if kind == ADD:
             plan.for_machine.append((operations.add_element, draft.original, (value,)))
         else:
@@ -156,6 +166,9 @@ def _plan_list(plan: Plan, draft: Any) -> Change | None:
     if draft.heap_steps:
         return _plan_heap(plan, draft)
     list_type, steps = draft.stored_type, []
+    if not draft and any(hunk.old for hunk in draft.hunks):
+        plan.for_machine.append((list.clear, draft.original, ()))
+        return [REPLACE, []]
     for hunk in draft.hunks:
         start, old, new = hunk.start, hunk.old, _get(draft, slice(hunk.start, hunk.stop))
         is_one_for_one = len(old) == len(new) == 1
@@ -163,7 +176,7 @@ def _plan_list(plan: Plan, draft: Any) -> Change | None:
             steps += _plan_inner_collections(plan, start, old, new)
         elif is_one_for_one and is_same_value(list_type.element, new[0], old[0]):
             plan.for_draft.append((_put, draft, (start, old[0])))
-        elif is_one_for_one or (new and not old) or (not new and 0 < len(old) <= _REMOVED_MAX):
+        elif is_one_for_one or (new and not old) or (not new and 0 < len(old) <= len(draft)):
             steps.append(_plan_splice(plan, draft, start, old, new))
         elif old or new:
             raise NeedsComparison

@@ -75,6 +75,7 @@ JOBS, FILTER = (
         ),
         ("list[int] = list(N)", "self.x.append(7); self.x.sort()"),
         ("list[int] = list(N)", "del self.x[1:]"),
+        ("list[str] = ['long' * 200] * 2", "self.x.clear()"),
         ("list[int] = list(N)", "self.x = self.x[3:] + self.x[:3]"),
         ("list[int] = list(N)", "heapq.heappush(self.x, heapq.heappop(self.x))"),
         ("set[int] = set(N)", "self.x = self.x - {7}"),
@@ -97,6 +98,7 @@ def test_an_entry_is_as_small_as_its_change(field, body):
     [
         ("list[int] = [1]", "self.x.append(2); push(self.x, 0)", ReadOnly, "changed x in a way"),
         ("dict[int, list[int]] = {1: []}", "push(self.x[1], 0)", ReadOnly, "an element of x"),
+        ("dict[int, int]", "dict.update(self.x, {1: 1}); self.x[1] += 1", ReadOnly, "changed x in"),
         ("list[Quota]", "self.x.append(Quota(defaultdict(lambda: 100)))", NotPlain, "factory"),
         ("list[int]", "self.x.append('one')", NotPlain, "the field x: 'one' is not an int"),
         ("list[SortedList[int | None]]", "self.x.append([1, None])", TypeError, "not supported"),
@@ -143,6 +145,49 @@ def test_the_exact_value_is_stored(field, body, expected):
 
     assert {expected} == {repr(node.machine.x) for node in log.nodes}
     assert expected == log.call("show")
+
+
+ODD_KEYS = """
+@dataclass(frozen=True, eq=False)
+class Ticket:
+    number: int
+class Cached(BaseModel, frozen=True):
+    number: int
+    _square: int = 0
+    def __lt__(self, other): return self.number < other.number
+"""
+
+
+@pytest.mark.parametrize(
+    "field, body, lengths",
+    [
+        ("set[Ticket] = {Ticket(1), Ticket(2)}", "self.x.pop()", [1, 0]),
+        ("set[Decimal] = {Decimal('NaN'), Decimal(1)}", "self.x.pop()", [1, 0]),
+        ("dict[Ticket, int] = {Ticket(1): 1}", "self.x[next(iter(self.x))] += 1", [1, 1]),
+        ("SortedList[Cached] = SortedList([Cached(number=1)] * 2)", "self.x.pop(0)", [1, 0]),
+    ],
+)
+def test_all_nodes_find_a_key_that_equals_no_copy_of_itself(field, body, lengths):
+    app = load(with_effects(program(field, body, ODD_KEYS)))["App"]
+    log = EffectsLog(app(), app())
+    for node in log.nodes:
+        for each in node.machine.x:
+            if hasattr(each, "_square"):
+                each._square = 1
+
+    for length in lengths:
+        log.call("run")
+        assert {length} == {len(node.machine.x) for node in log.nodes}
+
+
+def test_a_change_that_the_other_nodes_could_not_apply_is_not_logged():
+    log, _ = log_of("dict[float, int]", "self.x[float('nan')] = 1")
+    log.call("run")
+
+    with pytest.raises(LookupError, match="nan would occur twice"):
+        log.call("run")
+
+    assert {"{nan: 1}"} == {repr(node.machine.x) for node in log.nodes}
 
 
 def test_a_reference_from_an_earlier_command_loses_no_change():
