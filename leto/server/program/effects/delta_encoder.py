@@ -1,9 +1,9 @@
 """The leader's choice of `deltas`: which values get a base, and which of its ranges they reuse.
 
-Each large value in a call's effects becomes the base for its place in the object. So a record is
-logged whole once, and then only as far as it changes. All bases are deleted when they are too large
-together. That also happens each hour, so that data which the program has deleted leaves the
-snapshots.
+Each large value in a call's effects becomes a base. That of a field or a dict's value is found by
+its place in the object, and that of a list's or set's element by its content. So a record is logged
+whole once, and then only as far as it changes. All bases are deleted when they are too large
+together. That also happens each hour, so that deleted data leaves the snapshots.
 
 Invariants:
     1. A delta expands to exactly the effects that it replaces, whichever bases it refers to.
@@ -11,11 +11,21 @@ Invariants:
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_hexdigest
 
-from leto.replicated.effects.formats import DICT, EDIT, INSERT, LIST, REPLACE, SPLICE, Change
+from leto.replicated.effects.formats import (
+    ADD,
+    DICT,
+    EDIT,
+    INSERT,
+    PUSH,
+    REMOVE,
+    REPLACE,
+    SPLICE,
+    Change,
+)
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.schema.model import Plain
 from leto.server.program.effects.deltas import DELTA_PREFIX, Bases
@@ -25,8 +35,18 @@ BASES_BYTES_MAX: Final = 8 << 20
 BASES_TTL_MS: Final = 3_600_000
 MATCH_BYTES_MIN: Final = 32  # a range and the part after it take about as much
 _SEARCHES_MAX: Final = 200  # for one value, because each may read the whole base
+_PARTS_MAX: Final = 4_000
 
 _Part = bytes | list[int]
+
+
+class _Value(NamedTuple):
+    """A large value in a call's effects. `place` is the same for one that replaces another."""
+
+    place: bytes
+    is_element: bool  # of a list or set, where it can be replaced at another position
+    start: int
+    stop: int
 
 
 class DeltaEncoder:
@@ -38,6 +58,7 @@ class DeltaEncoder:
 
     def __init__(self, bases: Bases, now_ms: int) -> None:
         self._applied = self._bases = bases
+        self._names: dict[bytes, str] | None = None  # by content, once an element has needed one
         self._now_ms = max(now_ms, 1)
         self.effects_bytes_min = 1 if bases.by_name and self._have_expired() else VALUE_BYTES_MIN
 
@@ -47,8 +68,11 @@ class DeltaEncoder:
 
     def encode(self, effects: bytes, bytes_max: int) -> bytes:
         """Return what to log for a call's effects: themselves, or a delta of up to `bytes_max`."""
-        values = _find_large_values(effects) if len(effects) <= BASES_BYTES_MAX else []
-        sizes = {name: stop - start for name, start, stop in values}
+        values = _find_large_values(effects) if len(effects) <= 2 * BASES_BYTES_MAX else []
+        names = self._name_bases(values, effects)
+        sizes = {name: each.stop - each.start for name, each in zip(names, values, strict=True)}
+        if sum(sizes.values()) > BASES_BYTES_MAX:
+            return effects
         latest = {name: self._bases.by_name.get(name, b"") for name in sizes}
         growth_bytes = sum(sizes.values()) - sum(map(len, latest.values()))
         pieces: list[object] = []
@@ -57,7 +81,7 @@ class DeltaEncoder:
         if not values and not (pieces and self._bases.by_name):
             return effects
         offset = 0
-        for name, start, stop in values:
+        for name, (_, _, start, stop) in zip(names, values, strict=True):
             content = effects[start:stop]
             pieces += [effects[offset:start], [name, *_compare(latest[name], content)]]
             latest[name], offset = content, stop
@@ -68,41 +92,65 @@ class DeltaEncoder:
             self._bases = self._applied.copy()
         expanded = self._bases.expand(delta)
         assert expanded == effects, "a delta expands to its effects"
+        if self._names is not None:
+            self._names.update({content: name for name, content in latest.items()})
         return delta
 
+    def _name_bases(self, values: list[_Value], effects: bytes) -> list[str]:
+        """Return the base of each value. A new element gets that of the one that it replaces."""
+        names, by_place = [], dict[bytes, str]()
+        for place, is_element, start, stop in values:
+            if is_element:
+                content = effects[start:stop]
+                name = self._name_of(content) or by_place.get(place) or xxh3_64_hexdigest(content)
+                by_place.setdefault(place, name)
+            else:
+                name = xxh3_64_hexdigest(place)
+            names.append(name)
+        return names
 
-def _find_large_values(effects: bytes) -> list[tuple[str, int, int]]:
-    """Return the name of the base, the start and the stop of each large value, in order."""
+    def _name_of(self, content: bytes) -> str | None:
+        if self._names is None:
+            self._names = {base: name for name, base in self._bases.by_name.items()}
+        return self._names.get(content)
+
+
+def _find_large_values(effects: bytes) -> list[_Value]:
+    """Return the large values in the order of their bytes."""
     texts, binaries = [], []  # the encoding puts all `bytes` after the JSON text
     for path, change in from_bytes(effects).items():
-        for place, plain in _values_in(change, [path]):
+        for place, is_element, plain in _values_in(change, [path]):
             text, _, binary = to_bytes(plain).partition(b"\0")
             if len(text) >= VALUE_BYTES_MIN:
-                texts.append((place, text))
+                texts.append((to_bytes(place), is_element, text))
             if len(binary) >= VALUE_BYTES_MIN:
-                binaries.append(([*place, "bytes"], binary))
+                binaries.append((to_bytes([*place, "bytes"]), is_element, binary))
     found, stop = [], 0
-    for place, content in texts + binaries:
+    for encoded_place, is_element, content in texts + binaries:
         if (start := effects.find(content, stop)) >= 0:
             stop = start + len(content)
-            found.append((xxh3_64_hexdigest(to_bytes(place)), start, stop))
+            found.append(_Value(encoded_place, is_element, start, stop))
     return found
 
 
-def _values_in(change: Change, place: list[Plain]) -> Iterator[tuple[list[Plain], Plain]]:
-    """Yield the path, keys and positions of each value that a change stores or replaces."""
+def _values_in(change: Change, place: list[Plain]) -> Iterator[tuple[list[Plain], bool, Plain]]:
+    """Yield each value that a change stores or removes; see `_Value`."""
     if change[0] in (REPLACE, INSERT):
-        yield place, change[1]
+        yield place, False, change[1]
     elif change[0] == DICT:
         for key, inner in change[2]:
             yield from _values_in(inner, [*place, key])
-    elif change[0] == LIST:
-        for step in change[1:]:
+    else:
+        for number, step in enumerate(change[1:]):
             if step[0] == EDIT:
                 yield from _values_in(step[2], [*place, step[1]])
             elif step[0] == SPLICE:
                 for position, plain in (*enumerate(step[2], step[1]), *enumerate(step[3], step[1])):
-                    yield [*place, position], plain
+                    yield [*place, position], True, plain
+            else:  # an element is typically replaced by a removal and the addition after it
+                is_addition = step[0] in (ADD, PUSH)
+                plain = step[1] if step[0] in (ADD, REMOVE) else step[2]
+                yield [*place, number - is_addition], True, plain
 
 
 def _compare(base: bytes, content: bytes) -> list[_Part]:
@@ -111,13 +159,16 @@ def _compare(base: bytes, content: bytes) -> list[_Part]:
     done = probe = expected = (
         0  # `content[done:]` has no part yet, and may resume `base[expected:]`
     )
-    for _ in range(_SEARCHES_MAX if base else 0):
-        sample = content[probe : probe + MATCH_BYTES_MIN]
-        if len(sample) < MATCH_BYTES_MIN:
-            break
-        found = base.find(sample, expected)
-        if found < 0:
-            found = base.find(sample, 0, expected + MATCH_BYTES_MIN)
+    searches_left = _SEARCHES_MAX if base else 0
+    while searches_left and len(parts) < _PARTS_MAX and probe + MATCH_BYTES_MIN <= len(content):
+        # After bytes that were overwritten, the match goes on without a shift, and needs no search.
+        ahead = content[probe + MATCH_BYTES_MIN : probe + 2 * MATCH_BYTES_MIN]
+        found = expected + probe + MATCH_BYTES_MIN - done
+        if len(ahead) == MATCH_BYTES_MIN and base.startswith(ahead, found):
+            probe += MATCH_BYTES_MIN
+        else:
+            searches_left -= 1
+            found = _search(base, content[probe : probe + MATCH_BYTES_MIN], expected)
         if found < 0:
             probe += max(MATCH_BYTES_MIN // 4, (probe - done) // 2, 1)
             continue
@@ -128,6 +179,11 @@ def _compare(base: bytes, content: bytes) -> list[_Part]:
         done = probe = probe + after
         expected = found + after
     return [*parts, content[done:]] if done < len(content) else parts
+
+
+def _search(base: bytes, sample: bytes, expected: int) -> int:
+    found = base.find(sample, expected)
+    return found if found >= 0 else base.find(sample, 0, expected + len(sample))
 
 
 def _measure_match(base: bytes, base_at: int, content: memoryview, at: int) -> tuple[int, int]:

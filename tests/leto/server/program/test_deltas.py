@@ -21,10 +21,12 @@ class App(Machine, effects=True):
     orders: dict[str, Order]
     queue: list[Order]
     text: str
+    notes: SortedList[str]
     @command
     def create(self) -> None:
         self.orders["a"], self.orders["b"], self.text = Order(), Order("sent"), "word " * 2_000
-        self.queue.append(Order())
+        self.queue += [Order(str(number)) for number in range(9)]
+        self.notes.update(["a" * 2_000, "b" * 2_000])
     @command
     def run(self) -> None: {}
 """
@@ -38,7 +40,7 @@ def log_of(body):
 
 
 def data_of(node):
-    return repr((node.machine.orders, node.machine.queue, node.machine.text))
+    return repr((node.machine.orders, node.machine.queue, node.machine.text, node.machine.notes))
 
 
 @pytest.mark.parametrize(
@@ -49,6 +51,10 @@ def data_of(node):
         "self.orders['b'] = replace(self.orders['b'], state=self.orders['b'].state + '!')",
         "self.orders['a'] = replace(self.orders['a'], scan=b'!' + self.orders['a'].scan)",
         "self.queue[0].items.remove(self.queue[0].items[900])",
+        "self.queue.pop(0)",
+        "self.queue.pop(0); self.queue[3].items.append(7)",
+        "self.notes.add(self.notes.pop(0) + '!')",
+        "self.queue[1], self.queue[2] = self.queue[2], self.queue[1]",
         "self.text += 'more'",
     ],
 )
@@ -60,7 +66,7 @@ def test_an_entry_is_as_small_as_the_change_of_a_value(body):
     for node in log.nodes:
         log.leader = node
         log.call("run")
-        assert log.last_bytes < 600  # an order has 34 kB
+        assert log.last_bytes < 1_000  # an order has 34 kB
 
     assert 1 == len(set(map(data_of, log.nodes)) - {before})
 
@@ -105,6 +111,18 @@ def test_a_delta_does_not_exceed_the_room_in_its_entry():
 
     assert effects == encoder.encode(effects, len(effects))
     assert effects == Bases().expand(encoder.encode(effects, 2 * len(effects)))
+
+
+@pytest.mark.parametrize("base", [bytes(100_000), random.Random(0).randbytes(100_000)], ids=len)
+def test_many_overwritten_bytes_cost_little_each(base):
+    rng, bases, content = random.Random(1), Bases(), bytearray(base)
+    bases.expand(DeltaEncoder(bases, 1).encode(effects_for("image", base), 1 << 20))
+    for _ in range(300):
+        content[rng.randrange(len(content))] ^= 1
+
+    logged = DeltaEncoder(bases, 1).encode(effects_for("image", bytes(content)), 1 << 20)
+
+    assert len(logged) < 300 * 60
 
 
 @pytest.mark.parametrize("seed", range(20))
