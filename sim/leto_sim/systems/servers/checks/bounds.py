@@ -33,6 +33,8 @@ _WALKER: Final = ObjectWalker(
         "KeyValueMachine._databases",  # the replicated data
         "Databases._keyspaces",  # the same data, as scripts and restores refer to it
         "Keyspace._rows",
+        "Draft._collections",  # the leader's copy of an object's replicated data
+        "Draft._lists",
         "Keyspace.usage",  # statistics for eviction, one for each key
         "UsageTracker._databases",  # the same statistics
         "Eviction._peer_limits_bytes",  # one per member
