@@ -14,15 +14,16 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from leto.archive.retention_clock import RetentionClock
+from leto.levels import EFFECTS_LEVEL
 from leto.lineage import decode_lineage, related_cluster_ids
 from leto.raft.types import Index
 from leto.server.admin.backups import describe_backup
 from leto.server.admin.status import ServerStatus
 from leto.server.log.machine_files import as_machine_files
-from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import SessionMachine
 from leto.server.world import LogLevel, LogLine
 from leto_adapters import logs
@@ -33,7 +34,7 @@ from leto_adapters.archive.entries import EntryArchiver
 from leto_adapters.archive.folders import RECORD_FILE, Damage, Folder, format_time
 from leto_adapters.archive.verification import FolderReport, verify_folder
 from leto_adapters.errors import Failed
-from leto_adapters.stored_files.backup_file import write_backup
+from leto_adapters.stored_files.backup_file import read_first_description, write_backup
 
 POLL_INTERVAL_S = 0.2
 CATALOG_CHECK_INTERVAL_S = 10.0
@@ -64,7 +65,7 @@ class BackupArchiver:
         repeated after a delay.
         """
         disk, loop = self._disk, asyncio.get_running_loop()
-        last_checked: tuple[Folder, Index, range | None] | None = None
+        last_checked: tuple[Folder, Index, range | None, bool] | None = None
         next_check_at_s = 0.0
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -73,14 +74,10 @@ class BackupArchiver:
             if not (end and raft and raft.leader and raft.last_applied >= max(1, end.last_index)):
                 continue
             folder = end.folder
-            switch_index, slots = self._switch_index(raft.last_applied), self._own_slots()
-            gap_end_index = max(self._entries.find_gap_end(folder), switch_index)
+            gap_end_index, slots = self._entries.find_gap_end(folder), self._own_slots()
             has_new_slots = last_checked is not None and last_checked[2] != slots
-            is_urgent = self._needs_backup_after_damage or last_checked != (
-                folder,
-                gap_end_index,
-                slots,
-            )
+            current = folder, gap_end_index, slots, self._has_effects()
+            is_urgent = self._needs_backup_after_damage or last_checked != current
             if loop.time() < next_check_at_s and (not is_urgent or disk.error_of(_TASK_NAME)):
                 continue
             started_at_s = loop.time()
@@ -95,7 +92,7 @@ class BackupArchiver:
                 next_check_at_s = loop.time() + max(disk.retry_interval_s, retry_delay_s)
             else:
                 disk.set_error(_TASK_NAME, None)
-                last_checked = folder, gap_end_index, slots
+                last_checked = current
                 next_check_at_s = loop.time() + CATALOG_CHECK_INTERVAL_S
 
     async def run_verifications(self) -> None:
@@ -140,16 +137,21 @@ class BackupArchiver:
             )
         return self._retention_clock.observe(unix_ms, monotonic_ms)
 
-    def _switch_index(self, last_applied: Index) -> Index:
-        """Return the entry before which a replay would run calls with a later version's code."""
-        machine = self._disk.status().machine
-        index = machine.effects.switch_index if isinstance(machine, ReplicatedMachine) else 0
-        return index if index <= last_applied else 0  # otherwise it is that of a restored cluster
-
     def _own_slots(self) -> range | None:
         """Return the hash slots of the node's shard, or None if the cluster has only one."""
         store = self._disk.status().store
         return None if store is None or store.shard_map is None else store.shard_map.own_slots
+
+    def _has_effects(self) -> bool:
+        machine = self._disk.status().machine
+        return isinstance(machine, SessionMachine) and machine.command_level >= EFFECTS_LEVEL
+
+    async def _precedes_effects(self, backup: Path) -> bool:
+        """Return whether a restore from this backup would run calls, perhaps with newer code."""
+        if not self._has_effects():
+            return False
+        description = await run_in_thread(partial(read_first_description, backup))
+        return int(description.get("command_level", EFFECTS_LEVEL)) < EFFECTS_LEVEL
 
     async def _check_catalog(self, end: FolderEnd, gap_end_index: Index) -> None:
         """Delete the expired files, and take a backup if one is due."""
@@ -160,9 +162,13 @@ class BackupArchiver:
         self._disk.status().archive_folder = str(folder.path.absolute())
         await self._delete_expired(folder, unix_ms, trusted_ms)
         catalog = await run_in_thread(folder.read_catalog)
+        is_needed = self._needs_backup_after_damage
         if backups := catalog.backups_until(unix_ms):
-            status.record_backup(backups[-1].unix_ms)
-        if not self._needs_backup_after_damage and not catalog.is_backup_due(
+            newest = backups[-1]
+            status.record_backup(newest.unix_ms)
+            path = folder.backup_path(newest.index, newest.unix_ms)
+            is_needed = is_needed or await self._precedes_effects(path)
+        if not is_needed and not catalog.is_backup_due(
             gap_end_index=gap_end_index, unix_ms=unix_ms, retention_ms=retention_ms
         ):
             return

@@ -241,8 +241,6 @@ class ReplicatedMachine(SessionMachine):
         convert_to_level(self.machine, self.command_level)
         if self.command_level != old_level:
             self._select_execution()
-            if self.needs_preparation and self.version:
-                self.effects.switch_index, _ = self.change_log.executed
 
     def _add_schema(self, request: Request) -> None:
         index, _ = self.change_log.executed

@@ -42,7 +42,6 @@ class EffectsReplication:
         leader: The node's services for preparations.
         bases: The logged values to which later deltas may refer.
         dropped: The values that this and the other copies lack.
-        switch_index: The entry that has ended call replication, or 0 if no call has preceded it.
         lost_fields: The fields in which the draft has had a change that it could not record.
     """
 
@@ -67,7 +66,6 @@ class EffectsReplication:
         """Start without outcomes, because the object is converted or restored."""
         self.dropped = DroppedValues(self._commands.schemas)
         self.bases = Bases()
-        self.switch_index = 0
         self._revision = 0
         self._writer = FieldWriter(self._machine)
         self._draft: Draft | None = None
@@ -161,11 +159,12 @@ class EffectsReplication:
     # --- snapshots ---
 
     def snapshot(self) -> bytes:
-        """Return the revision, the switch, the hosts' reports, and what this copy lacks."""
-        reports, places = list(self.dropped.by_host.items()), sorted(self.dropped.own)
-        return to_bytes([self._revision, self.switch_index, reports, places])
+        """Return the revision, the hosts' reports, and the places that this copy lacks."""
+        return to_bytes(
+            [self._revision, list(self.dropped.by_host.items()), sorted(self.dropped.own)]
+        )
 
     def restore(self, encoded: bytes) -> None:
         """Restore the result of `snapshot`."""
-        self._revision, self.switch_index, reports, places = from_bytes(encoded)
+        self._revision, reports, places = from_bytes(encoded)
         self.dropped.by_host, self.dropped.in_snapshot = dict(reports), set(places)
