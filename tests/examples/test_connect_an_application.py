@@ -3,19 +3,15 @@
 import os
 import re
 import shutil
-import signal
 import subprocess
-import sys
 import tomllib
-from contextlib import suppress
-from pathlib import Path
 
 import pytest
 import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
-from tests.support.pages import DOCS
+from tests.support.pages import DOCS, run_in_shell
 from tests.support.real_nodes import free_ports, new_node
 
 __all__ = ["new_node"]
@@ -45,22 +41,8 @@ def test_the_steps_print_what_the_guide_shows_and_each_client_connects(tmp_path)
     lines = "".join(blocks(GUIDE, "console")).splitlines()
     typed = [line[2:] for line in lines if line.startswith("$ ")]
     shown = [line for line in lines if not line.startswith("$ ")]
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
-    with subprocess.Popen(
-        ["bash", "-c", "\n".join([*typed, "python clients.py"])],
-        cwd=tmp_path,
-        env=os.environ | {"PATH": path},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        process_group=0,
-    ) as shell:
-        try:
-            output, _ = shell.communicate(timeout=300)
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(shell.pid, signal.SIGKILL)
+    output = run_in_shell("\n".join([*typed, "python clients.py"]), tmp_path, timeout_s=300)
 
     assert [*shown, "3", "4", "5"] == [line for line in output.splitlines() if "Killed" not in line]
 

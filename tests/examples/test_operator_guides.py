@@ -1,17 +1,11 @@
 """The exercises in the guides for recovery, backups and upgrades, typed into one shell."""
 
-import os
 import re
-import signal
-import subprocess
-import sys
-from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
 from tests.support.installations import unpack_previous_release, write_program
-from tests.support.pages import DOCS
+from tests.support.pages import DOCS, run_in_shell
 from tests.support.real_nodes import is_free
 
 pytestmark = [
@@ -29,25 +23,11 @@ def test_the_exercise_prints_what_the_page_shows(page, tmp_path):
         pytest.skip("something listens at the ports that the page names")
     exercise = (DOCS / f"how-to/{page}.md").read_text("utf-8").partition("\n## 4. ")[0]
     steps = re.findall(r"(?m)^\$ (.+)\n((?:[^$`].*\n)*)", exercise)
-    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     if "$OLD" in exercise:
         write_program(tmp_path / "old", unpack_previous_release(tmp_path))
 
-    with subprocess.Popen(
-        ["bash", "-c", f"\necho {SEPARATOR}\n".join(command for command, _ in steps)],
-        cwd=tmp_path,
-        env={**os.environ, "PATH": path, "OLD": "./old"},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        process_group=0,
-    ) as shell:
-        try:
-            screen, _ = shell.communicate(timeout=600)
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(shell.pid, signal.SIGKILL)
+    script = f"\necho {SEPARATOR}\n".join(command for command, _ in steps)
+    screen = run_in_shell(script, tmp_path, timeout_s=600, environment={"OLD": "./old"})
 
     (tmp_path / "screen").write_text(screen)
     for (command, shown), printed in zip(steps, screen.split(SEPARATOR), strict=True):
