@@ -9,7 +9,7 @@ import tomllib
 from collections.abc import Iterator
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import attrs
 import cattrs
@@ -17,6 +17,9 @@ from cattrs.errors import ClassValidationError
 
 SETTINGS = "settings.toml"
 ValueT = TypeVar("ValueT")
+
+# All files share it, because it generates code for each class that it meets.
+_CONVERTER: Final = cattrs.Converter(forbid_extra_keys=True)
 
 
 class MutantError(Exception):
@@ -160,9 +163,8 @@ def read_catalog(folder: Path) -> MutantCatalog:
 
 def _read_toml(file: Path, cls: type[ValueT]) -> ValueT:
     """Read a TOML file as an instance of `cls`, or raise `MutantError`."""
-    converter = cattrs.Converter(forbid_extra_keys=True)
     try:
-        return converter.structure(tomllib.loads(file.read_text(encoding="utf-8")), cls)
+        return _CONVERTER.structure(tomllib.loads(file.read_text(encoding="utf-8")), cls)
     except tomllib.TOMLDecodeError as error:
         raise MutantError(f"{file}: {error}") from error
     except ClassValidationError as error:
