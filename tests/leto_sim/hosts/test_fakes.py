@@ -10,10 +10,12 @@ import sys
 import time
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
+from types import ModuleType
 
 import pytest
 import redis.asyncio
 
+from leto_sim.hosts import HostWorld
 from leto_sim.programs.simulated_world import World
 
 
@@ -95,6 +97,34 @@ def test_a_module_that_a_program_imports_first_works_in_every_test(tmp_path, mon
     assert (datetime, time.time) == (late.datetime, late.time)
     assert 2031 == late.Day(2030, 1, 1).next().year
     assert not isinstance(datetime.now(), late.Day)  # noqa: DTZ005
+
+
+LIBRARY = """
+import time
+from time import time as now
+
+class Clock:
+    read = time.time
+
+def read(clock=time.time):
+    return clock()
+
+timers.append(time.time)
+"""
+
+
+def test_a_library_that_is_imported_between_two_runs_gets_the_simulated_clock(monkeypatch):
+    library = ModuleType("leto_imported_later")
+    library.timers = []
+    HostWorld(1).run(lambda _world: None)
+    exec(LIBRARY, vars(library))
+    monkeypatch.setitem(sys.modules, library.__name__, library)
+
+    def read_clocks(_world):
+        clocks = (library.now, library.Clock.read, library.read, *library.timers)
+        return [round(clock() - time.time()) for clock in clocks]
+
+    assert [0, 0, 0, 0] == HostWorld(1).run(read_clocks)
 
 
 @pytest.mark.parametrize(

@@ -74,10 +74,9 @@ def _patch_datetime(name: str) -> MethodPatch:
 
 def stored_method_fakes() -> Iterator[Fake]:
     """Yield fakes for methods that were looked up earlier, as in `default_factory=datetime.now`."""
-    for cls in (dt.datetime, dt.date):
-        for method in bound_methods(cls, {"now", "today", "utcnow"}):
-            look_up = partial(getattr, cls, method.__name__)
-            yield Fake(method, lambda _process, *zone, look_up=look_up: look_up()(*zone))
+    for method in bound_methods((dt.datetime, dt.date), {"now", "today", "utcnow"}):
+        look_up = partial(getattr, method.__self__, method.__name__)
+        yield Fake(method, lambda _process, *zone, look_up=look_up: look_up()(*zone))
 
 
 FAKES: Final = list(

@@ -8,6 +8,7 @@ type's dictionary.
 import ctypes
 import gc
 import sys
+from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import BuiltinMethodType, CellType, FunctionType
@@ -52,6 +53,7 @@ class _BindingCache:
 
     replacements: Mapping[int, Replacement] = {}
     bindings: Sequence[_Binding] = ()
+    containers: Sequence[object] = ()  # those that referred to a real function, each once
     # The length and last item of `sys.modules` at the search.
     modules: tuple[int, object] = (0, None)
 
@@ -65,6 +67,8 @@ def patch_everywhere(find_replacements: Callable[[], Sequence[Replacement]]) -> 
     modules_fingerprint = len(sys.modules), next(reversed(sys.modules.values()))
     if _BindingCache.modules != modules_fingerprint:
         gc.unfreeze()  # objects frozen by a Leto node in this process would be invisible
+        # The references that the old bindings hold would look like new ones.
+        _BindingCache.bindings, _BindingCache.modules = (), (0, None)
         _BindingCache.replacements = {
             id(replacement.real): replacement for replacement in find_replacements()
         }
@@ -99,22 +103,16 @@ def patch_everywhere(find_replacements: Callable[[], Sequence[Replacement]]) -> 
 
 def _find_bindings(replacements: Mapping[int, Replacement]) -> Iterator[_Binding]:
     """Yield each reference to a real function. `replacements` is keyed by that function's id."""
-    real_functions = [replacement.real for replacement in replacements.values()]
-    referrers = gc.get_referrers(*real_functions)
-    referrer_ids = set(map(id, referrers))
-    class_by_dict_id = {}
-    for owner in gc.get_objects():
-        if type(owner) is FunctionType and id(owner.__defaults__) in referrer_ids:
+    referrers = _find_referrers(replacements.values())
+    tuples = {id(referrer): referrer for referrer in referrers if isinstance(referrer, tuple)}
+    for owner in gc.get_referrers(*tuples.values()):
+        if type(owner) is FunctionType and id(owner.__defaults__) in tuples:
             defaults = owner.__defaults__ or ()
             new_defaults = tuple(replacements.get(id(value), value) for value in defaults)
             yield _Binding(owner, "__defaults__", defaults, new_defaults)
-        elif issubclass(type(owner), type):
-            class_by_dict_id[id(_type_dict(owner))] = owner
-    ignored_ids = {id(real_functions)}
-    for fake in replacements.values():
-        ignored_ids |= {id(fake), id(vars(fake))}
+    class_by_dict_id = {id(_type_dict(cls)): cls for cls in _all_classes()}
     for referrer in referrers:
-        if id(referrer) in ignored_ids or isinstance(referrer, tuple):
+        if isinstance(referrer, tuple):
             continue
         if isinstance(referrer, CellType):
             items: Any = [("cell_contents", referrer.cell_contents)]
@@ -129,6 +127,41 @@ def _find_bindings(replacements: Mapping[int, Replacement]) -> Iterator[_Binding
                 yield _Binding(
                     class_by_dict_id.get(id(referrer), referrer), key, value, replacement
                 )
+
+
+def _find_referrers(replacements: Collection[Replacement]) -> list[object]:
+    """Return the objects that may refer to a real function, except for the replacements.
+
+    A scan of the heap compares every reference with every wanted function. So it leaves out each
+    function whose reference count shows that only the containers of the last search refer to it.
+    """
+    own_dicts = [vars(replacement) for replacement in replacements]
+    known_counts = Counter(map(id, gc.get_referents(*_BindingCache.containers, *own_dicts)))
+    # The first item shows how many references the list and the counting itself hold.
+    functions = [object(), *(replacement.real for replacement in replacements)]
+    counts = list(map(sys.getrefcount, functions))
+    wanted = [
+        function
+        for function, count in zip(functions, counts, strict=True)
+        if count - counts[0] != known_counts[id(function)]
+    ]
+    found = {id(each): each for each in (*_BindingCache.containers, *gc.get_referrers(*wanted))}
+    for own in (functions, wanted, *own_dicts, *replacements):
+        found.pop(id(own), None)
+    _BindingCache.containers = [each for each in found.values() if type(each) in (dict, set)]
+    return list(found.values())
+
+
+def _all_classes() -> Collection[type]:
+    """Return `object` and all classes that inherit from it."""
+    classes: dict[int, type] = {}
+    pending: list[type] = [object]
+    while pending:
+        cls = pending.pop()
+        if id(cls) not in classes:
+            classes[id(cls)] = cls
+            pending += type.__subclasses__(cls)
+    return classes.values()
 
 
 def _type_dict(cls: type) -> dict[str, Any]:
@@ -160,12 +193,12 @@ def _set_method(cls: type, name: str, method: object) -> None:
         ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))  # invalidate the method cache
 
 
-def bound_methods(cls: type, names: Collection[str]) -> Iterator[Callable[..., Any]]:
-    """Yield existing bound methods of `cls`, as in `field(default_factory=datetime.now)`."""
-    for referrer in gc.get_referrers(cls):
+def bound_methods(classes: Collection[type], names: Collection[str]) -> Iterator[BuiltinMethodType]:
+    """Yield existing bound methods of `classes`, as in `field(default_factory=datetime.now)`."""
+    for referrer in gc.get_referrers(*classes):
         if (
             isinstance(referrer, BuiltinMethodType)
-            and referrer.__self__ is cls
+            and any(referrer.__self__ is cls for cls in classes)
             and referrer.__name__ in names
         ):
             yield referrer

@@ -101,10 +101,11 @@ class _PackageBlocker(MetaPathFinder):
 @contextmanager
 def block_unsupported_packages() -> Generator[None]:
     """Make programs fail to import the packages that cannot be simulated, within the block."""
+    prefixes = tuple(_PACKAGES)  # a quick test first, because there may be thousands of modules
     module_names = [
         module_name
         for module_name in list(sys.modules)
-        if module_name.partition(".")[0] in _PACKAGES
+        if module_name.startswith(prefixes) and module_name.partition(".")[0] in _PACKAGES
     ]
     hidden_modules, blocker = (
         {module_name: sys.modules.pop(module_name) for module_name in module_names},

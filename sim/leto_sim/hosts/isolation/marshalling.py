@@ -69,6 +69,18 @@ def is_private_module(module_name: str) -> bool:
     return is_user_module(module_name)
 
 
+def loaded_private_modules() -> dict[str, ModuleType]:
+    """Return the entries of `sys.modules` for which `is_private_module` holds."""
+    # Usually the cache decides, which matters because a large project has thousands of modules.
+    prefixes = (*private_packages, *adopted_packages)
+    return {
+        name: module
+        for name, module in sys.modules.copy().items()
+        if (_user_module_cache.get(name, True) or name.startswith(prefixes))
+        and is_private_module(name)
+    }
+
+
 def is_extension(module: object) -> bool:
     """Return whether a module is written in C, so that it may not be importable a second time."""
     return str(getattr(module, "__dict__", {}).get("__file__")).endswith(C_EXTENSION_SUFFIXES)

@@ -35,6 +35,7 @@ from leto_sim.hosts.isolation.marshalling import (
     is_installed,
     is_private_module,
     is_user_module,
+    loaded_private_modules,
     private_packages,
     unpack_each,
     unpacked_cells,
@@ -218,9 +219,7 @@ def _remove_private_modules() -> Mapping[str, ModuleType]:
         _LoadedModules.count,
         _LoadedModules.last,
     ):
-        modules = {
-            name: module for name, module in sys.modules.copy().items() if is_private_module(name)
-        }
+        modules = loaded_private_modules()
     for name in modules:
         del sys.modules[name]
     return modules
