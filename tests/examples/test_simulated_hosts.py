@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cases import thorough_except
+
 ROOT = Path(__file__).parents[2]
 TUTORIAL = (ROOT / "docs" / "tutorial" / "find-races-and-crash-bugs.md").read_text()
 HOW_TO = (ROOT / "docs" / "how-to" / "test-your-own-driver.md").read_text()
@@ -82,7 +84,7 @@ def test_the_fixed_invoices_pass(run, pytester):
     run().assert_outcomes(passed=2)
 
 
-@pytest.mark.parametrize("synced", ["file", "directory"])
+@pytest.mark.parametrize("synced", thorough_except(["file", "directory"], "directory"))
 def test_the_report_names_the_sync_that_was_removed_from_the_fix(run, pytester, synced):
     save(pytester, "test_crash")
     fixed = block(TUTORIAL, "invoices.py, fixed")

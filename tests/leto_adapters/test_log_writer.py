@@ -25,9 +25,12 @@ def read_files():
     return [scan_log_file(path.read_bytes()) for path in sorted(Path().glob("archive/*/*.log"))]
 
 
-@pytest.mark.parametrize("cuts_power", [False, True])
-def test_a_crash_at_any_point_leaves_no_damage_and_no_gap(cuts_power):
-    @world.test(hosts=1, seeds=4)
+@pytest.mark.parametrize(
+    "cuts_power, seeds",
+    [(False, 1), (True, 4), pytest.param(False, 4, marks=pytest.mark.thorough)],
+)
+def test_a_crash_at_any_point_leaves_no_damage_and_no_gap(cuts_power, seeds):
+    @world.test(hosts=1, seeds=seeds)
     def test(w):
         [host] = w.hosts
         for _ in host.each_crash_point(append, 1, 2, 3, 4, cut_power=cuts_power):

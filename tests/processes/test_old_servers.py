@@ -10,6 +10,7 @@ import redis
 from redis.sentinel import Sentinel
 
 from leto_adapters.processes import wait_until
+from tests.support.cases import thorough_except
 from tests.support.real_nodes import free_ports, start
 from tests.support.redis_source import followed, program_of, read_until
 
@@ -46,7 +47,7 @@ def refuses_writes(client):
     return True
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", thorough_except(RELEASES, "installed", "valkey-server=9"))
 def test_a_cluster_takes_over_from_each_release(new_server, node, release):
     server = new_server(release=release)
     server.xadd("stream", {"field": 1}, id="1-1")

@@ -12,6 +12,7 @@ import attrs
 import pytest
 
 from leto.resp import OK
+from tests.support.cases import thorough_except
 from tests.support.sites import Site
 
 KEY_COUNT = 6
@@ -144,9 +145,7 @@ def check_recovery(root, disasters, local_numbers, interrupt_after):
         site.close()
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(10), *[pytest.param(n, marks=pytest.mark.thorough) for n in range(10, 400)]]
-)
+@pytest.mark.parametrize("seed", thorough_except(range(400), 0, 1, 2, 3, 4, 6))
 def test_the_plan_gives_one_cluster_and_keeps_as_much_as_any_remedy(tmp_path, seed):
     rng = random.Random(seed)
     disasters = [draw_disaster(rng) for _ in range(rng.choice([1, 1, 2]))]

@@ -13,6 +13,7 @@ from leto_adapters.replicated.sqlite import limits
 from leto_adapters.replicated.sqlite.calls import SqlCodec, to_sqlite_parameters
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from leto_adapters.replicated.sqlite.sql_text import check_statement, split_script
+from tests.support.cases import thorough_except
 
 NOW_MS = int(datetime(2031, 4, 5, 6, 7, 8, 9000, UTC).timestamp() * 1000)
 ROWID_MAX = 2**63 - 1
@@ -632,7 +633,7 @@ STATEMENTS = [
 ]
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", thorough_except(range(10), 0, 1, 2, 3))
 def test_results_do_not_depend_on_commits_or_restarts(open_database, seed):
     def run(db, statements):
         try:

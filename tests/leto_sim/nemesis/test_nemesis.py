@@ -10,6 +10,7 @@ from leto_sim import faults as f
 from leto_sim.api.simulated_cluster import SimulatedCluster
 from leto_sim.levels import LEVELS
 from leto_sim.world.time import MS, SECOND
+from tests.support.cases import thorough_except
 from tests.support.machines import Adder
 from tests.support.sims import QUIET
 
@@ -93,7 +94,7 @@ def test_where_leases_hold_one_clock_errs_at_a_time():
 
 
 @both_levels
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", thorough_except(range(2), 0))
 def test_a_core_goes_on_while_the_others_stay_broken(level, seed):
     cluster, _ = led(level, nodes=5)
     nemesis = cluster._system.nemesis

@@ -26,9 +26,7 @@ def test_the_chosen_seeds_pass(name):
 )
 @pytest.mark.parametrize(
     "name",
-    thorough_except(
-        WALKS, "raft-walk", "wal-walk", "kv-walk", "object-walk", "server-walk", "sqlite-walk"
-    ),
+    thorough_except(WALKS, "raft-walk", "wal-walk", "kv-walk", "object-walk", "server-walk"),
 )
 def test_tracing_does_not_change_a_walk(name, seed):
     level = level_named(name)

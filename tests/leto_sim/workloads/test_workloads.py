@@ -29,6 +29,7 @@ from leto_sim.workloads import (
 )
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.result import PropertyViolated
+from tests.support.cases import thorough_except
 
 WRITE = Propose(b"", 0)
 READ = Query(lambda _: None, key=0)
@@ -229,7 +230,7 @@ LOCK_CLIENTS = CommandWorkload(
 )
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", thorough_except(range(4), 2))
 def test_a_lock_that_anyone_can_free_fails(seed):
     result = simulate(LockThatAnyoneFrees, seed=seed, nodes=3, events=1_500, workload=LOCK_CLIENTS)
 

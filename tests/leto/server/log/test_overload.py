@@ -19,6 +19,7 @@ from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.sharding import gossip
 from leto.server.world import DiskSpaceMeasured, InputEnded, StopRequested
 from leto_adapters.http.metrics import render_metrics
+from tests.support.cases import thorough_except
 
 SECOND = 1_000_000
 SCAN_US = 50_000
@@ -118,7 +119,7 @@ def test_pops_behind_a_slow_transaction_are_not_executed(world, count, node):
     assert 100 == slow.admin.execute("LLEN jobs")
 
 
-@pytest.mark.parametrize("node", [0, 1])
+@pytest.mark.parametrize("node", thorough_except([0, 1], 1))
 def test_pops_behind_a_transaction_that_ends_in_time_are_executed(world, node):
     slow = Slow(world, 3)
     workers = slow.clients(10, node)
@@ -319,7 +320,7 @@ def test_a_follower_executes_the_writes_of_closing_clients_behind_a_slow_transac
     assert ([b"job"], 98) == (half_closing.received(), slow.admin.execute("LLEN jobs"))
 
 
-@pytest.mark.parametrize("node", [0, 1])
+@pytest.mark.parametrize("node", thorough_except([0, 1], 1))
 def test_a_busy_node_that_stops_closes_its_connections_without_an_error(world, node):
     slow = Slow(world, 3, OverloadPolicy.WAIT)
     clients = slow.clients(3, node)

@@ -253,7 +253,7 @@ class Deploys:
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=[pytest.mark.thorough] * (seed >= 4)) for seed in range(200)]
+    "seed", [pytest.param(seed, marks=[pytest.mark.thorough] * (seed >= 2)) for seed in range(200)]
 )
 def test_a_restart_a_crash_and_a_rolling_deploy_each_with_a_rollback(seed, new_world):
     deploys = Deploys(seed)

@@ -112,7 +112,7 @@ def test_each_mutation_is_found_unnoticed_or_never_reached(folder, tmp_path, cap
     [
         "bytearray(3 << 30)",
         "os._exit(3)",
-        "os.remove('precious')",
+        pytest.param("os.remove('precious')", marks=pytest.mark.thorough),
         "os.remove('{folder}/precious')",
         "open('{folder}/precious', 'w')",
     ],
