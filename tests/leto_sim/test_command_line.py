@@ -18,6 +18,7 @@ def test_it_ends_quietly_when_its_output_is_read_no_further():
 
     finished = subprocess.run(
         [sys.executable, "-m", "leto_sim.command_line", *RUN],
+        env=os.environ | {"TQDM_DISABLE": "1"},  # a slow machine would show a progress bar
         stdout=writer,
         stderr=subprocess.PIPE,
         check=False,
