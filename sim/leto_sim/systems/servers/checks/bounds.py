@@ -12,6 +12,7 @@ from leto.server.log.deadlines import COMPLETED_KEPT_MAX
 from leto.server.log.repair.state import LAST_REPAIR_FILE
 from leto.server.log.window import SLOW_KINDS_MAX
 from leto.server.program.change_log import CHANGES_MAX
+from leto.sessions.idempotency_keys import NAMES_MAX
 from leto.wal import SegmentReader, has_file, parse_received_name, segment_number, snapshot_name
 from leto.wal.snapshot_verifier import TRANSFERS_MAX
 from leto.wire import FRAME_BYTES_MAX
@@ -130,6 +131,7 @@ def check_busy_memory(machine: ServerMachine, limits: Limits) -> None:
         "RequestParser._unjoined_chunks": 10_000,
         "FrameReader._buffer": FRAME_BYTES_MAX,
         "ChangeLog._groups": CHANGES_MAX,
+        "NamedAnswers._results": NAMES_MAX,
         "ReplyDeadlines._pending": COMPLETED_KEPT_MAX + 2 * _PENDING_PIPELINES_MAX,
         # The files on disk are bounded separately; only a few more can be in flight.
         "WriteAheadLog._segments": _segment_count(machine) + DEFAULT_SIZE_MAX,
