@@ -43,6 +43,7 @@ WATCHERS_NOTIFIED: Final = "a waiting program wakes when its object changes or i
 _COMMANDS: Final = ("add", "add", "add", "add_and_raise", "add_outside")
 _IDEMPOTENT_CALL_PROBABILITY: Final = 0.3  # probability that a call has an idempotency key
 _THINK_US: Final = 40 * MS  # the maximum time between calls
+_TASKS_PER_PROGRAM: Final = 800  # each waits for its call, so a slow cluster gets fewer calls
 _GROUP_CHANGES: Final[Sequence[Callable[[dict[int, list[int]], int], object]]] = (
     lambda groups, key: groups.setdefault(key, []).append(sum(map(len, groups.values()))),
     lambda groups, key: groups.pop(key, None),
@@ -164,6 +165,8 @@ class Callers:
             self._cluster.scheduler.after(rng.randrange(_THINK_US), self._make_call)
         target = rng.choice(active_machines) if active_machines and not self.is_over else None
         if target is None or target.process is None or (incarnation := target.incarnation) is None:
+            return
+        if list(self._pending_calls.values()).count(incarnation) >= _TASKS_PER_PROGRAM:
             return
         replicated = cast("ReplicatedMachine", incarnation.server.status.machine)
         if incarnation not in self._submitters:
