@@ -156,9 +156,8 @@ def _values_in(change: Change, place: list[Plain]) -> Iterator[tuple[list[Plain]
 def _compare(base: bytes, content: bytes) -> list[_Part]:
     """Return `content` as ranges of `base`, and the bytes between them."""
     parts: list[_Part] = []
-    done = probe = expected = (
-        0  # `content[done:]` has no part yet, and may resume `base[expected:]`
-    )
+    # `content[done:]` has no part yet, and may resume `base[expected:]`.
+    done = probe = expected = 0
     searches_left = _SEARCHES_MAX if base else 0
     while searches_left and len(parts) < _PARTS_MAX and probe + MATCH_BYTES_MIN <= len(content):
         # After bytes that were overwritten, the match goes on without a shift, and needs no search.
