@@ -7,7 +7,7 @@ two waits is a *time slice*, and takes no simulated time.
 
 import asyncio
 import threading
-from _thread import allocate_lock, get_ident
+from _thread import LockType, allocate_lock, get_ident
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum
@@ -20,8 +20,9 @@ from leto.raft.types import Micros
 from leto_sim.hosts.aborts import simulator_step
 from leto_sim.hosts.clock import HostClock
 from leto_sim.hosts.current import CURRENT, outside, set_current_thread
-from leto_sim.hosts.dispatcher import Dispatcher, acquire_real_lock
+from leto_sim.hosts.dispatcher import BLOCKED_LIMIT_S, Dispatcher, acquire_real_lock
 from leto_sim.hosts.errors import Killed, OutsideTheWorld, SimulatorError
+from leto_sim.hosts.tracing import call_without_settrace
 from leto_sim.hosts.unwinding import Unwinding
 from leto_sim.world.time import MS, SECOND, Scheduler
 
@@ -327,13 +328,20 @@ class SimulatedThread:
     def _start_real_thread(self) -> None:
         """Start the real thread, as a daemon, so that a stuck one cannot keep Python alive."""
         attributes, run = vars(self.real_thread), self.real_thread.run
-        is_daemon = self.real_thread.daemon
-        attributes.update(run=lambda: self._run(run), _daemonic=True)
-        _START_THREAD(self.real_thread)
+        is_daemon, starting = self.real_thread.daemon, allocate_lock()
+        acquire_real_lock(starting)
+        attributes.update(run=lambda: self._run(run, starting), _daemonic=True)
+
+        def start() -> None:
+            _START_THREAD(self.real_thread)  # returns before the thread has installed its tracer
+            acquire_real_lock(starting, timeout=BLOCKED_LIMIT_S)
+
+        call_without_settrace(start)
         attributes["_daemonic"] = is_daemon
 
-    def _run(self, run: Callable[[], None]) -> None:
+    def _run(self, run: Callable[[], None], starting: LockType) -> None:
         """Be the real thread's body: wait to be scheduled, call `run`, then give up control."""
+        starting.release()
         acquire_real_lock(self.resume_lock)
         set_current_thread(self)
         del vars(self.real_thread)["run"]

@@ -179,6 +179,23 @@ class _TwoTracers:
         return _combine(other, self._own(frame, event, argument))
 
 
+def call_without_settrace(function: Callable[[], None]) -> None:
+    """Call a function during which another thread may install a tracer, such as coverage's.
+
+    Python 3.11 raises an error if two threads are in `sys.settrace` at once, and `_TwoTracers` may
+    call it for each frame.
+    """
+    tracer = sys.gettrace()
+    if not isinstance(tracer, _TwoTracers):
+        function()
+        return
+    sys.settrace(None)
+    try:
+        function()
+    finally:
+        sys.settrace(tracer)
+
+
 def _combine(other: Callable[..., Any] | None, own: Callable[..., Any] | None) -> Any:  # noqa: ANN401
     """Return a trace function for one frame that calls both of these."""
     if other is None or own is None:

@@ -4,6 +4,8 @@ import asyncio
 import copy
 import fcntl
 import sqlite3
+import subprocess
+import sys
 import threading
 import time
 from pathlib import Path
@@ -86,6 +88,30 @@ def test_a_race_is_found_and_measured_under_coverage(timid):
         [HostWorld(1, seed=n).run(on_a_host(withdraw_twice, "withdraw")) for n in range(100)]
 
     assert Account.withdraw.__code__.co_firstlineno + 2 in measurement.get_data().lines(__file__)
+
+
+SLOW_SETTRACE = """
+import ctypes, sys, coverage
+from tests.leto_sim.hosts.test_stalls import HostWorld, on_a_host, withdraw_twice
+
+def let_others_run(event, _arguments, sleep_us=ctypes.CDLL(None).usleep):
+    if event == "sys.settrace":
+        sleep_us(20)
+
+sys.addaudithook(let_others_run)
+with coverage.Coverage(None, config_file=False, include="*/test_stalls.py").collect():
+    for seed in range(3):
+        HostWorld(1, seed=seed, stalls=True).run(on_a_host(withdraw_twice, "withdraw_with_lock"))
+"""
+
+
+def test_no_two_threads_install_their_tracers_at_once_under_coverage():
+    # An audit hook cannot be removed, so it gets its own process.
+    command = [sys.executable, "-c", SLOW_SETTRACE]
+
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert 0 == result.returncode, result.stderr
 
 
 def read_during_write_text():
