@@ -18,9 +18,17 @@ def overloaded_after(written_bytes):
     return verdicts[1:]
 
 
-@pytest.mark.parametrize("written_bytes", [[99] * 10, [5000, 5000, 10, 5000, 10]])
+@pytest.mark.parametrize(
+    "written_bytes", [[99] * 100, [5000, 5000, 10, 5000, 10], [399, 0, 0, 0] * 25]
+)
 def test_light_writers_and_bursts_overload_no_node(written_bytes):
     assert not any(overloaded_after(written_bytes))
+
+
+def test_repeated_bursts_that_outgrow_the_link_are_noticed_after_twenty_seconds():
+    verdicts = overloaded_after([401, 0, 0, 0] * 25)
+
+    assert [False] * 39 + [True] * 61 == verdicts
 
 
 def test_a_node_stays_overloaded_for_a_minute_after_its_backlog_has_last_grown():

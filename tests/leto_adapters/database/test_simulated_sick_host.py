@@ -316,6 +316,27 @@ def test_a_host_whose_link_carries_less_than_the_others_write_still_commits():
     simulate(test)
 
 
+@pytest.mark.thorough
+def test_a_host_whose_link_is_overloaded_by_short_bursts_still_commits():
+    def write_bursts(site, count):
+        for _ in range(count):
+            site.healthy[0].rows_to_import = 10  # 5 s on that link
+            time.sleep(4)
+
+    def test(site):
+        site.throttle(100_000)
+        site.sick.pause_s = 4
+        site.healthy[0].pause_s = site.healthy[1].pause_s = 1
+        write_bursts(site, 4)
+        successes = site.sick.successes
+
+        write_bursts(site, 20)
+
+        assert site.sick.successes > successes
+
+    simulate(test)
+
+
 def test_a_host_whose_disk_hangs_between_the_parts_of_a_commit_loses_the_lock():
     def test(site):
         site.sick.row_bytes, site.sick.work_s = 1_100_000, 2  # two parts

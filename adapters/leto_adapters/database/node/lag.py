@@ -18,6 +18,7 @@ import attrs
 _BURST_MAX_S: Final = 1.25  # a backlog that grows for no longer, or only once, may soon shrink
 _INTERVAL_MAX_S: Final = 8.0  # a node that applies nothing for so long is stuck
 _OVERLOADED_S: Final = 60.0
+_WINDOW_S: Final = 20.0
 
 
 @attrs.define
@@ -78,6 +79,9 @@ class OverloadDetector:
     """The leader's comparison of a lagging node's progress with its own.
 
     An interval ends with each report that shows progress. It is lost if the backlog has not shrunk.
+    A few lost intervals in a row reveal a steady overload quickly. Repeated bursts escape that, so
+    the backlog must also shrink over each window of `_WINDOW_S`. Thus a node that keeps asking and
+    making progress either catches up, or counts as overloaded.
     """
 
     _node_bytes: int = 0
@@ -85,11 +89,14 @@ class OverloadDetector:
     _progressed_at: float = -math.inf
     _losing_since: float | None = None  # the start of the latest lost intervals in a row
     _overloaded_until: float = -math.inf
+    _window_started_at: float = -math.inf
+    _window_backlog_bytes: int = 0  # at that time
 
     def on_report(self, node_bytes: int, leader_bytes: int, now: float) -> None:
         """Record how many bytes the node and the leader have applied since they started."""
         if node_bytes == self._node_bytes:
             return
+        has_lost_window = self._advance_window(node_bytes, leader_bytes, now)
         is_lost = 0 < node_bytes - self._node_bytes <= leader_bytes - self._leader_bytes
         is_lasting = self._losing_since is not None and now - self._losing_since > _BURST_MAX_S
         if not (is_lost and self._is_moving(now)):
@@ -98,8 +105,18 @@ class OverloadDetector:
             self._losing_since = self._progressed_at
         self._node_bytes, self._leader_bytes, self._progressed_at = node_bytes, leader_bytes, now
         # The backlog grows during a detection, so a single lost interval prolongs the last one.
-        if is_lasting or (is_lost and self.is_overloaded(now)):
+        if is_lasting or has_lost_window or (is_lost and self.is_overloaded(now)):
             self._overloaded_until = now + _OVERLOADED_S
+
+    def _advance_window(self, node_bytes: int, leader_bytes: int, now: float) -> bool:
+        """Return whether this report ends a window in which the backlog has not shrunk."""
+        is_continuous = self._is_moving(now) and node_bytes > self._node_bytes  # no restart
+        if is_continuous and now - self._window_started_at < _WINDOW_S:
+            return False
+        backlog_bytes = leader_bytes - node_bytes  # off by a constant, which cancels out
+        is_lost = is_continuous and backlog_bytes >= self._window_backlog_bytes
+        self._window_started_at, self._window_backlog_bytes = now, backlog_bytes
+        return is_lost
 
     def is_overloaded(self, now: float) -> bool:
         """Return whether the node makes progress, but has recently fallen further behind."""
