@@ -23,8 +23,6 @@ from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 from zlib import crc32
 
-import attrs
-
 from leto.control_commands import DATABASE, LEVEL
 from leto.levels import LINEAGE_LEVEL
 from leto.machine import SnapshotUnreadable
@@ -328,8 +326,8 @@ class DiskAdapter(SessionMachine, MachineFiles):
 
     def commit(self, applied: EntryId, cluster_id: ClusterId) -> None:
         """Commit the machine's transaction with the changed notes, and run what waited for it."""
-        header = attrs.evolve(
-            self._notes.header,
+        header = NotesHeader(
+            is_imported=self._notes.header.is_imported,
             applied=applied,
             cluster_id=cluster_id,
             command_level=self.command_level,

@@ -92,6 +92,7 @@ class ResultChecksum:
         self._votes: dict[bytes, dict[bytes, bytes]] = {}  # check name -> voter -> checksum
         self._outvoted_incarnation = b""  # the leader process whose checksums were outvoted
         self._differing_calls = ""  # a description of those in the last mismatch
+        self._encoded_checks: bytes | None = None  # the cached result of `_encode_checks`
 
     @property
     def has_seen_check(self) -> bool:
@@ -143,6 +144,7 @@ class ResultChecksum:
         self._checks_until_error_compared = 0
         self.has_unresolved_mismatch = False
         self._checksums_by_check.clear()
+        self._encoded_checks = None
         self._run_callbacks_if_verified()
 
     def mark_complete(self) -> None:
@@ -155,10 +157,15 @@ class ResultChecksum:
 
     def encode(self) -> bytes:
         """Return the state that `load` needs to continue the comparisons, on any node."""
+        if self._encoded_checks is None:
+            self._encoded_checks = self._encode_checks()
+        checksum = b"%d" % self._current_checksum if self._is_complete else b"null"
+        return b"[%b,%d,%b]" % (checksum, self.current_result_count, self._encoded_checks)
+
+    def _encode_checks(self) -> bytes:
+        """Return the JSON values that stay the same between checks, without the brackets."""
         recent = list(islice(reversed(self._checksums_by_check), _STORED_CHECKS_MAX))[::-1]
         state = [
-            self._current_checksum if self._is_complete else None,
-            self.current_result_count,
             self._previous_checksum,
             self._previous_result_count,
             self._last_check_name.decode(),
@@ -171,7 +178,7 @@ class ResultChecksum:
                 for voter, voter_sum in self._votes.get(name, {}).items()
             ],
         ]
-        return json.dumps(state, separators=(",", ":")).encode()
+        return json.dumps(state, separators=(",", ":"))[1:-1].encode()
 
     def load(self, encoded: bytes) -> None:
         """Continue from the state that `encode` has returned."""
@@ -186,6 +193,7 @@ class ResultChecksum:
             checksums,
             votes,
         ) = json.loads(encoded)
+        self._encoded_checks = None
         self._current_checksum, self._is_complete = current or 0, current is not None
         self._last_check_name = last_check_name.encode()
         self._outvoted_incarnation = outvoted_incarnation.encode()
@@ -217,6 +225,7 @@ class ResultChecksum:
             OutcomesDiffer: This node's results are wrong.
         """
         command_name, *args = request
+        self._encoded_checks = None
         if command_name == COMPARE:
             self._apply_compare(describe_calls, *args)
         else:
@@ -307,6 +316,7 @@ class ResultChecksum:
 
     def check_invariants(self) -> None:
         """Assert that no read waits without a reason, and that old checks are forgotten."""
+        assert self._encoded_checks in (None, self._encode_checks()), "the cache is current"
         assert not self._verified_callbacks or (
             self._checks_until_error_compared or self.has_unresolved_mismatch
         ), "a read waits only for a check or a vote"

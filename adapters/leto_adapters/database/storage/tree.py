@@ -175,7 +175,6 @@ class PageTree:
             del node[remaining * _REFERENCE_BYTES :]
             if level > 1 and 0 < remaining <= _CHILDREN:
                 pages_by_child.setdefault(last_child, {})  # the end of the file is inside it
-        node = node.ljust(_CHILDREN * _REFERENCE_BYTES, b"\0")
         for child, child_pages in pages_by_child.items():
             child_reference = self._write(
                 level - 1,
@@ -186,6 +185,8 @@ class PageTree:
                 truncate_to,
             )
             start = child % _CHILDREN * _REFERENCE_BYTES
+            if len(node) < start:  # pad no further, because stripping zeros is slow
+                node = node.ljust(start, b"\0")
             node[start : start + _REFERENCE_BYTES] = child_reference.to_bytes(
                 _REFERENCE_BYTES, "little"
             )
