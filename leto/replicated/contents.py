@@ -203,7 +203,8 @@ def _restore_dict(target: SharedDict[K, V], keys: list[K], values: list[V]) -> N
 class SharedList(list[T]):
     """A list that normalizes its elements and records changes in the undo log."""
 
-    __slots__ = ("stored_type", "undo_log")
+    # The first slot is for `CopyingList`. If it declared one, it could not mix with `DraftList`.
+    __slots__ = ("may_repeat_values", "stored_type", "undo_log")
 
     def __new__(cls, *arguments: Any) -> Any:  # noqa: ANN401 - see below
         """Return an ordinary list for `type(field)(content)`, which `dataclasses.asdict` calls."""

@@ -62,7 +62,7 @@ class CopyingList(SharedList[T]):
         may_repeat_values: Whether `*=` may have put one working copy into several places.
     """
 
-    __slots__ = ("may_repeat_values",)
+    __slots__ = ()
 
     def __init__(self, stored_type: CollectionRules, undo_log: UndoLog) -> None:
         super().__init__(stored_type, undo_log)

@@ -150,8 +150,8 @@ class DescribedCommandTable(CommandTable):
         if body[:PREFIX_LENGTH] != self._prefix:
             return self._execute_translated(body)
         plain = from_bytes(body[PREFIX_LENGTH:])
-        entry = self._entries[plain[0]]
-        codecs, arguments = entry.codecs[max(self._context.level, DESCRIBED_TYPES_LEVEL)], plain[1]
+        entry, arguments, level = self._entries[plain[0]], plain[1], self._context.level
+        codecs = entry.codecs[level if level > DESCRIBED_TYPES_LEVEL else DESCRIBED_TYPES_LEVEL]  # noqa: FURB136 - `max` is slower
         try:
             if len(arguments) == 1:  # several times as fast as `map`
                 arguments[0] = codecs.decoders[0](arguments[0])

@@ -38,6 +38,8 @@ _MODULE_COUNTS: Final = WeakKeyDictionary[type, int]()  # at the last update for
 class SelfRecordingHeap:
     """A list that calls a function of `heapq` itself. `leaf` ends the path that will change."""
 
+    __slots__ = ()
+
     @abstractmethod
     def push_with(self, push: Callable[..., None], item: object) -> None:
         """Push an element."""
@@ -76,10 +78,11 @@ class _HeapFunction:
         self._original(heap, item)
 
     def heappop(self, heap: Any, /) -> object:
-        if _is_tracked(heap) and heap:
+        is_self_recording = isinstance(heap, SelfRecordingHeap)
+        if (is_self_recording or _is_tracked(heap)) and heap:
             get = _get_stored.__get__(heap)
             leaf = self._find_leaf(get, len(heap) - 1)
-            if isinstance(heap, SelfRecordingHeap):
+            if is_self_recording:
                 return heap.pop_with(self._original, leaf)
             root = heap.prepare_removal(0)
             heap.undo_log.record(heap, undo_pop, heap, root, get(-1), leaf)

@@ -23,6 +23,7 @@ from cattrs import Converter
 
 from leto.levels import EXACT_EFFECTS_LEVEL, EXACT_UNIONS_LEVEL
 from leto.replicated.codec import (
+    INT_BITS_MAX,
     SCALARS,
     Codec,
     Convert,
@@ -75,12 +76,16 @@ class _TagHooks:
         value_type = type(value)
         if value_type in SCALARS:
             return SCALARS[value_type](value)
+        if value_type is tuple:
+            for item in value:
+                if type(item) is str or (type(item) is int and item.bit_length() <= INT_BITS_MAX):
+                    continue
+                return {_TUPLE: [self.write_any(item) for item in value]}
+            return {_TUPLE: list(value)}  # the usual entry of a heap
         if value_type is bytes:
             return value
         if isinstance(value, list):
             return [self.write_any(item) for item in value]
-        if value_type is tuple:
-            return {_TUPLE: [self.write_any(item) for item in value]}
         if isinstance(value, dict):
             return {
                 _DICT: [[self.write_any(key), self.write_any(item)] for key, item in value.items()]

@@ -154,7 +154,7 @@ class Caller:
         """Submit a call with `send_request`, and return its decoded result."""
         if not self._commits_later:
             try:
-                response = await self.node.submit(send_request)
+                response = await self.node._submit_unchecked(send_request)  # noqa: SLF001 - not for programs
             except PeerVersionUnknown:
                 pass  # retried below
             else:

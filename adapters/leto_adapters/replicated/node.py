@@ -130,6 +130,10 @@ class NodeHandle(ABC, Generic[MachineT]):
                 `ReplicatedNode.propose`.
         """
         self.check_process()
+        return await self._submit_unchecked(ask)
+
+    async def _submit_unchecked(self, ask: Callable[[ResultCallback], None]) -> bytes:
+        """Do `submit` for a caller that has just called `check_process`, a system call."""
         if self._run_task.done():
             raise stopped_error(self._run_task)
         if asyncio.get_running_loop() is not self._loop:

@@ -4,7 +4,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sized
 from operator import attrgetter
 from operator import index as as_index
-from typing import Any, Final, Self, SupportsIndex
+from typing import Any, ClassVar, Final, Self, SupportsIndex
 
 import attrs
 
@@ -38,10 +38,14 @@ class DraftList(SharedList[Any], heaps.SelfRecordingHeap):
         heap_steps: The kind, position and element of each heap operation before the first hunk.
         hunks: The touched ranges, in ascending order.
         recorded_length: The length that follows from the recorded changes.
+        original: The machine's list, of which this is a copy.
     """
+
+    __slots__ = ("heap_steps", "hunks", "original", "recorded_length")
 
     stored_type: Any
     undo_log: Journal
+    _read: ClassVar[Any] = _get  # the same as `self[position]`, which is slow in a subclass
 
     def __init__(self, stored_type: Any, journal: Journal) -> None:
         super().__init__(stored_type, journal)
@@ -74,7 +78,8 @@ class DraftList(SharedList[Any], heaps.SelfRecordingHeap):
 
     def forget_changes(self) -> None:
         """Drop the records of the command that has ended."""
-        self.hunks, self.heap_steps = [], []
+        self.hunks.clear()
+        self.heap_steps.clear()
 
     def _touch(self, start: int, stop: int, growth: int = 0) -> None:
         """Record that a range is about to be replaced with one that is longer by `growth`."""
@@ -207,7 +212,7 @@ class DraftList(SharedList[Any], heaps.SelfRecordingHeap):
             self.recorded_length += 1
 
     def pop_with(self, pop: Callable[..., object], leaf: int) -> object:
-        root, last = self[0], _get(self, -1)
+        root, last = self._read(0), _get(self, -1)
         if self.hunks or self.stored_type.is_nested:
             self._touch_path_to(leaf)
             self._touch(len(self) - 1, len(self), -1)
@@ -233,18 +238,23 @@ class DraftList(SharedList[Any], heaps.SelfRecordingHeap):
 class CopyingDraftList(DraftList, CopyingList[Any]):
     """A draft's list of elements that a command can change in place, so a read touches them."""
 
+    __slots__ = ()
+
     def _note_stored(self, values: list[Any]) -> None:
         for value in values:
             self.undo_log.owned[id(value)] = value
 
     def __getitem__(self, index: Any) -> Any:
         if isinstance(index, slice):
-            return [self[position] for position in range(len(self))[index]]
+            return [self._read(position) for position in range(len(self))[index]]
+        return self._read(index)
+
+    def _read(self, index: SupportsIndex) -> Any:
         stored, journal = _get(self, index), self.undo_log
-        if not journal.is_recording or id(stored) in journal.owned:
-            return stored
         if type(stored) is tuple and ATOMIC_TYPES.issuperset(map(type, stored)):
             return stored  # the usual entry of a heap, which needs no copy
+        if not journal.is_recording or id(stored) in journal.owned:
+            return stored
         kept, value = journal.check_out(stored, self.stored_type)
         if value is not stored or self.stored_type.is_nested:
             list.__setitem__(self, index, kept)

@@ -22,7 +22,7 @@ Invariants:
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from itertools import accumulate, pairwise
+from io import BytesIO
 from struct import Struct, pack, unpack_from
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -294,8 +294,9 @@ def pack_responses(responses: Sequence[bytes]) -> bytes:
 
 def unpack_responses(result: bytes, count: int) -> list[bytes]:
     """Decode the result of a CALLS request with `count` calls."""
-    offsets = accumulate(unpack_from(f">{count}I", result), initial=4 * count)
-    return [result[start:end] for start, end in pairwise(offsets)]
+    stream = BytesIO(result)
+    stream.seek(4 * count)
+    return list(map(stream.read, unpack_from(f">{count}I", result)))
 
 
 def _yield_then_return(reply: Reply) -> Steps[Reply]:
