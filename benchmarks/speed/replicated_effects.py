@@ -1,38 +1,29 @@
 """Measure what `effects=True` costs the leader of a replicated object.
 
 Two clusters of three nodes take turns to run each command of `replicated_workloads`: one with the
-argument, and one without it. This process has both leaders and the callers, and another one has
-the followers. The results are medians of the rounds.
+argument, and one without it. With `--against PYTHON`, the second runs another release of Leto. The
+results are medians of the rounds.
 """
 
-import asyncio
-import multiprocessing
+import json
+import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
-from functools import partial
+from argparse import Namespace
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from statistics import median
 
 import attrs
 
-from benchmarks.speed.replicated_workloads import WORKLOADS, Workloads
+from benchmarks.speed.replicated_workloads import WORKLOADS
 from benchmarks.support import report
-from benchmarks.support.client import HOST
-from benchmarks.support.processes import free_ports
-from leto_adapters.replicated import replicate
+from benchmarks.support.processes import Failure, free_ports
 
-CALLS_PER_CALLER = 20
+WORKER = Path(__file__).with_name("replicated_effects_worker.py")
 NODE_COUNT = 3
 RATIO_MAX = 1.5
-
-
-class WithEffects(Workloads, effects=True):
-    """The commands of `Workloads`, which only the leader runs."""
-
-
-CLASSES = Workloads, WithEffects
 
 
 @attrs.frozen
@@ -55,74 +46,47 @@ class Costs:
         return report.table(["", "leader's time", "calls/s without", "calls/s with"], rows)
 
 
-async def _relay(port: int, delay_s: float, *client: object) -> None:
-    """Connect a client to a node's port, and delay the bytes in each direction."""
+@contextmanager
+def start_cluster(
+    python: str, chosen: Namespace, **class_arguments: bool
+) -> Iterator[Callable[[str], list[float]]]:
+    """Yield a function that runs a workload, and returns the leader's time and the rate."""
 
-    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        loop = asyncio.get_running_loop()
-        while data := await reader.read(1 << 20):
-            loop.call_later(delay_s, writer.write, data)
-        loop.call_later(delay_s, writer.close)
+    def run_round(workload: str) -> list[float]:
+        print(workload, file=worker.stdin, flush=True)
+        if not (line := worker.stdout.readline()):
+            raise Failure(f"the cluster of {python} has stopped")
+        return list(map(float, line.split()))
 
-    with suppress(OSError):
-        node = await asyncio.open_connection(HOST, port)
-        await asyncio.gather(forward(client[0], node[1]), forward(node[0], client[1]))
-
-
-def _node(root: str, ports: list[tuple[int, int]], number: int) -> object:
-    """Return the context of a node. Each has its own port, and that of its relay."""
-    cluster, place = divmod(number, NODE_COUNT)
-    return replicate(
-        CLASSES[cluster](),
-        name=f"n{number}",
-        directory=f"{root}/{number}",
-        address=f"{HOST}:{ports[number][0]}",
-        advertise=f"{HOST}:{ports[number][1]}",
-        join=f"{HOST}:{ports[number - place][1]}" if place else None,
-    )
-
-
-def _follow(root: str, ports: list[tuple[int, int]], delay_s: float) -> None:
-    async def serve() -> None:
-        async with AsyncExitStack() as stack:
-            for own, public in ports:
-                await asyncio.start_server(partial(_relay, own, delay_s), HOST, public)
-            for number in range(len(ports)):
-                if number % NODE_COUNT:
-                    await stack.enter_async_context(_node(root, ports, number))
-            await asyncio.Event().wait()
-
-    asyncio.run(serve())
+    ports, pipe = free_ports(2 * NODE_COUNT), subprocess.PIPE
+    with tempfile.TemporaryDirectory(dir=chosen.directory) as root:
+        plan = {
+            "root": root,
+            "ports": list(zip(ports[::2], ports[1::2], strict=True)),
+            "delay_s": chosen.round_trip_ms / 2_000,
+            "callers": chosen.callers,
+            "class_arguments": class_arguments,
+        }
+        command = [python, "-E", WORKER, json.dumps(plan)]
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as worker:  # noqa: S603
+            run_round("counter")  # waits for the nodes, and warms them up
+            yield run_round
 
 
-async def _run(leader: Workloads, workload: str, callers: int) -> tuple[float, float]:
-    """Return the processor time of a round, and its calls per second."""
-
-    async def call_repeatedly(method: Callable, first: int) -> None:
-        for number in range(first, callers * CALLS_PER_CALLER, callers):
-            await method(number)
-
-    await leader.node.transfer_leadership(leader.node.name)
-    await leader.fill(workload)
-    used, began = time.process_time(), time.monotonic()
-    await asyncio.gather(*map(partial(call_repeatedly, getattr(leader, workload)), range(callers)))
-    return time.process_time() - used, callers * CALLS_PER_CALLER / (time.monotonic() - began)
-
-
-async def _lead(root: str, ports: list[tuple[int, int]], chosen: object) -> Costs:
-    async with _node(root, ports, 0) as plain, _node(root, ports, NODE_COUNT) as with_effects:
-        await with_effects.until(
-            lambda host: len(host.node.status.configuration.voters) == NODE_COUNT
-        )
-        results = {}
+def measure(chosen: Namespace) -> Costs:
+    """Run all rounds of the chosen workloads."""
+    results = {}
+    with (
+        start_cluster(chosen.against or sys.executable, chosen) as without_effects,
+        start_cluster(sys.executable, chosen, effects=True) as with_effects,
+    ):
         for name in chosen.only or WORKLOADS:
             rounds = []
             for _ in range(chosen.rounds):
-                old_s, old_rate = await _run(plain, name, chosen.callers)
-                new_s, new_rate = await _run(with_effects, name, chosen.callers)
+                (old_s, old_rate), (new_s, new_rate) = without_effects(name), with_effects(name)
                 rounds.append((new_s / old_s, old_rate, new_rate))
             results[name] = list(map(median, zip(*rounds, strict=True)))
-        return Costs(results)
+    return Costs(results)
 
 
 def main() -> int:
@@ -132,23 +96,9 @@ def main() -> int:
     flags.add_argument("--round-trip-ms", type=float, default=0, help="added (default 0)")
     flags.add_argument("--rounds", type=int, default=7, help="runs of each class (default 7)")
     flags.add_argument("--only", nargs="+", choices=WORKLOADS, help="the workloads (default all)")
+    flags.add_argument("--against", metavar="PYTHON", help="a Python with another release of Leto")
     chosen = flags.parse_args()
-
-    def measure() -> Costs:
-        numbers = free_ports(2 * len(CLASSES) * NODE_COUNT)
-        ports = list(zip(numbers[::2], numbers[1::2], strict=True))
-        with tempfile.TemporaryDirectory(dir=chosen.directory) as root:
-            followers = multiprocessing.Process(
-                target=_follow, args=(root, ports, chosen.round_trip_ms / 2_000)
-            )
-            followers.start()
-            try:
-                return asyncio.run(_lead(root, ports, chosen))
-            finally:
-                followers.kill()
-                followers.join()
-
-    return report.run(measure, as_json=chosen.json, within_s=900)
+    return report.run(lambda: measure(chosen), as_json=chosen.json, within_s=900)
 
 
 if __name__ == "__main__":
