@@ -12,7 +12,7 @@ The modules, from the top down. Each imports only those that follow it.
     - Interrupting a thread: `selection`, `stalls`, `crash_points`, `points`, `tracing`, `locks`
       and `hangs`.
     - Scheduling: `threads`, `unwinding`, `dispatcher` and `aborts`.
-    - Basics: `clock`, `current`, `errors`, `failures` and `frames`.
+    - Basics: `buffers`, `clock`, `current`, `errors`, `failures` and `frames`.
 """
 
 from leto.platforms import require_posix

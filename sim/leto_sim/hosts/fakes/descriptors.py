@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from leto_sim.hosts.buffers import bytes_view
 from leto_sim.hosts.current import CURRENT, outside
 from leto_sim.hosts.fakes import file_locks, files
 from leto_sim.hosts.fakes.fake import Function, fake_method, fakes_of, rejecting, wrappers_of
@@ -129,16 +130,18 @@ def _read_all(process: Process, real: Function, file: io.FileIO) -> Any:
 
 def _write(process: Process, real: Function, file: Any, data: Any) -> Any:
     """Implement `os.write` and `FileIO.write`, for a pipe or a file."""
-    descriptor, view = _number_of(file), memoryview(data)
-    view = view.cast("B") if view.nbytes else memoryview(b"")
-    if _can_block(process, descriptor):
-        for start in range(0, len(view), select.PIPE_BUF):
-            _wait_for_pipe(descriptor, WRITABLE)
-            real(file, view[start : start + select.PIPE_BUF])
-        return len(view)
-    if process.disk is not None:
-        view = view[: process.disk.before_write(descriptor, _position_of(descriptor), len(view))]
-    return real(file, view)
+    descriptor = _number_of(file)
+    with bytes_view(data) as view:
+        size = len(view)
+        if _can_block(process, descriptor):
+            for start in range(0, size, select.PIPE_BUF):
+                _wait_for_pipe(descriptor, WRITABLE)
+                real(file, bytes(view[start : start + select.PIPE_BUF]))
+            return size
+        if process.disk is not None:
+            size = process.disk.before_write(descriptor, _position_of(descriptor), size)
+        with view[:size] as accepted:
+            return real(file, accepted)
 
 
 def _position_of(descriptor: int) -> int | None:

@@ -9,6 +9,7 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, Self, cast
 
+from leto_sim.hosts.buffers import bytes_view
 from leto_sim.hosts.fakes.fake import Function, fake_method, fakes_of, rejecting, wrappers_of
 from leto_sim.hosts.fakes.machine import open_real
 from leto_sim.hosts.fakes.paths import absolute_path
@@ -34,10 +35,10 @@ def _sync(process: Process, file: Any) -> None:
 
 
 def _pwrite(process: Process, real: Function, descriptor: int, data: Any, offset: int) -> Any:
-    view = memoryview(data).cast("B")
-    return real(
-        descriptor, view[: _disk(process).before_write(descriptor, offset, len(view))], offset
-    )
+    with bytes_view(data) as view:
+        size = _disk(process).before_write(descriptor, offset, len(view))
+        with view[:size] as accepted:
+            return real(descriptor, accepted, offset)
 
 
 def _pwritev(

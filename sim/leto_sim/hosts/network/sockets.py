@@ -12,8 +12,10 @@ import socket
 import struct
 import weakref
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack
 from typing import Any, Final, TypeVar
 
+from leto_sim.hosts.buffers import bytes_view
 from leto_sim.hosts.errors import Killed, os_error
 from leto_sim.hosts.network.base import (
     BUFFER_BYTES,
@@ -208,21 +210,23 @@ class SimulatedSocket:
 
     def send(self, data: Any, flags: int = 0, address: object = None) -> int:
         """Send data. Only a socket without any timeout waits until all of it has been taken."""
-        view = memoryview(data).cast("B")
-        chunk = bytes(view[: 2 * BUFFER_BYTES])
-        sent = self.call(WRITABLE, flags, lambda endpoint: endpoint.send(chunk, address))
-        is_blocking = not self._endpoint.is_nonblocking and not flags & _DONT_WAIT
-        while is_blocking and sent < len(view):
-            try:
-                sent += self.send(view[sent : sent + BUFFER_BYTES], flags)
-            except OSError:  # the next call reports it
-                break
+        with bytes_view(data) as view:
+            chunk = bytes(view[: 2 * BUFFER_BYTES])
+            sent = self.call(WRITABLE, flags, lambda endpoint: endpoint.send(chunk, address))
+            is_blocking = not self._endpoint.is_nonblocking and not flags & _DONT_WAIT
+            while is_blocking and sent < len(view):
+                try:
+                    sent += self.send(bytes(view[sent : sent + BUFFER_BYTES]), flags)
+                except OSError:  # the next call reports it
+                    break
         return sent
 
     def sendall(self, data: Any, flags: int = 0) -> None:
-        view = memoryview(data).cast("B")
-        while view := view[self.send(view, flags) :]:
-            pass
+        with bytes_view(data) as view:
+            sent = self.send(view, flags)
+            while sent < len(view):
+                with view[sent:] as rest:
+                    sent += self.send(rest, flags)
 
     def sendto(self, data: Any, *flags_and_address: Any) -> int:
         *flags, address = flags_and_address
@@ -253,11 +257,11 @@ class SimulatedSocket:
         return self.recvfrom(size, flags)[0] if size else b""
 
     def recvfrom_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> tuple[int, object]:
-        view = memoryview(buffer).cast("B")
-        if nbytes > len(view):
-            raise ValueError("buffer too small for requested bytes")
-        data, source = self.recvfrom(nbytes or len(view), flags) if view else (b"", None)
-        view[: len(data)] = data
+        with bytes_view(buffer) as view:
+            if nbytes > len(view):
+                raise ValueError("buffer too small for requested bytes")
+            data, source = self.recvfrom(nbytes or len(view), flags) if view else (b"", None)
+            view[: len(data)] = data
         return len(data), source
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
@@ -270,12 +274,13 @@ class SimulatedSocket:
         return data[:size], [], int(socket.MSG_TRUNC) * (len(data) > size), source
 
     def recvmsg_into(self, buffers: Any, ancillary_size: int = 0, flags: int = 0) -> object:
-        views = [memoryview(buffer).cast("B") for buffer in buffers]
-        data, *details = self.recvmsg(sum(map(len, views)), ancillary_size, flags)
-        rest = data
-        for view in views:
-            part, rest = rest[: len(view)], rest[len(view) :]
-            view[: len(part)] = part
+        with ExitStack() as stack:
+            views = [stack.enter_context(bytes_view(buffer)) for buffer in buffers]
+            data, *details = self.recvmsg(sum(map(len, views)), ancillary_size, flags)
+            rest = data
+            for view in views:
+                part, rest = rest[: len(view)], rest[len(view) :]
+                view[: len(part)] = part
         return len(data), *details
 
     # --- Waiting ---

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
+from leto_sim.hosts.buffers import bytes_view
 from leto_sim.hosts.network.base import BUFFER_BYTES, WRITABLE
 from leto_sim.hosts.network.sockets import SimulatedSocket
 
@@ -44,7 +45,8 @@ class TlsConnection:
             if self._socket.timeout == 0:
                 raise ssl.SSLWantWriteError(ssl.SSL_ERROR_WANT_WRITE, "the write would block")
             self._socket.wait_for(WRITABLE)
-        written = self._run(self._tls.write, memoryview(data).cast("B")[: BUFFER_BYTES // 2])
+        with bytes_view(data) as view, view[: BUFFER_BYTES // 2] as beginning:
+            written = self._run(self._tls.write, beginning)
         self._flush()
         return written
 
