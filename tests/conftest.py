@@ -46,7 +46,8 @@ if os.environ.get("HYPOTHESIS_PROFILE") != "thorough":
 def pytest_configure(config):
     """Apply the settings that would disturb a user's own test if they were in pyproject.toml."""
     if config.option.timeout is None:
-        config.option.timeout = TIMEOUT_S
+        workers = config.getoption("numprocesses", None) or 1  # with many, each gets less time
+        config.option.timeout = TIMEOUT_S * max(1, workers / pytest_xdist_auto_num_workers())
     config.addinivalue_line("filterwarnings", "error")
     # After `gc.freeze`, Hypothesis cannot see what refers to its own generator.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random`")
