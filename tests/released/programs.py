@@ -91,6 +91,10 @@ _NEED_EXTENSIONS = {
     "leto_adapters.database:Connection.enable_load_extension",
     "leto_adapters.database:Connection.load_extension",
 }
+# Each version of Python adds methods and parameters to these.
+_DEFINED_BY_PYTHON = {
+    f"leto_adapters.database:Connection.{name}" for name in dir(sqlite3.Connection)
+}
 _OURS = {"leto", "leto_sim", "leto_adapters"}
 _NAMED = {Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY}
 _PLACED = {Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD}
@@ -124,7 +128,8 @@ def unclassified() -> list[str]:
     """Return the lines with a name or parameter that neither file lists."""
     listed = {name for line in LISTING.read_text().splitlines() for name in names_in(line)}
     listed |= set(INTERNAL.read_text().splitlines())
-    return sorted(line for line in stable() if not names_in(line) <= listed)
+    chosen = (line for line in stable() if path_of(line) not in _DEFINED_BY_PYTHON)
+    return sorted(line for line in chosen if not names_in(line) <= listed)
 
 
 def names_in(line: str) -> set[str]:

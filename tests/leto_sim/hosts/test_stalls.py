@@ -139,7 +139,7 @@ def transfer_both_ways():
 
 def test_a_deadlock_is_found_and_names_its_threads():
     with pytest.raises(Deadlock) as caught:
-        world.test(hosts=1)(on_a_host(transfer_both_ways))()
+        world.test(hosts=1, seeds=100)(on_a_host(transfer_both_ways))()
 
     assert 2 == str(caught.value).count("in transfer: with self.lock, other.lock:")
 

@@ -113,7 +113,7 @@ def unshared(value):
 
 
 def described(target):
-    fields = {name: getattr(target, name) for name in target.__annotations__}
+    fields = {name: getattr(target, name) for name in type(target).__annotations__}
     labels = {key: sorted(each) for key, each in target.labels.items()}
     return {
         name: repr(each)
@@ -123,7 +123,9 @@ def described(target):
 
 def copied(plain):
     copy = type(plain)()
-    vars(copy).update({name: unshared(getattr(plain, name)) for name in plain.__annotations__})
+    vars(copy).update(
+        {name: unshared(getattr(plain, name)) for name in type(plain).__annotations__}
+    )
     return copy
 
 

@@ -45,7 +45,7 @@ class App(Machine):
 """
 V1 = with_effects(WITHOUT)
 DATA = "[(n, job.name, job.tries) for n, job in m.jobs.items()], sorted(m.ready)"
-ALL = "[getattr(m, name) for name in m.__annotations__]"
+ALL = "[getattr(m, name) for name in type(m).__annotations__]"
 
 
 def edited(*replacements, source=V1):
@@ -74,7 +74,8 @@ EDITS = {
 def assert_equal_copies(hosts):
     hosts[0].world.run(5_000)
     assert "Equal" in str(hosts[0].compare())
-    assert 1 == len({host.view(ALL) for host in hosts})
+    [fields] = {host.view(ALL) for host in hosts}
+    assert "[]" != fields
 
 
 @pytest.mark.parametrize(
