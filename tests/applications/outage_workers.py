@@ -16,8 +16,12 @@ from kombu.transport.redis import QoS
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
+SHARDS_GUIDE = Path(__file__).parents[2] / "docs/how-to/use-a-sharded-cluster.md"
+
 
 def create_file(path):
+    while Path(f"{path}.hold").exists():
+        time.sleep(0.05)
     time.sleep(0.2)
     Path(path).touch()
 
@@ -47,8 +51,10 @@ def connect(url):
 
 if __name__ == "__main__":
     library, queue = sys.argv[1:]
-    if library == "celery":
+    if library.startswith("celery"):
         record_deliveries()
+        if library == "celery-for-shards":
+            exec(SHARDS_GUIDE.read_text().split("# celery_retry.py")[1].split("```")[0], {})
         celery_app(os.environ["LETO"]).worker_main(["worker", "-c1", "-Q", queue, "-n", queue])
     else:
         rq.Worker([queue], connection=connect(os.environ["LETO"])).work()

@@ -5,7 +5,7 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -30,6 +30,7 @@ PASSWORD = "only-a-test"
 SPLIT_SLOTS = {"proxy": "16383", "beside the queues": "1"}
 OUTAGES_S = (5, 15, 45)
 BACKLOG = 30  # jobs, which keep a worker busy for six seconds
+PREFETCH = 4  # Celery's default
 RESUME_WITHIN_S = 150  # BullMQ repeats an interrupted job after about a minute
 
 
@@ -94,6 +95,11 @@ class Celery(Worker):
         return {path for path in self.jobs if Path(f"{path}.delivered").exists()}
 
 
+class CeleryForShards(Celery):
+    def command(self):
+        return [sys.executable, "outage_workers.py", "celery-for-shards", self.name]
+
+
 class Rq(Worker):
     def command(self):
         return [sys.executable, "outage_workers.py", "rq", self.name]
@@ -132,6 +138,17 @@ def make_leader(node):
     assert wait_until(is_leading, timeout_s=60)
 
 
+@contextmanager
+def outage(frozen, url):
+    for node in frozen:
+        node.signal(signal.SIGSTOP)
+    yield
+    for node in frozen:
+        node.signal(signal.SIGCONT)
+    with connect(url) as client:
+        client.set("is back", 1)
+
+
 @pytest.fixture
 def nodes(new_node, place):
     """Three voters with a password. With shards, a fourth node is a shard of its own.
@@ -157,8 +174,9 @@ def nodes(new_node, place):
 @pytest.mark.parametrize("place", ["follower", "leader", *SPLIT_SLOTS])
 def test_workers_survive_outages_and_lose_no_job(nodes, place, tmp_path):
     node_of_workers = nodes[3 if place == "proxy" else 2]
-    url, frozen = url_of(node_of_workers), nodes[:2]
-    kinds = (BullMq, Celery) if place in SPLIT_SLOTS else (BullMq, Celery, Rq)  # RQ needs one shard
+    url = url_of(node_of_workers)
+    # RQ needs one shard.
+    kinds = (BullMq, CeleryForShards) if place in SPLIT_SLOTS else (BullMq, Celery, Rq)
     with ExitStack() as stack:
         busy = [stack.enter_context(kind("busy", url, tmp_path)) for kind in kinds]
         idle = [stack.enter_context(kind("idle", url, tmp_path)) for kind in kinds]
@@ -170,15 +188,27 @@ def test_workers_survive_outages_and_lose_no_job(nodes, place, tmp_path):
             for worker in busy:
                 worker.add_jobs(BACKLOG)
             time.sleep(0.5)
-            for node in frozen:
-                node.signal(signal.SIGSTOP)
-            time.sleep(outage_s)
-            for node in frozen:
-                node.signal(signal.SIGCONT)
-            with connect(url) as client:
-                client.set("is back", 1)
+            with outage(nodes[:2], url):
+                time.sleep(outage_s)
 
             for worker in busy + idle:
                 worker.assert_works()
 
     assert "closing connections that cannot be served" in node_of_workers.log.read_text()
+
+
+@pytest.mark.parametrize("place", ["proxy"])
+def test_celery_resumes_if_an_outage_of_another_shard_begins_during_a_job(nodes, tmp_path):
+    """Only its acknowledgements fail, because it has prefetched as many jobs as it may."""
+    url = url_of(nodes[3])
+    with CeleryForShards("busy", url, tmp_path) as worker, connect(url) as client:
+        (hold := Path(f"{worker.log}.0.hold")).touch()
+        worker.add_jobs(BACKLOG)
+        assert wait_until(Path(f"{worker.jobs[PREFETCH]}.delivered").exists, RESUME_WITHIN_S)
+        assert wait_until(lambda: client.hlen("{celery}unacked") == PREFETCH, RESUME_WITHIN_S)
+
+        with outage(nodes[:2], url):
+            hold.unlink()
+            time.sleep(20)
+
+        worker.assert_works()
