@@ -144,3 +144,5 @@ def _tear_down(request: "pytest.FixtureRequest", kept: set[str]) -> None:
         for name in [name for name in active if name not in kept]:
             if active[name].scope == "function":
                 stack.callback(active.pop(name).finish, request)
+                # pytest 7 would take the next setup for a recursion.
+                getattr(request, "_arg2index", {}).pop(name, None)

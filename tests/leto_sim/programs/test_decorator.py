@@ -27,7 +27,7 @@ def run(pytester, monkeypatch):
 
     def run(test, *flags):
         pytester.makepyfile(test_it=PROGRAM + test)
-        return pytester.runpytest("-p", "leto_sim.pytest_plugin", "-p", "no:cacheprovider", *flags)
+        return pytester.runpytest("-p", "no:cacheprovider", *flags)
 
     return run
 

@@ -22,7 +22,7 @@ def run(pytester, monkeypatch):
 
     def run(source, *arguments):
         pytester.makepyfile(test_it=f"import pytest\nfrom leto_sim.programs import world\n{source}")
-        return pytester.runpytest("-p", "leto_sim.pytest_plugin", "-W", "error", *arguments)
+        return pytester.runpytest("-W", "error", *arguments)
 
     return run
 

@@ -153,6 +153,7 @@ def test_a_pause_outlasts_a_lock():
 
     async def test(world):
         await world.start(writer, world.url, restarts=False)
+        await asyncio.sleep(1)  # so that the first writer gets the lock
         await world.start(writer, world.url, restarts=False)
         await world.quiet()
 
