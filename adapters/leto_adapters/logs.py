@@ -133,6 +133,7 @@ class LogThread:
         self._lines: Queue[logging.LogRecord | None] = Queue(PENDING_LINES_MAX)
         self._handler = DroppingHandler(self._lines)
         self._thread = Thread(target=self._write_lines, name="leto-log", daemon=True)
+        self._previous_level, self._did_propagate = LOGGER.level, LOGGER.propagate
         LOGGER.addHandler(self._handler)
         LOGGER.setLevel(LEVELS[level])
         LOGGER.propagate = False
@@ -141,6 +142,8 @@ class LogThread:
     def close(self) -> None:
         """Write the queued lines and stop the thread, giving up if standard error is blocked."""
         LOGGER.removeHandler(self._handler)
+        LOGGER.setLevel(self._previous_level)
+        LOGGER.propagate = self._did_propagate
         with suppress(Full):
             self._lines.put(None, timeout=FLUSH_TIMEOUT_S)
             self._thread.join(FLUSH_TIMEOUT_S)

@@ -75,3 +75,13 @@ def test_no_control_character_reaches_the_log():
     text = "a\x1b[2J\n\x7f\x9b\u2028"
 
     assert format_event(text, (("key", text),)).isprintable()
+
+
+def test_closing_gives_the_logger_back_to_the_program(monkeypatch, caplog):
+    logger = logging.getLogger("leto")
+    monkeypatch.setattr(logger, "propagate", True)
+    caplog.set_level(logging.DEBUG, "leto")
+
+    LogThread("text", "error").close()
+
+    assert (logging.DEBUG, True) == (logger.level, logger.propagate)
