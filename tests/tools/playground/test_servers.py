@@ -1,12 +1,29 @@
 """The servers behind the page, without a browser."""
 
 import json
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
 
 from leto_sim.api.playground import Playground
+from tools.playground.build import PACKAGES
 
 
 def wait(playground):
     playground.advance(playground.now_us + 5_000_000, steps_max=100_000)
+
+
+def test_the_servers_need_only_the_packages_that_the_page_loads(tmp_path):
+    for spec in map(find_spec, PACKAGES):
+        path = Path(spec.origin).parent if spec.submodule_search_locations else Path(spec.origin)
+        (tmp_path / path.name).symlink_to(path)
+    program = "from leto_sim.api.playground import Playground; print(Playground().state())"
+
+    # -S and -E hide all installed packages.
+    state = subprocess.check_output([sys.executable, "-SEc", program], cwd=tmp_path)
+
+    assert 3 == len(json.loads(state)["nodes"])
 
 
 def test_a_value_survives_the_leader_and_a_link_repeats_the_visit():

@@ -11,9 +11,8 @@ Invariants:
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from hashlib import blake2b
 from typing import Final, NamedTuple
-
-from xxhash import xxh3_64_hexdigest
 
 from leto.replicated.effects.formats import (
     ADD,
@@ -102,10 +101,10 @@ class DeltaEncoder:
         for place, is_element, start, stop in values:
             if is_element:
                 content = effects[start:stop]
-                name = self._name_of(content) or by_place.get(place) or xxh3_64_hexdigest(content)
+                name = self._name_of(content) or by_place.get(place) or _digest(content)
                 by_place.setdefault(place, name)
             else:
-                name = xxh3_64_hexdigest(place)
+                name = _digest(place)
             names.append(name)
         return names
 
@@ -113,6 +112,10 @@ class DeltaEncoder:
         if self._names is None:
             self._names = {base: name for name, base in self._bases.by_name.items()}
         return self._names.get(content)
+
+
+def _digest(data: bytes) -> str:
+    return blake2b(data, digest_size=8).hexdigest()
 
 
 def _find_large_values(effects: bytes) -> list[_Value]:
