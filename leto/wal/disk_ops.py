@@ -8,6 +8,8 @@ from typing import TypeAlias
 
 import attrs
 
+from leto.raft.types import Index
+
 
 @attrs.define
 class WriteAt:
@@ -59,12 +61,15 @@ class ReadAt:
 
     `is_check` marks a read that looks for damage. A driver may ignore it. One that can do so
     bypasses the page cache, and returns no data for an unreadable sector instead of failing.
+
+    `last_index` is only for `extract_entries`: any later entries in these bytes were truncated.
     """
 
     file: str
     offset: int
     size_bytes: int
     is_check: bool = False
+    last_index: Index | None = None
 
 
 DiskOperation: TypeAlias = WriteAt | SyncFile | SyncDirectory | Rename | Truncate | Delete | ReadAt

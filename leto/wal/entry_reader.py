@@ -5,8 +5,9 @@ This module keeps a sparse index from entry indexes to file positions, with one 
 `INDEX_INTERVAL_BYTES` of log.
 
 A read starts at an index point, so it may include earlier frames, and entries that were later
-overwritten. A term and an index identify an entry (§3.5), so the overwritten ones are filtered out
-by their term.
+overwritten. Their term does not reveal them, because a split replaces entries with others of the
+same term (`leto.raft.split`). But the first write after a truncation gets an index point, so a read
+returns no entry from the next point's index on.
 
 Invariants:
     1. Index points are sorted both by entry index and by position.
@@ -86,9 +87,14 @@ class EntryPositions:
         assert position >= 0, f"the log begins after {request.first}"
         point = points[position]
         end_offset = self._segment_ends.get(point.segment, end.offset)
-        if position + 1 < len(points) and points[position + 1].segment == point.segment:
-            end_offset = points[position + 1].offset
-        return ReadAt(segment_name(point.segment), point.offset, end_offset - point.offset)
+        last_index = None
+        if position + 1 < len(points):
+            next_point = points[position + 1]
+            last_index = next_point.index - 1
+            if next_point.segment == point.segment:
+                end_offset = next_point.offset
+        size_bytes = end_offset - point.offset
+        return ReadAt(segment_name(point.segment), point.offset, size_bytes, last_index=last_index)
 
 
 def _last_point_at_or_before(points: list[_IndexPoint], index: Index) -> int:
@@ -103,7 +109,7 @@ def _index_of(point: _IndexPoint) -> Index:
 def extract_entries(
     data: bytes, disk_read: ReadAt, request: ReadEntries
 ) -> tuple[Entry, ...] | Corrupt:
-    """Parse the requested entries from `data`, the result of the disk read `step`.
+    """Parse the requested entries from `data`, the result of `disk_read`.
 
     Return as many consecutive ones as `data` contains, or `Corrupt` if even the first is missing.
     """
@@ -121,6 +127,8 @@ def extract_entries(
         if index not in entries_by_index:
             break
         entries.append(entries_by_index[index])
+        if index == disk_read.last_index:
+            break
     if not entries:
         reason = reader.error or f"entry {request.first} is missing"
         return Corrupt(disk_read.file, reader.end.offset, f"the log is damaged: {reason}")

@@ -404,15 +404,18 @@ def read_back(disk, log, first, last_index):
     return entries
 
 
-class LifeInCluster(Life):
-    """A life in which a term and an index name one entry, as in Raft."""
+@pytest.mark.parametrize("restarts", [False, True])
+def test_entries_that_a_split_has_replaced_in_the_same_term_are_not_read_back(restarts):
+    disk = Disk()
+    log = started(disk)
+    append(disk, log, 1, b"shared")
+    append(disk, log, 2, b"of the old shard")
+    entry = Entry(EntryId(1, 2), Command(b"of the new shard"))
+    disk.perform(log.operations_for(Write(seq=1, truncate_from=2, entries=(entry,), cluster_id=9)))
 
-    def entries_from(self, index, count):
-        term = self.now.hard_state.current_term
-        return tuple(
-            Entry(EntryId(term, i), Command(Random(f"{term} {i}").randbytes(i * term * 100 % 900)))
-            for i in range(index, index + count)
-        )
+    entries = read_back(disk, started(disk) if restarts else log, EntryId(1, 1), 2)
+
+    assert [b"shared", b"of the new shard"] == [each.payload.data for each in entries]
 
 
 @given(st.lists(acts, min_size=1, max_size=4), st.integers(0, 2**32))
@@ -424,7 +427,7 @@ def test_every_entry_is_read_back_from_where_it_was_written(lives, seed):
     with mock.patch("leto.wal.entry_reader.INDEX_INTERVAL_BYTES", dice.choice((1, 500, 5_000))):
         for life_acts in lives:
             start, memory = boot(disk, dice, memories)
-            life = LifeInCluster(disk, start, memory, dice)
+            life = Life(disk, start, memory, dice)
             life.live(life_acts)
             life.finish_jobs()
             memories = life.memories

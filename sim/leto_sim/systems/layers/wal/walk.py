@@ -146,8 +146,9 @@ class WalWalk(Walk):
     def _durable_entries(self) -> list[Entry]:
         """The entries that every crash leaves in the log."""
         first, *later = self._driver.possible_states
-        ids = [{entry.id for entry in state.entries} for state in later]
-        return [entry for entry in first.entries if all(entry.id in kept for kept in ids)]
+        logs = [{entry.id: entry for entry in state.entries} for state in later]
+        # A pending truncation replaces an entry, even if the new one happens to be equal.
+        return [entry for entry in first.entries if all(log.get(entry.id) is entry for log in logs)]
 
     @action(share=1, weight=6)
     def append(self, rng: Random) -> None:
@@ -179,17 +180,16 @@ class WalWalk(Walk):
         term = rng.randint(max(state.last.term, 1), state.hard_state.current_term)
         count = rng.choice((0 if truncate_from else 1, 1, 1, 2, 5))
         ids = [EntryId(term, state.last.index + 1 + offset) for offset in range(count)]
-        write.entries = tuple(Entry(entry_id, self._payload_of(entry_id)) for entry_id in ids)
+        write.entries = tuple(Entry(each, self._draw_payload(rng, each)) for each in ids)
         self._highest_index = max(self._highest_index, state.last.index + count)
         return write
 
-    def _payload_of(self, entry_id: EntryId) -> Payload:
-        """Return a pseudo-random payload, which depends only on the seed and the entry's id."""
-        id_hash = crc32(f"{self.scenario.seed} {entry_id}".encode())
-        data = content_of(entry_id, _COMMAND_SIZES[id_hash % len(_COMMAND_SIZES)])
+    def _draw_payload(self, rng: Random, entry_id: EntryId) -> Payload:
+        """Draw a payload. As after a split, it can differ from a truncated one with the same id."""
+        data = content_of(entry_id, rng.choice(_COMMAND_SIZES))
         payloads: list[Payload] = [Noop(), _configuration(2), Command(data, crc32(data))]
         payloads += [Command(data)] * 7
-        return payloads[id_hash % len(payloads)]
+        return rng.choice(payloads)
 
     @action()
     def vote(self, rng: Random) -> None:
