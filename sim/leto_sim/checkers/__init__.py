@@ -18,6 +18,7 @@ The simulator calls the hooks of `Checkers` as things happen, and the first viol
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final, Self, TypeAlias, get_args
 
 import attrs
@@ -434,19 +435,21 @@ class Checkers:
         """
         if node.status.role is _LEADER is before.summary[0]:
             check_commits_own_term(node)
+        last_committed = self.committed_log.last
         newly_committed = self.committed_log.on_commit_advanced(node)
-        if newly_committed:
-            current = node.status.configuration
-            # A joint configuration ends when both of its quorums have committed it. The
-            # configuration that follows it within the same event played no part in that.
-            only_previous_counts = before.configuration is current or before.configuration.is_joint
-            configurations = (
-                (before.configuration,) if only_previous_counts else (before.configuration, current)
-            )
-            check_committed(
-                node,
-                newly_committed[-1],
-                configurations,
-                self._durable_states,
-                self._all_durable_states,
-            )
+        if not newly_committed:
+            return
+        old, new = before.configuration, node.status.configuration
+        disks = self._durable_states, self._all_durable_states
+        if old is not new and old.is_joint:
+            # A leader may leave a joint configuration once both quorums have committed it, and an
+            # entry of the leader's term. Only later entries need no more than the new voters.
+            prerequisites = [
+                entry
+                for previous, entry in pairwise((last_committed, *newly_committed))
+                if entry.term != previous.term
+                or self.configurations.appended_configurations.get(entry) == old
+            ]
+            if prerequisites:
+                check_committed(node, prerequisites[-1], (old,), *disks)
+        check_committed(node, newly_committed[-1], (old,) if old is new else (old, new), *disks)

@@ -222,6 +222,33 @@ def test_an_entry_is_committed_once_it_cannot_be_lost(logs, property_name):
         cluster.commits(cluster.nodes[0], min(len(logs[0]), 2))
 
 
+def leave_joint_configuration(*, term, replicated):
+    """In one event, a node becomes the only voter, and commits entries that the others lack."""
+    cluster = Cluster((1,), (1,), ())
+    one, two, _ = cluster.nodes
+    joint = voters(1, outgoing=(1, 2, 3))
+    entries = (Entry(EntryId(1, 2), joint), entry(term, 3), entry(term, 4))
+    one.status.current_term, one.status.configuration = term, joint
+    cluster.writes(one, entries=entries)
+    cluster.writes(two, entries=entries[:replicated])
+    cluster.commits(one, 1)
+
+    one.status.configuration = voters(1)
+    cluster.orders(one, entries=(Entry(EntryId(term, 5), voters(1)),))
+    cluster.commits(one, 4)
+    return cluster
+
+
+@pytest.mark.parametrize("term,needed", [(1, 1), (2, 2)], ids=["same leader", "new leader"])
+def test_the_old_voters_are_needed_only_until_a_joint_configuration_may_be_left(term, needed):
+    """Every later leader needs the vote of the new voter, so it has that voter's entries."""
+    cluster = leave_joint_configuration(term=term, replicated=needed)
+    assert EntryId(term, 4) == cluster.checkers.committed_log.last
+
+    with violates(log.DURABLE_QUORUM):
+        leave_joint_configuration(term=term, replicated=needed - 1)
+
+
 def test_a_lost_disk_counts_for_what_it_acknowledged(cluster):
     cluster.checkers.on_disk_lost(cluster.nodes[1].node_id)
 
