@@ -44,7 +44,7 @@ class ForwardedBatch:
 
     term: Term
     incarnation: int  # identifies the run of the sender's process
-    batch_id: int  # unique within the incarnation, so that duplicates can be detected
+    batch_id: int  # increases within the incarnation, so that duplicates can be detected
     acl_fingerprint: int  # identifies the ACL with which the sender authorized the writes
     may_grow: bool  # some write may add data
     has_scripts: bool = False  # the leader must run the scripts before it proposes the batch

@@ -29,6 +29,7 @@ from leto.server.admin.raft_command import (
 )
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.pubsub import PUBSUB_COMMAND
+from leto.server.host.identity import initial_id
 from leto.server.host.timers import Timers
 from leto.server.log import errors
 from leto.server.log.batches import APPEND_TIMEOUT_MS
@@ -59,7 +60,7 @@ class LeaderCommands:
     extra_handlers: dict[bytes, ForwardedHandler] = attrs.field(factory=dict)
     # Callbacks of the requests that await a response, by request id.
     _pending_callbacks: dict[int, ReplyCallback] = attrs.field(factory=dict)
-    _last_request_id: int = 0
+    _request_count: int = 0
 
     def execute(self, request: Request, on_reply: ReplyCallback) -> None:
         """Execute an admin command if this node is the leader; otherwise forward or reject it.
@@ -107,8 +108,8 @@ class LeaderCommands:
         self, member: LocalMember, peer_id: NodeId, request: Request, on_reply: ReplyCallback
     ) -> None:
         """Send a request to a peer, and call `on_reply` with its response or a timeout error."""
-        self._last_request_id += 1
-        request_id = self._last_request_id
+        self._request_count += 1
+        request_id = initial_id(member.identity.process_id) + self._request_count
         self._pending_callbacks[request_id] = on_reply
         # This timer only cleans up: the client's own deadline expires earlier.
         self._timers.call_in(_RESPONSE_TIMEOUT_US, lambda: self._on_response_timeout(request_id))

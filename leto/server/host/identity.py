@@ -100,3 +100,12 @@ class NodeIdentity:
             program_version=self.settings.program_version,
             process_id=self.process_id,
         )
+
+
+def initial_id(process_id: int) -> int:
+    """Return the number from which a process counts the ids of its requests to other nodes.
+
+    A response has only its request's id, and may reach the node's next process. So each process
+    starts at a random number, which is small enough never to overflow a machine word.
+    """
+    return process_id >> 3

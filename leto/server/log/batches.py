@@ -38,6 +38,7 @@ import attrs
 from leto.raft.types import Micros, Term
 from leto.resp import ErrorReply, Reply, Request, encode_long_requests, encode_requests
 from leto.ropes import Body, Rope
+from leto.server.host.identity import initial_id
 from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.batch_linger import WRITES, BatchLinger
@@ -276,7 +277,7 @@ class WriteBatcher:
         self._in_flight: dict[int, Batch] = {}  # keyed by batch id, oldest first
         # The hooks of the batches that a restore has failed, by batch id.
         self._late_reply_hooks: dict[int, dict[int, LateReplyHook]] = {}
-        self._last_batch_id = 0  # the id of the last sealed batch
+        self._last_batch_id = initial_id(incarnation)  # the id of the last sealed batch
         self._last_id_before_acl_change = 0  # batches up to this id predate the last ACL change
         self.applied_term: Term = 0  # the term of the last applied entry
         self._on_run_split = on_run_split

@@ -8,8 +8,9 @@ from leto.server import WriteMode
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import Links
 from leto.server.log import errors
+from leto.server.log.entries import batch_spans
 from leto.server.world import InputEnded
-from leto.wire import ForwardedBatch
+from leto.wire import AdminCommandResponse, BatchRejected, ForwardedBatch, RejectionCode
 
 QUEUED = Simple("QUEUED")
 NO_LEADER = ErrorReply("CLUSTERDOWN no leader is known, not applied")
@@ -400,6 +401,58 @@ def test_a_batch_that_is_sent_again_on_a_new_link_is_done_once(world, cluster):
 
     assert [2] == client.received()
     assert b"2" == client.execute("GET a")
+
+
+def restart(world, machine):
+    machine.kill()
+    machine.start()
+    world.run(1_000)
+
+
+@pytest.mark.parametrize("code", RejectionCode)
+def test_a_restarted_follower_ignores_a_rejection_for_its_previous_process(world, cluster, code):
+    leader, follower, other = cluster
+    world.client(follower).execute("SET a 0")
+    batch_ids = dict(span[:2] for span in batch_spans(leader.applied[-1].payload.data))
+    old_batch_id = batch_ids[follower.log.batches.incarnation]
+    restart(world, follower)
+    leader.holds_disk = other.holds_disk = True
+    client = world.client(follower)
+    client.send("INCR a")
+    world.run(5)
+
+    rejection = BatchRejected(old_batch_id, code, errors.NOT_PROPOSED.message)
+    follower.node_at_work.on_peer_message(leader.consensus.identity.node_id, rejection)
+    leader.release_disk()
+    other.release_disk()
+
+    assert [1, b"1"] == replies_to(client, "GET a")
+
+
+@pytest.mark.plain
+def test_a_restarted_follower_ignores_a_response_for_its_previous_process(
+    world, cluster, monkeypatch
+):
+    _, follower, _ = cluster
+    send, delayed = Links.send, []
+
+    def delay_responses(links, peer, message):
+        if isinstance(message, AdminCommandResponse):
+            delayed.append((links, peer, message))
+        else:
+            send(links, peer, message)
+
+    monkeypatch.setattr(Links, "send", delay_responses)
+    assert [] == replies_to(world.client(follower), "LEAVE nobody")
+    restart(world, follower)
+    operator = world.client(follower)
+    assert [] == replies_to(operator, "LEAVE id3")
+
+    for response in delayed:
+        send(*response)
+    world.run(1_000)
+
+    assert [OK] == operator.received()
 
 
 def test_a_deposed_leader_knows_its_clients_writes_again(world, cluster):
