@@ -57,7 +57,7 @@ servers: ## Install newer redis-servers in build/servers, for the tests (needs m
 		micromamba create --quiet --yes --prefix build/servers/$$server --channel conda-forge $$server || exit 1; \
 	done
 
-# Each part of `thorough` is a target of its own, and takes less than 45 minutes on two processors.
+# Each part of `thorough` is a target of its own, and takes less than an hour on two processors.
 EXAMPLES := $(addprefix thorough-examples-,core kv redis other)
 THOROUGH := $(addprefix thorough-,tests database hosts processes applications web-servers dask compiled mutants lower-bounds newest)
 PYTHONS := $(addprefix thorough-python-,3.11 3.12 3.13 3.14)
