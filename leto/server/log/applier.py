@@ -191,7 +191,8 @@ class Applier:
 
         `partial_count` is set if the entry holds only that many of the batch's requests. For a
         batch whose scripts the leader had to run first (`needs_preparation`), the requests in the
-        log may differ from the original ones, so they are decoded again.
+        log may differ from the original ones, so they are decoded again. The leader has prepared
+        every partial batch, even if the requests that asked for that are among the postponed ones.
         """
         stamp_ms = decode_stamp(entry_data)
         expiry_work = self._advance_time(stamp_ms)
@@ -209,9 +210,8 @@ class Applier:
             if batch is None:
                 yield from self._apply_foreign_batch(entry_data, start, end, stamp_ms, late_hooks)
                 continue
-            logged_requests = (
-                decode_requests(entry_data, start, end) if batch.needs_preparation else None
-            )
+            may_differ = batch.needs_preparation or partial_count is not None
+            logged_requests = decode_requests(entry_data, start, end) if may_differ else None
             yield from self._apply_own_batch(batch, logged_requests, stamp_ms)
 
     def _apply_own_batch(

@@ -1,9 +1,12 @@
 """Scripts whose results do not fit into one log entry together continue in the next entries."""
 
+import attrs
 import pytest
 
+from leto.kv.storage.meter import Headroom
 from leto.resp import OK, ErrorReply, encode_request
 from leto.server import Limits
+from leto.server.log import proposer
 from leto.server.settings import WriteMode
 
 PAGE = b"x" * 1_000
@@ -65,6 +68,22 @@ def test_a_postponed_transaction_of_a_restricted_user_runs(world, node):
     world.run(200)
 
     assert tuple(hits(4, 4)) == client.received()[-1]
+
+
+@pytest.mark.parametrize("node", ["follower"], indirect=True)
+def test_a_transaction_that_the_leader_rejects_before_a_postponed_script_runs_nowhere(
+    world, node, monkeypatch
+):
+    monkeypatch.setattr(proposer, "ENTRY_TARGET_US", -1)  # there is time for only one request
+    machine = world.leader().server.status.machine
+    machine.attach(attrs.evolve(machine.hooks, memory_headroom=lambda: Headroom(growth_bytes=500)))
+
+    *_, outcome, hit, count = replies_to(
+        world, node, "MULTI", f"SET a {'x' * 2_000}", "EXEC", HIT, "EXISTS a"
+    )
+
+    assert ((1, PAGE), 0) == (hit, count)
+    assert outcome.message.startswith("EXECABORT")
 
 
 def test_a_session_does_not_remember_that_an_entry_was_full(world, node):
