@@ -58,8 +58,9 @@ class Preparation(Protocol):
         Args:
             requests: The requests of one batch.
             growth_error: If given, the commands of scripts that may add data fail with this error.
-            may_reject: Whether a request without scripts may be replaced with an error, for example
-                because it does not fit in memory.
+            may_reject: Whether requests may be replaced, for example with an error because they do
+                not fit in memory. If not, they must stay the same, because their sender will apply
+                its own copy of them.
             may_postpone: Whether the result may end before the first request that no longer fits
                 into the entry. `is_partial` then becomes true.
             is_out_of_time: Tells whether to postpone the remaining requests, if that is allowed.

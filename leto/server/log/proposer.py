@@ -465,7 +465,7 @@ class Proposer:
         This *preparation* runs scripts and checks that writes fit in memory. Free space is checked
         for the forwarded batches, because their senders may not know that this node is full.
 
-        Only if a batch's sender has asked for preparation may its requests be rejected, or be
+        Only if a batch's sender has asked for preparation may its requests be replaced, or be
         postponed to a later entry, which leaves a *partial* batch in this one.
         """
         for index, sender_expects_rewrite in enumerate(draft.preparation_flags):

@@ -100,11 +100,15 @@ class CallPreparation:
         _growth_error: ErrorReply | None,
         /,
         *,
-        may_reject: bool,  # noqa: ARG002 - every caller understands a declined call
+        may_reject: bool,
         may_postpone: bool,
         is_out_of_time: Callable[[], bool],
     ) -> Steps[list[Request]]:
-        """Return the requests to log in place of those of one batch."""
+        """Return the requests to log in place of those of one batch.
+
+        Without `may_reject`, the sender applies its own copy, so its calls must not run: it had not
+        yet applied the switch to effects. They get `NOT_PREPARED`, and it sends them again.
+        """
         rewritten: list[Request] = []
         self.is_partial = False
         for request in requests:
@@ -113,7 +117,10 @@ class CallPreparation:
                 self.is_partial = True
                 break
             self.current_request = request
-            rewritten.append((yield from self._rewrite(request)))
+            if may_reject or not self._machine.runs_at_leader(request):
+                rewritten.append((yield from self._rewrite(request)))
+            else:
+                rewritten.append(request)
         return rewritten
 
     def rewrite_at_once(self, request: Request) -> Request:

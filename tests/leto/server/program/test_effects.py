@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import random
+from functools import partial
 
 import pytest
 
@@ -153,6 +154,37 @@ def test_a_cluster_switches_when_all_hosts_declare_it_and_never_back(world):
 
     assert_equal_copies(hosts)
     assert "['a', 'a', 'a']" == hosts[0].view("[job.name for job in m.jobs.values()][:3]")
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+def test_a_call_from_a_host_that_has_not_applied_the_switch_yet_runs_once_everywhere(
+    world, has_key
+):
+    leader, late, last = hosts = cluster(world, WITHOUT)
+    leader.restart(V1)
+    late.restart(V1)
+    leader.lead()
+    late.run("m.submit('a')")
+    late.computer.holds_disk = True
+    last.restart(V1)
+    leader.run("m.submit('b')")
+    assert [11, 10] == [leader.machine.command_level, late.machine.command_level]
+    results = []
+
+    leader.computer.holds_disk = True  # so that the last two calls share an entry
+    for host, name in (leader, "c"), (late, "d"), (leader, "e"):
+        submit = partial(host.calls.call_by_name, name) if has_key else host.calls.call
+        submit(host.machine.commands.build_call("submit", (name,), {}), results.append)
+        host.computer.tell(ClockTicked())
+        world.run(5)
+    leader.computer.release_disk()
+    late.computer.release_disk()
+    world.run_until(lambda: len(results) == 3)
+    world.run(200)
+
+    for host in hosts:
+        assert "'abcde'" == host.view("''.join(sorted(job.name for job in m.jobs.values()))")
+    assert_equal_copies(hosts)
 
 
 def test_a_body_that_is_edited_with_the_switch_is_reported_and_can_be_undone(world):
