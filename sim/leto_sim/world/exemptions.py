@@ -22,6 +22,7 @@ class Exemption(Enum):
     EXPIRY_AFTER_SLOW_ELECTION = "late expiry is not checked after an election with slow messages"
     EVICTED_KEY = "the history of an evicted key is not checked for linearizability"
     BACKUP_OF_CORRUPTED_MEMORY = "a backup has the value that a fault has changed in memory"
+    VOTERS_HAVE_WRONG_CLOCKS = "keys expire by wrong clocks, because most voters have one"
     LEADER_NOT_OUTVOTED = "a correct follower stops, because too few voters contradict the leader"
     REMOVAL_NOT_NOTICED = "a removed node that knows no current leader is stopped by the operator"
     PRIORITY_0_WITHHELD = "priority 0 is withheld, because it could leave no node that may lead"

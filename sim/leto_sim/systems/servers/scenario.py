@@ -163,7 +163,7 @@ class ServerScenario(AnyScenario):
 
     @property
     def has_accurate_time(self) -> bool:
-        """True if the cluster's replicated clock is always accurate.
+        """True if the cluster's replicated clock is accurate, as long as all nodes vote.
 
         That needs a majority of accurate wall clocks and no clock faults. The node that bootstraps
         the cluster sets the initial time, so it must be accurate too: the first node, or any node

@@ -9,8 +9,8 @@ the shard that serves the key.
 
 Invariants:
     1. An operation takes effect at most once, and never after a reply has rejected it.
-    2. If all clocks are right, the log's time is not ahead of them, so no key expires early. Nor
-       is it behind by more than the delay of a message for each new leader.
+    2. If most voters' clocks are right, the log's time is not ahead of them, so no key expires
+       early. Nor is it behind by more than the delay of a message for each new leader.
     3. A write does not enter the log long after its client was told that its outcome is unknown.
 """
 
@@ -24,6 +24,7 @@ from leto.control_commands import CLOCK, DATABASE, LEVEL
 from leto.kv import KeyValueMachine, in_database, may_grow
 from leto.kv.requests.envelope import DENY_GROWTH
 from leto.levels import SCRIPT_EFFECTS_LEVEL
+from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
 from leto.raft.types import Index
 from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Reply, Request, decode_reply, encode_reply
@@ -130,6 +131,13 @@ class ReferenceModel:
             if self._admits_guest.get(log, False) != log.admits_guest:
                 self._admits_guest[log] = log.admits_guest
                 self._record_state(index)
+        elif (
+            isinstance(entry.payload, Configuration)
+            and self.true_clock is not None
+            and self.true_clock.is_outvoted_in(entry.payload)
+        ):
+            self._count_exemption(Exemption.VOTERS_HAVE_WRONG_CLOCKS)
+            self.true_clock = None
         log.positions.append(self.position)
         return logged_requests
 

@@ -1,9 +1,10 @@
-"""The true time of a walk whose wall clocks are all right, and how far the log may be from it."""
+"""The true time of a run in which most clocks are right, and how far the log may be from it."""
 
 from typing import Final
 
 import attrs
 
+from leto.raft.configuration import Configuration
 from leto_sim.systems.servers.key_value_system import KeyValueSystem
 from leto_sim.systems.servers.process import MachineClock
 from leto_sim.world.time import MS, SECOND
@@ -23,6 +24,13 @@ class TrueClock:
     @property
     def unix_ms(self) -> int:
         return MachineClock().unix_ms(self._system.scheduler.now)
+
+    def is_outvoted_in(self, configuration: Configuration) -> bool:
+        """Return whether most of these voters have wrong clocks, which the log must then follow."""
+        machines = self._system.cluster.machines
+        names = {machine.name for machine in machines if machine.clock.unix_offset_ms}
+        wrong_ids = {member.node_id for member in configuration.everyone if member.name in names}
+        return configuration.has_quorum(lambda voter: voter in wrong_ids)
 
     @property
     def lag_max_ms(self) -> int | None:

@@ -1,0 +1,28 @@
+"""Expiry is checked against the true time for as long as most voters have the right time."""
+
+import pytest
+
+from leto_sim.faults import LoseQuorum, PlannedServerFault
+from leto_sim.levels import level_named, run_scenario
+from leto_sim.systems.servers.clients.workloads import RedisWorkload
+from leto_sim.systems.servers.process import MachineClock
+from leto_sim.systems.servers.scenario import ServerScenario
+from leto_sim.world.exemptions import Exemption
+from leto_sim.world.time import SECOND
+
+
+@pytest.mark.parametrize("lost,is_exempt", [((0, 1), True), ((0, 2), False)])
+def test_expiry_is_exempt_only_if_the_survivor_has_the_wrong_clock(lost, is_exempt):
+    scenario = ServerScenario(
+        seed=1,
+        nodes=3,
+        duration_us=2 * SECOND,
+        clocks=(MachineClock(), MachineClock(), MachineClock(unix_offset_ms=3_600_000)),
+        workload=RedisWorkload(clients=1, expiries=1),
+        plan=(PlannedServerFault(SECOND, LoseQuorum(lost)),),
+    )
+
+    result = run_scenario(level_named("server"), scenario)
+
+    result.raise_if_violated()
+    assert is_exempt == (Exemption.VOTERS_HAVE_WRONG_CLOCKS.title in result.exemptions)
