@@ -34,8 +34,13 @@ class TrueClock:
 
     @property
     def lag_max_ms(self) -> int | None:
-        """How far the log's time may be behind; None if a new leader's may have been far off."""
-        if self._leader_change_count and self._system.has_delayed_messages:
+        """How far the log's time may be behind; None if a new leader's may have been far off.
+
+        A leader that has restarted takes the time from the clocks that it can reach. Unless a
+        majority of the voters reports the right time, it cannot rule out a clock that is behind.
+        """
+        has_late_clock = any(clock.unix_offset_ms < 0 for clock in self._system.scenario.clocks)
+        if self._leader_change_count and (self._system.has_delayed_messages or has_late_clock):
             return None
         return self.usual_lag_max_ms
 

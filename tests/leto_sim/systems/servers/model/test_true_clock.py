@@ -2,7 +2,7 @@
 
 import pytest
 
-from leto_sim.faults import LoseQuorum, PlannedServerFault
+from leto_sim.faults import Kill, LoseQuorum, PlannedServerFault
 from leto_sim.levels import level_named, run_scenario
 from leto_sim.systems.servers.clients.workloads import RedisWorkload
 from leto_sim.systems.servers.process import MachineClock
@@ -26,3 +26,17 @@ def test_expiry_is_exempt_only_if_the_survivor_has_the_wrong_clock(lost, is_exem
 
     result.raise_if_violated()
     assert is_exempt == (Exemption.VOTERS_HAVE_WRONG_CLOCKS.title in result.exemptions)
+
+
+def test_the_time_may_lag_after_a_restart_of_two_voters_whose_clocks_disagree():
+    kills = Kill(0, 3 * SECOND), Kill(1, SECOND), Kill(2, SECOND)
+    scenario = ServerScenario(
+        seed=1,
+        nodes=3,
+        duration_us=5 * SECOND,
+        clocks=(MachineClock(), MachineClock(), MachineClock(unix_offset_ms=-5_000)),
+        workload=RedisWorkload(clients=1, expiries=1),
+        plan=tuple(PlannedServerFault(SECOND, kill) for kill in kills),
+    )
+
+    run_scenario(level_named("server"), scenario).raise_if_violated()
