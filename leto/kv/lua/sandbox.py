@@ -161,6 +161,7 @@ class Sandbox:
             return lupa_loader.NO_LUA
         compiled = invocation.compiled
         if not engine.is_guarded:
+            self._steps += _NEW_INTERPRETER_STEPS
             interpreter = Interpreter(engine)
             result = run_to_end(interpreter.run(compiled.code, invocation, host))
             interpreter.close()

@@ -233,7 +233,8 @@ def account_for_work(
     """Account for the work that the sandbox has counted for a command, and return the reply.
 
     After much work, a read's reply is wrapped so that the server first serves other clients. For a
-    write, the work is added to the script's record, and `leto.kv.script_effects` pauses.
+    write, the work is added to the script's record, and `leto.kv.script_effects` pauses. A legacy
+    script has no record, because it runs while the log is applied. The state machine pauses then.
     """
     if mode is ScriptMode.READ:
         if not isinstance(reply, Incremental) and sandbox.should_end_turn():
@@ -242,6 +243,8 @@ def account_for_work(
     steps = sandbox.take_steps()
     if databases.script_record is not None:
         databases.script_record.steps += steps
+    elif mode is ScriptMode.LEGACY:
+        databases.meter.count_work_towards_pause(steps // _STEPS_PER_WORK_UNIT)
     return reply
 
 

@@ -86,6 +86,15 @@ def test_other_clients_are_served_between_new_scripts(template):
     assert sum(isinstance(reply, Incremental) for reply in replies) >= 2
 
 
+def test_other_clients_are_served_between_the_scripts_of_an_old_log():
+    machine = KeyValueMachine()
+
+    replies = [machine.begin((b"EVAL", b"return 1", b"0"), 1_000) for _ in range(30)]
+
+    assert sum(isinstance(reply, Incremental) for reply in replies) >= 2
+    assert [1] * 30 == list(map(run_to_end, replies))
+
+
 def test_compiled_scripts_are_counted_and_limited_in_size():
     sandbox = Sandbox()
     machine = new_machine(sandbox)
