@@ -11,6 +11,8 @@ from leto.resp import OK
 from leto_adapters.processes import wait_until
 from tests.support.real_nodes import start
 
+pytestmark = pytest.mark.root
+
 MIB = 1 << 20
 HANDS_OVER = "transferring leadership: this node's disk is still full"
 
