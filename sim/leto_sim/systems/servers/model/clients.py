@@ -59,7 +59,7 @@ class ModelClients(ClientGroup):
     ) -> None:
         """Draw the workload and the connection features from the seed, and observe the cluster.
 
-        With `trusts_clocks`, all simulated clocks are right, so expiry is checked against the true
+        With `trusts_clocks`, most simulated clocks are right, so expiry is checked against the true
         time. `key_types` replaces the random choice of the workload's keys.
         """
         self._true_clock = TrueClock(system) if trusts_clocks else None

@@ -95,7 +95,7 @@ class ReferenceModel:
         Args:
             workload: The keys and the reads that each state records.
             find_operation: Returns the operation that has the given unique token.
-            true_clock: The true time; None if some simulated clocks are wrong.
+            true_clock: The true time; None if the log's time may follow wrong clocks.
             count_exemption: Records that a check was relaxed.
         """
         self.states: list[State] = []
