@@ -148,7 +148,7 @@ class BackupCommands:
         pending: PendingAdminReply,
     ) -> None:
         """Freeze the state machine, and send the first reply of a backup."""
-        if pending.encoded_reply is not None:
+        if not pending.is_unresolved():
             return  # the request has timed out, or the client has disconnected
         if member.storage.is_restoring or self._status.applier.is_mid_entry:
             # The state machine is not at an entry boundary, so retry shortly.
@@ -235,7 +235,7 @@ class BackupCommands:
 
         def send_chunk() -> None:
             backup.is_chunk_pending = False
-            if pending.encoded_reply is not None:
+            if not pending.is_unresolved():
                 connection.backup = None  # the client would miss this chunk, so abort the backup
                 return
             chunk: bytes | ErrorReply | None

@@ -14,7 +14,7 @@ from leto.server.log.pending import PendingRead, PendingReply
 
 def check_pending(client: ClientState, pending: PendingReply) -> ErrorReply | None:
     """Return the denial of any of the pending requests, or None if all are still allowed."""
-    if pending.encoded_reply is not None:
+    if not pending.is_unresolved():
         return errors.USERS_CHANGED  # the client has left, so its guard is out of date
     if client.guard is None:
         return None

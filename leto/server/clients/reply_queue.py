@@ -124,7 +124,7 @@ class ReplyQueue:
     def holds_back_requests(self) -> bool:
         """Return whether an exclusive reply is unresolved, so that later requests must wait."""
         exclusive = self.exclusive
-        while exclusive and exclusive[0].encoded_reply is not None:
+        while exclusive and not exclusive[0].is_unresolved():
             self._head_callbacks.pop(exclusive.popleft(), None)  # it may have timed out unstarted
         return bool(exclusive)
 
@@ -136,7 +136,7 @@ class ReplyQueue:
         """Return whether the first placeholder is that of a transaction, and is unresolved."""
         for item in self.items:
             if not isinstance(item, bytes):
-                return isinstance(item, PendingTransaction) and item.encoded_reply is None
+                return isinstance(item, PendingTransaction) and item.is_unresolved()
         return False
 
     def add(self, reply: bytes) -> None:
@@ -229,7 +229,7 @@ class ReplyQueue:
     def cancel_unresolved(self) -> None:
         """Cancel the requests that have no reply yet. Unlike `drop_all`, this removes no item."""
         for item in self.items:
-            if isinstance(item, PendingReply) and item.encoded_reply is None:
+            if isinstance(item, PendingReply) and item.is_unresolved():
                 item.cancel()
 
     def drop_from_error(self, error: ErrorReply) -> bool:
@@ -303,7 +303,7 @@ class ReplyQueue:
         if not isinstance(head, PendingRead) or not head.is_ready:
             if head in self._head_callbacks:
                 self._head_callbacks.pop(head)()
-            return head.encoded_reply is not None
+            return not head.is_unresolved()
         if not self.unbatched_reads or self.unbatched_reads[0] is not head:
             # A later write has taken these reads into its batch, so all must execute before it.
             return not head.is_result_fixed and self._source.execute_read(head, _UNLIMITED_BYTES)
@@ -361,8 +361,7 @@ class ReplyQueue:
     def _reserve_or_reject(self, read: PendingRead) -> None:
         """Reserve memory for the reply to a read, or else replace the reply by an error."""
         if not self._source.reserve_reply_memory(len(read.encoded_reply or b"")):
-            read.encoded_reply = None
-            read.reject(errors.CLIENT_MEMORY_EXCEEDED)
+            read.replace_with_error(errors.CLIENT_MEMORY_EXCEEDED)
 
     def check_invariants(self) -> None:
         """Assert that everything that holds back a client is still in its queue."""
@@ -379,5 +378,5 @@ def _is_unresolved(item: PendingReply | bytes) -> bool:
     A read that has executed (`is_result_fixed`) counts as resolved, even while its reply is still
     being encoded.
     """
-    has_no_reply = isinstance(item, PendingReply) and item.encoded_reply is None
+    has_no_reply = isinstance(item, PendingReply) and item.is_unresolved()
     return has_no_reply and not (isinstance(item, PendingRead) and item.is_result_fixed)

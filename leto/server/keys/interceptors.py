@@ -116,7 +116,7 @@ class Interceptors:
         self.refresh_hooks()
         paused, self.paused_clients = self.paused_clients, {}
         for connection, placeholder in paused.items():
-            if placeholder.encoded_reply is None:  # otherwise the client has disconnected
+            if placeholder.is_unresolved():  # otherwise the client has disconnected
                 placeholder.resolve(())
                 if not had_client_pause:  # a split pause counts against the reply deadline
                     self._deadlines.backdate_deadline(placeholder.received_at, connection)

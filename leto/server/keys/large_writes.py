@@ -184,7 +184,7 @@ class LargeWrites:
             rejection = self._reserve_elements(request, len(body))
         if rejection is not None:
             write.reject(rejection)
-        elif write.encoded_reply is None:
+        elif write.is_unresolved():
             self._batches.add(write, body, may_grow=may_grow)
 
     def _check_unpacked_size(self, requests: Sequence[Request]) -> Steps[ErrorReply | None]:

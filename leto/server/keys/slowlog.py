@@ -95,7 +95,7 @@ class SlowLog:
             connection.client_name,
         )
         last_reply = connection.pending[-1] if connection.pending else None
-        if isinstance(last_reply, PendingReply) and last_reply.encoded_reply is None:
+        if isinstance(last_reply, PendingReply) and last_reply.is_unresolved():
             self.pending.append((last_reply, timed))
             transaction = _encoded_transaction_of(last_reply)
             if transaction:
@@ -119,7 +119,7 @@ class SlowLog:
         """Record the timed requests that have replies, with a transaction's commands singly."""
         candidates, self.pending = self.pending, []
         for pending_reply, timed in candidates:
-            if pending_reply.encoded_reply is None:
+            if pending_reply.is_unresolved():
                 self.pending.append((pending_reply, timed))
                 continue
             transaction = _encoded_transaction_of(pending_reply)

@@ -70,8 +70,7 @@ class ReplyDeadlines:
     def add_pending(self, pending: PendingReply) -> None:
         """Track a pending reply, so that it times out if it is not resolved by its deadline.
 
-        Whenever the queue has doubled in length, the completed replies are swept out of it. A reply
-        is completed once it has an `encoded_reply`.
+        Whenever the queue has doubled in length, the completed replies are swept out of it.
         """
         self._trim_to_oldest_pending()  # replies mostly complete in order, so few remain
         self._pending.append(pending)
@@ -81,7 +80,7 @@ class ReplyDeadlines:
             self._pending = [
                 pending
                 for pending in self._pending
-                if pending is not None and pending.encoded_reply is None
+                if pending is not None and pending.is_unresolved()
             ]
             self._head_index, self._sweep_threshold = 0, 2 * len(self._pending) + COMPLETED_KEPT_MAX
 
@@ -218,7 +217,7 @@ class ReplyDeadlines:
                 if pending is not None
                 and pending.connection is connection
                 and pending.received_at <= now
-                and pending.encoded_reply is None
+                and pending.is_unresolved()
             ]
             if overdue:
                 self._reject_unsent(now, connection)
@@ -271,7 +270,7 @@ class ReplyDeadlines:
         queue = self._pending
         while self._head_index < len(queue):
             oldest = queue[self._head_index]
-            if oldest is not None and oldest.encoded_reply is None:
+            if oldest is not None and oldest.is_unresolved():
                 return oldest
             queue[self._head_index] = None
             self._head_index += 1

@@ -44,8 +44,7 @@ def test_the_callback_runs_once_if_the_deadline_interrupts_a_long_reply(slot, ca
 def test_the_callback_runs_once_if_a_reply_is_replaced_for_lack_of_memory(slot, calls):
     slot.resolve([b"large"])
 
-    slot.encoded_reply = None  # as the connection does
-    slot.reject(errors.CLIENT_MEMORY_EXCEEDED)
+    slot.replace_with_error(errors.CLIENT_MEMORY_EXCEEDED)
 
     assert [b"large"] == calls
 
