@@ -1,6 +1,6 @@
 """Lua scripts that make the operations on dicts, locks and queues atomic.
 
-`TIME` in a script returns the log's time, which is the same on every node.
+`TIME` in a script returns the log's time, by which keys expire.
 """
 
 from typing import Final

@@ -20,5 +20,6 @@ Reading order:
 - `snapshot`: the snapshot format.
 - `frozen_state`: a frozen view with digests, for consistency checks.
 - `prng`: deterministic random numbers.
+- `node_sources`: the randomness and time for code that runs on only one node.
 - `admission`: which writes a script may do while memory or a disk is full.
 """

@@ -1,7 +1,7 @@
-"""A deterministic random number generator, for commands such as SPOP.
+"""Deterministic random number generators, for commands such as SPOP and for scripts.
 
-Its numbers look random to clients but depend only on the replicated state, so every node makes the
-same choices. Do not use them for secrets.
+Their numbers depend only on the seed, so nodes with the same seed make the same choices. Do not use
+them for secrets.
 """
 
 from typing import Final
@@ -30,6 +30,20 @@ class Prng:
         mixed = ((mixed ^ (mixed >> 30)) * 0xBF58476D1CE4E5B9) & _MASK
         mixed = ((mixed ^ (mixed >> 27)) * 0x94D049BB133111EB) & _MASK
         return (mixed ^ (mixed >> 31)) % count
+
+
+class Rand48(Prng):
+    """C's `lrand48`, the generator whose sequence `math.randomseed` starts in Redis."""
+
+    __slots__ = ()
+
+    def __init__(self, seed: int) -> None:
+        super().__init__((seed % 2**32 << 16) + 0x330E)
+
+    def randrange(self, count: int) -> int:
+        """Return a pseudorandom integer from 0 to `count` - 1, and below 2**31."""
+        self.state = (self.state * 0x5DEECE66D + 0xB) % 2**48
+        return (self.state >> 17) % count
 
 
 def read_sample_size(text: bytes) -> int:

@@ -9,7 +9,7 @@ so long that matching it against them would stall the node.
 Channels, patterns and shard channels are separate namespaces.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from itertools import chain
 from typing import Final
@@ -23,6 +23,7 @@ from leto.kv.generic.glob import (
     compile_glob,
     filter_by_glob,
 )
+from leto.kv.storage.meter import ResourceMeter
 from leto.resp import RESP2, RESP3, ErrorReply, Push, Reply, Request, encode_reply
 from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.connection_state import ClientState, SubscriptionKind
@@ -120,18 +121,29 @@ class PubSub:
         )
         if is_sharded or not self._compiled_patterns:
             return receiver_count
-        self._charge_work(
-            _WORK_PER_PATTERN * len(self._compiled_patterns)
-            + self._pattern_cost_per_byte * len(channel) // COST_PER_WORK_UNIT
-        )
-        if self._pattern_cost_per_byte * len(channel) > _MATCHING_COST_MAX:
-            self._close_subscribers_of_slow_patterns(channel)
+        self._charge_work(self._matching_work(channel))
+        if too_slow := self._find_too_slow_patterns(channel):
+            by_pattern = self.subscribers[SubscriptionKind.PATTERN]
+            self._close_subscribers([by_pattern[pattern] for pattern in too_slow])
         for pattern, glob in self._compiled_patterns.items():
             if channel.startswith(glob.prefix) and glob.matches(channel):
                 subscribers = self.subscribers[SubscriptionKind.PATTERN][pattern]
                 receiver_count += _push_to_subscribers(
                     subscribers, (b"pmessage", pattern, channel, message)
                 )
+        return receiver_count
+
+    def count_receivers(self, channel: bytes, is_sharded: bool, meter: ResourceMeter) -> int:  # noqa: FBT001 - a hook
+        """Return what `publish` would return, and charge the cost of matching to `meter`."""
+        kind = SubscriptionKind.SHARD if is_sharded else SubscriptionKind.CHANNEL
+        receiver_count = len(self.subscribers[kind].get(channel, ()))
+        if is_sharded or not self._compiled_patterns:
+            return receiver_count
+        meter.charge(self._matching_work(channel))
+        skipped = self._find_too_slow_patterns(channel)
+        for pattern, glob in self._compiled_patterns.items():
+            if channel.startswith(glob.prefix) and pattern not in skipped and glob.matches(channel):
+                receiver_count += len(self.subscribers[SubscriptionKind.PATTERN][pattern])
         return receiver_count
 
     def close_all_subscribers(self) -> None:
@@ -144,20 +156,27 @@ class PubSub:
             ]
         )
 
-    def _close_subscribers_of_slow_patterns(self, channel: bytes) -> None:
-        """Disconnect the subscribers of slow patterns if matching would stall the node.
+    def _matching_work(self, channel: bytes) -> int:
+        """Estimate the units of work for matching a channel against all patterns."""
+        return (
+            _WORK_PER_PATTERN * len(self._compiled_patterns)
+            + self._pattern_cost_per_byte * len(channel) // COST_PER_WORK_UNIT
+        )
+
+    def _find_too_slow_patterns(self, channel: bytes) -> Collection[bytes]:
+        """Return the slow patterns if matching them would stall the node, and otherwise none.
 
         A pattern is slow if its literal prefix matches `channel` and it must then scan that name,
         at an estimated CPU cost of `cost_per_byte`.
         """
+        if self._pattern_cost_per_byte * len(channel) <= _MATCHING_COST_MAX:
+            return ()
         costs = {
             pattern: glob.cost_per_byte
             for pattern, glob in self._compiled_patterns.items()
             if glob.cost_per_byte and channel.startswith(glob.prefix)
         }
-        if sum(costs.values()) * len(channel) > _MATCHING_COST_MAX:
-            by_pattern = self.subscribers[SubscriptionKind.PATTERN]
-            self._close_subscribers([by_pattern[pattern] for pattern in costs])
+        return costs if sum(costs.values()) * len(channel) > _MATCHING_COST_MAX else ()
 
     def _close_subscribers(self, subscriber_sets: list[dict[ClientConnection, None]]) -> None:
         """Unsubscribe and close each of these clients once."""

@@ -40,6 +40,14 @@ def generate_id(rng: Rng) -> int:
     return rng.getrandbits(64) or 1
 
 
+def derive_seed(process_id: int, purpose: bytes) -> int:
+    """Return 64 random bits that clients may see, and that differ for each process and purpose.
+
+    They are a hash of the process's random id, so they reveal no output of the host's generator.
+    """
+    return int.from_bytes(digest(b"%d" % process_id, purpose, "sha256")[:8], "big")
+
+
 class SecureRandom:
     """A generator of cryptographically unpredictable bytes: HMAC in counter mode.
 

@@ -136,7 +136,7 @@ class ShardRouter:
         self._proxy = proxy
         self._inbound = proxy.inbound
         self._shared_changes = shared_changes
-        self._scatter = Scatter(proxy)
+        self._scatter = Scatter(proxy, machine)
         self._gossip = proxy.routes.gossip
         self._is_standalone = proxy.routes.host.settings.standalone
         self._has_several_shards = False
