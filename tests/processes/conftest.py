@@ -3,10 +3,21 @@
 import pytest
 
 from tests.support import real_nodes
+from tests.support.concurrent_clients import redis_server, servers, three_nodes, two_shards
 from tests.support.real_nodes import cluster_of_three, new_node
 from tests.support.redis_source import new_server, source
 
-__all__ = ["cluster_of_three", "free_port", "new_node", "new_server", "source"]
+__all__ = [
+    "cluster_of_three",
+    "free_port",
+    "new_node",
+    "new_server",
+    "redis_server",
+    "servers",
+    "source",
+    "three_nodes",
+    "two_shards",
+]
 
 
 @pytest.fixture
