@@ -114,6 +114,7 @@ def role(terminals, port):
     return terminals.run(f"redis-cli -p {port} role; true").split("\n")[0]
 
 
+@pytest.mark.smoke
 @pytest.mark.usefixtures("redis_cli")
 def test_the_readme_shows_a_failover_also_if_the_port_of_redis_is_taken(terminals, request):
     request.addfinalizer(socket.create_server(("127.0.0.1", 6379)).close)
@@ -137,6 +138,7 @@ def save_example(terminals, name):
     (terminals.folder / name).write_text(code)
 
 
+@pytest.mark.smoke
 def test_the_readme_shows_how_a_simulation_finds_a_race(terminals):
     save_example(terminals, "test_stock.py")
     shown = dict(blocks(README))["pytest test_stock.py"]
@@ -146,6 +148,7 @@ def test_the_readme_shows_how_a_simulation_finds_a_race(terminals):
     assert [] == [part for part in shown.split("...\n") if part not in printed], printed
 
 
+@pytest.mark.smoke
 def test_the_readme_shows_an_embedded_node(terminals):
     save_example(terminals, "visits.py")
 

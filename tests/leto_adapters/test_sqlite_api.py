@@ -24,6 +24,7 @@ def hidden_symbols(monkeypatch, tmp_path):
     monkeypatch.setattr(sqlite_api, "EXTENSION", tmp_path / "extension.so")
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("hidden_symbols")
 def test_the_extension_finds_the_functions_that_a_python_hides():
     if not compile_sqlite_extension(

@@ -11,6 +11,8 @@ import pytest
 from leto_sim.search.mutants.catalog import read_catalog
 from leto_sim.search.mutants.runner import run_mutant
 
+pytestmark = pytest.mark.smoke
+
 COLLECTION = read_catalog(Path(__file__).parent)
 SOON = {"commit_index_falls", "follower_reads_by_itself", "leader_counts_itself_before_durable"}
 SEEDS_MAX = 100

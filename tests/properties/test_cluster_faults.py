@@ -18,6 +18,8 @@ from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.workloads.profile import ClientProfile
 from leto_sim.world.time import MS
 
+pytestmark = pytest.mark.smoke
+
 QUIET = Scenario(
     seed=1,
     events_max=200,

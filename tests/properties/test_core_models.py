@@ -6,6 +6,7 @@ Each machine does the same to the part and to plain lists and sets. The log's mo
 
 from itertools import combinations
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -21,6 +22,8 @@ from leto.raft.configuration import (
 )
 from leto.raft.progress import Mode, Progress
 from leto.raft.types import NodeId
+
+pytestmark = pytest.mark.smoke
 
 NUMBERS = st.integers(1, 5)
 STEPS = settings(max_examples=60, stateful_step_count=40)

@@ -14,6 +14,8 @@ from leto_sim.lincheck.history import HistoryError
 from leto_sim.lincheck.search import check_history
 from leto_sim.scenario_files import InvalidScenarioFile, read_scenario
 
+pytestmark = pytest.mark.smoke
+
 SCENARIOS = Path(__file__).parent.parent / "scenarios"
 EDN = """; a comment
 {:type :invoke, :f :read, :value [1 nil], :process 0, :time 1}

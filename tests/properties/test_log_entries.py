@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -12,6 +13,8 @@ from leto.kv.requests.envelope import AS_USER, DENY_GROWTH, FORWARDED, unwrap_en
 from leto.kv.script_effects import ScriptEffects, has_script
 from leto.resp import RESP3, encode_reply
 from leto.steps import run_steps, run_to_end
+
+pytestmark = pytest.mark.smoke
 
 SYNTAX = " ".join(
     f"{one.name.upper()} {one.syntax}"

@@ -170,7 +170,7 @@ def test_constraints_pin_every_dependency_with_hashes():
     stages = {
         "run": (*project["dependencies"], *extras["uvloop"]),
         "test": (*extras["sim"], *extras["test"]),
-        "bench": extras["bench"],
+        "bench": (*extras["test-all"], *extras["bench"]),
         "check": (*extras["bench"], *extras["check"]),
     }
 

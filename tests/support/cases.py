@@ -1,4 +1,4 @@
-"""The choice of the cases of a parametrized test that `make test` runs."""
+"""The choice of the cases of a parametrized test that CI runs."""
 
 import pytest
 

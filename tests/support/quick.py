@@ -1,51 +1,79 @@
-"""The pytest plugin of `make quick`, which leaves out the tests that are known to be slow.
+"""The pytest plugin of `make test`: it selects the quick tier, and rejects real I/O in it."""
 
-A new or renamed test is not in the list, so it runs until `make slow-tests` has measured it.
-"""
-
-import time
-from collections import defaultdict
-from pathlib import Path
-from statistics import mean
+import sys
+import threading
 
 import pytest
 
-SLOW_TESTS = Path(__file__).parents[1] / "slow_tests.txt"
-SECONDS_MAX = 0.1  # processor time; for a parametrized test, the mean of its cases
-HEADER = "# The tests that `make quick` leaves out. `make slow-tests` generates this file."
+from tests.support.tiers import is_in_extended_folder
 
-
-def pytest_addoption(parser):
-    parser.addoption("--list-slow", action="store_true", help=f"rewrite {SLOW_TESTS.name}")
+AUDIT_EVENTS = {"socket.connect", "subprocess.Popen", "os.fork", "os.posix_spawn", "os.system"}
+# The output of these programs is cached, so whichever test comes first runs them.
+CACHED_PROGRAMS = {"git", "uname", "/sbin/ldconfig"}
 
 
 def pytest_configure(config):
-    config.pluginmanager.register(Stopwatch() if config.getoption("--list-slow") else Filter())
+    config.pluginmanager.register(RealIoCheck())
+    if not has_own_selection(config):
+        config.pluginmanager.register(QuickSelection())
 
 
-def function_of(item):
-    return item.nodeid.partition("[")[0].partition("@")[0]  # xdist appends "@group"
+def has_own_selection(config):
+    """Return whether the command line chooses tests by path, by name or by marker."""
+    has_default_markers = f"-m{config.option.markexpr}" in config.getini("addopts")
+    return bool(config.option.file_or_dir or config.option.keyword) or not has_default_markers
 
 
-class Filter:
+class QuickSelection:
+    """The hooks that leave out the extended tests."""
+
+    def pytest_ignore_collect(self, collection_path):
+        """Skip the files of extended folders, whose imports `make test` does not install."""
+        if collection_path.match("test_*.py") and is_in_extended_folder(collection_path):
+            return b"pytest.mark.smoke" not in collection_path.read_bytes()
+        return None
+
     def pytest_collection_modifyitems(self, config, items):
-        slow = set(SLOW_TESTS.read_text(encoding="utf-8").splitlines())
-        config.hook.pytest_deselected(items=[item for item in items if function_of(item) in slow])
-        items[:] = [item for item in items if function_of(item) not in slow]
+        extended = [item for item in items if item.get_closest_marker("extended")]
+        config.hook.pytest_deselected(items=extended)
+        items[:] = [item for item in items if not item.get_closest_marker("extended")]
 
 
-class Stopwatch:
+class RealIoCheck:
+    """The hooks that fail an unmarked test if it, or a fixture, connects or starts a process."""
+
     def __init__(self):
-        self.seconds = defaultdict(list)
+        self.events = set()
+        self.earlier_threads = set()
+
+        def audit(event, arguments):  # a plain function, because it runs even for each `id`
+            if event in AUDIT_EVENTS:
+                self.record(event, arguments)
+
+        sys.addaudithook(audit)
+
+    def record(self, event, arguments):
+        if is_simulating() or threading.current_thread() in self.earlier_threads:
+            return
+        if event in {"subprocess.Popen", "os.posix_spawn"} and arguments[0] in CACHED_PROGRAMS:
+            return
+        self.events.add(event)
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self):
+        self.events.clear()
+        self.earlier_threads = set(threading.enumerate()) - {threading.current_thread()}
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_protocol(self, item):
-        started = time.process_time()
-        result = yield
-        self.seconds[function_of(item)].append(time.process_time() - started)
-        return result
+    def pytest_runtest_call(self, item):
+        yield
+        is_marked = item.get_closest_marker("extended") or item.get_closest_marker("smoke")
+        if self.events and not is_marked:
+            events = ", ".join(sorted(self.events))
+            pytest.fail(f"this test needs @pytest.mark.extended: it uses {events}", pytrace=False)
 
-    def pytest_sessionfinish(self, exitstatus):
-        if exitstatus == pytest.ExitCode.OK:
-            slow = sorted(name for name, times in self.seconds.items() if mean(times) > SECONDS_MAX)
-            SLOW_TESTS.write_text("\n".join([HEADER, *slow, ""]), encoding="utf-8")
+
+def is_simulating():
+    """Return whether simulated hosts are running. The simulator rejects their real I/O itself."""
+    fakes = sys.modules.get("leto_sim.hosts.fakes")
+    return hasattr(fakes, "_Installed") and fakes._Installed.is_active

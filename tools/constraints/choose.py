@@ -1,8 +1,9 @@
 """Pin the version and hashes of every dependency: `make constraints`.
 
 This reads `pyproject.toml` and writes `run.txt` (what Leto needs to be built and to run),
-`test.txt`, `bench.txt`, `check.txt` and `docs.txt` next to this file. Each file includes the
-previous one. They name no package index, so they work with any mirror.
+`test.txt` (for `make test`), `bench.txt` (for all other tests, and benchmarks), `check.txt` and
+`docs.txt` next to this file. Each file includes the previous one. They name no package index, so
+they work with any mirror.
 
 Requirements keep their extras. Debian's pip treats a name without extras as a different
 requirement, and rejects it as soon as a newer version is published.
@@ -21,9 +22,9 @@ WITH_EXTRAS = re.compile(r"^([\w.-]+)\[[^\]]*\]==", re.MULTILINE)
 STAGES: dict[str, tuple[str, ...]] = {
     "run": ("uvloop",),
     "test": ("uvloop", "sim", "test"),
-    "bench": ("uvloop", "sim", "test", "bench"),
-    "check": ("uvloop", "sim", "test", "bench", "check"),
-    "docs": ("uvloop", "sim", "test", "bench", "check", "docs"),
+    "bench": ("uvloop", "sim", "test", "test-all", "bench"),
+    "check": ("uvloop", "sim", "test", "test-all", "bench", "check"),
+    "docs": ("uvloop", "sim", "test", "test-all", "bench", "check", "docs"),
 }
 
 

@@ -11,7 +11,6 @@ from leto_sim.levels import ALL_LEVELS
 from leto_sim.search.campaign import Campaign, CampaignTotals, run_campaign
 from leto_sim.search.process_pool import WorkerPool
 
-distributed = pytest.importorskip("distributed", reason="`make thorough-dask` installs Dask")
 pytestmark = [pytest.mark.thorough, pytest.mark.plain, pytest.mark.timeout(900)]
 
 FARM = """
@@ -27,6 +26,7 @@ SIZE = ("--events", "300")
 @pytest.fixture(scope="module")
 def client():
     """A scheduler, with no workers yet."""
+    distributed = pytest.importorskip("distributed", reason="`make thorough-dask` installs Dask")
     options = {"host": "127.0.0.1", "dashboard_address": "127.0.0.1:0", "scheduler_port": 0}
     with (
         distributed.LocalCluster(n_workers=0, protocol="tcp://", **options) as cluster,
