@@ -9,7 +9,6 @@ import shlex
 import shutil
 import signal
 import sys
-import threading
 import time
 from collections.abc import Iterator, Sequence
 from itertools import count
@@ -72,7 +71,7 @@ class Demo:
         self._wanted_ports, self._ports = ports, [*_free_ports(ports)]
         self._nodes = [self._create_node(number) for number in range(1, len(ports) + 1)]
         self._tails = [LogTail(node, _size_bytes(node.log)) for node in self._nodes]
-        self._stop = threading.Event()
+        self._is_stopping = False
 
     def run(self) -> int:
         """Run the nodes until a signal arrives, stop them, and return the exit code."""
@@ -83,13 +82,18 @@ class Demo:
                     flush=True,
                 )
         for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(signal_number, lambda *_: self._stop.set())
+            signal.signal(signal_number, self._request_stop)
         self._directory.mkdir(parents=True, exist_ok=True)
         print(f"starting {len(self._nodes)} nodes, data in {self._directory}", flush=True)
         try:
             return self._serve()
         finally:
             self._stop_nodes()
+
+    def _request_stop(self, *_: object) -> None:
+        # A signal handler must not take a lock, as `Event.set` does: the code that it has
+        # interrupted may hold that lock.
+        self._is_stopping = True
 
     def _serve(self) -> int:
         """Start the nodes, print the instructions, follow the logs, and return the exit code."""
@@ -100,7 +104,7 @@ class Demo:
         ]
         joining_nodes = [node for node in self._nodes if node not in first_nodes]
         if not (self._start_nodes(first_nodes) and self._start_nodes(joining_nodes)):
-            if self._stop.is_set():
+            if self._is_stopping:
                 return 0
             print(f"the cluster did not start: see {self._directory}/*.log", file=sys.stderr)
             return EXIT_NOT_READY
@@ -114,7 +118,8 @@ class Demo:
             node.start()
         deadline = time.monotonic() + READY_TIMEOUT_S
         while not all(node.is_ready() for node in nodes):
-            if time.monotonic() > deadline or self._stop.wait(POLL_INTERVAL_S):
+            time.sleep(POLL_INTERVAL_S)
+            if self._is_stopping or time.monotonic() > deadline:
                 return False
             self._print_logs()
             if any(node.exit_code is not None for node in nodes):
@@ -124,7 +129,8 @@ class Demo:
     def _watch_nodes(self) -> None:
         """Print the logs until a signal stops the demo or all nodes have ended."""
         running = list(self._nodes)
-        while running and not self._stop.wait(POLL_INTERVAL_S):
+        while running and not self._is_stopping:
+            time.sleep(POLL_INTERVAL_S)
             self._print_logs()
             for node in [node for node in running if node.exit_code is not None]:
                 running.remove(node)
@@ -132,10 +138,10 @@ class Demo:
 
     def _stop_nodes(self) -> None:
         """Send SIGTERM to all started nodes, wait for them, and print the rest of their logs."""
-        print("\nstopping ...", flush=True)
         running = [node for node in self._nodes if node.process is not None]
         for node in running:
             node.signal(signal.SIGTERM)
+        print("\nstopping ...", flush=True)  # only now, because it raises if the terminal is gone
         for node in running:
             node.wait()
         self._print_logs()

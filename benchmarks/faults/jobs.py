@@ -10,7 +10,7 @@ import json
 import logging
 import signal
 import sys
-import threading
+import time
 import warnings
 from pathlib import Path
 
@@ -66,10 +66,11 @@ def _rq(port):
 
 
 def _produce(add, worker_log):
-    has_to_stop = threading.Event()
-    signal.signal(signal.SIGTERM, lambda *_: has_to_stop.set())
+    received_signals = []  # not an event, because a signal handler must not take a lock
+    signal.signal(signal.SIGTERM, lambda received, _: received_signals.append(received))
     number = 0
-    while not has_to_stop.wait(EVERY_S):
+    while not received_signals:
+        time.sleep(EVERY_S)
         if number - worker_log.read_bytes().count(b"done") >= AHEAD_MAX:
             continue
         number += 1

@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from threading import Event, Thread
+from threading import Thread
 from typing import Final
 
 import attrs
@@ -36,6 +36,19 @@ LAST_WRITES_TIMEOUT_S: Final = 20.0  # abort the switchover after this long with
 _READ_TIMEOUT_S: Final = 0.1
 _LAYOUT_RETRY_S: Final = 1.0
 _SWITCH_BACKLOG_MAX_BYTES: Final = 1 << 20  # a larger backlog would pause writers for too long
+
+
+@attrs.define
+class _SwitchRequest:
+    """The operator's request for the switchover.
+
+    This is not a `threading.Event`, whose lock a signal handler could wait for without end.
+    """
+
+    is_pending: bool = False
+
+    def submit(self, *_: object) -> None:
+        self.is_pending = True
 
 
 class LiveImport:
@@ -78,17 +91,17 @@ class LiveImport:
             PsyncRejected: A server does not allow replication. Nothing has been written.
             Failed: The import cannot continue.
         """
-        with _listen_for_switch_request() as switch_requested:
+        with _listen_for_switch_request() as switch_request:
             layout = fetch_layout(self._seed_server)
-            while not self._follow(layout, switch_requested):
+            while not self._follow(layout, switch_request):
                 layout = self._wait_for_layout(layout)
 
-    def _follow(self, layout: Layout, switch_requested: Event) -> bool:
+    def _follow(self, layout: Layout, switch_request: _SwitchRequest) -> bool:
         """Replicate from the masters in `layout`, and return True after the switchover.
 
         `layout.slots` maps each Redis master's address to its hash slots. HOLDEXPIRY pauses key
         expiry in the target, because the masters replicate their own expirations. The operator sets
-        `switch_requested` to move the applications to the target.
+        `switch_request` to move the applications to the target.
 
         Return False if the import must start over with a new layout and new connections.
         """
@@ -105,18 +118,20 @@ class LiveImport:
             while True:
                 try:
                     self._copy_initial_data()
-                    switch_requested.clear()  # ignore requests made during the initial copy
+                    switch_request.is_pending = (
+                        False  # ignore requests made during the initial copy
+                    )
                     self._report.print_message(
                         f"{self._report.key_count} keys copied; now replicating new writes. Press"
                         " Enter to switch (or send SIGUSR1)"
                     )
-                    return self._follow_until_switched(layout, switch_requested)
+                    return self._follow_until_switched(layout, switch_request)
                 except FullResyncNeeded as error:
                     self._report.print_message(f"{error}: copying everything again")
                     if len(self._sources) > 1:
                         return False
 
-    def _follow_until_switched(self, layout: Layout, switch_requested: Event) -> bool:
+    def _follow_until_switched(self, layout: Layout, switch_request: _SwitchRequest) -> bool:
         """Apply writes until a switchover succeeds (True) or the layout changes (False).
 
         The layout is the assignment of hash slots to Redis masters. A requested switchover waits
@@ -126,14 +141,14 @@ class LiveImport:
         while True:
             self._copy_writes()
             backlog_bytes = sum([source.spool.unread_bytes for source in self._sources])
-            should_switch = switch_requested.is_set() and backlog_bytes < _SWITCH_BACKLOG_MAX_BYTES
+            should_switch = switch_request.is_pending and backlog_bytes < _SWITCH_BACKLOG_MAX_BYTES
             if len(layout.slots) > 1 and self._poll_for_layout_change(layout, force=should_switch):
                 self._report.print_message(
                     "the slots of the Redis Cluster have moved: copying everything again"
                 )
                 return False
             if should_switch:
-                switch_requested.clear()
+                switch_request.is_pending = False
                 if self._try_switchover():
                     return True
 
@@ -385,19 +400,19 @@ def _abort_switch_on_failure() -> Iterator[None]:
 
 
 @contextmanager
-def _listen_for_switch_request() -> Iterator[Event]:
-    """Yield an event that is set when the operator presses Enter or sends SIGUSR1."""
-    switch_requested = Event()
+def _listen_for_switch_request() -> Iterator[_SwitchRequest]:
+    """Yield a request that becomes pending when the operator presses Enter or sends SIGUSR1."""
+    switch_request = _SwitchRequest()
 
     def read_stdin() -> None:
-        """Set the event for each line on standard input, until that is closed."""
+        """Submit the request for each line on standard input, until that is closed."""
         with suppress(ValueError, OSError):  # standard input may be closed
             while sys.stdin.readline():
-                switch_requested.set()
+                switch_request.submit()
 
-    previous_handler = signal.signal(signal.SIGUSR1, lambda *_: switch_requested.set())
+    previous_handler = signal.signal(signal.SIGUSR1, switch_request.submit)
     Thread(target=read_stdin, name="enter", daemon=True).start()
     try:
-        yield switch_requested
+        yield switch_request
     finally:
         signal.signal(signal.SIGUSR1, previous_handler)
