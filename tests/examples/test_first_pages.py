@@ -157,6 +157,18 @@ def test_the_readme_shows_an_embedded_node(terminals):
     assert ["1\n", "2\n"] == printed
 
 
+def test_pytest_does_not_compile_an_installed_leto_again(terminals):
+    (terminals.folder / "test_loaders.py").write_text(
+        "import leto.raft, leto_adapters.errors, leto_sim.faults\n"
+        "def test_loaders():\n"
+        "    for module in (leto.raft, leto_adapters.errors, leto_sim.faults):\n"
+        "        assert 'Rewriting' not in repr(module.__loader__)\n"
+    )
+    (terminals.folder / "pyproject.toml").unlink()  # it puts the sources on the path
+
+    assert "1 passed" in terminals.run("pytest test_loaders.py")
+
+
 @pytest.mark.thorough
 def test_django_survives_a_dead_host_as_the_readme_says(terminals):
     guide = (ROOT / "docs/how-to/replicate-a-database.md").read_text()
