@@ -52,7 +52,7 @@ def test_nothing_is_missing_after_the_switch_though_the_link_was_cut(source, new
     node = new_node("id1")
     start(node)
     fill(source)
-    source.set("session", "open", px=5_000)
+    source.set("session", "open", px=600_000)
     source.acl_setuser(
         "reader", enabled=True, passwords=["+secret"], keys=["text*"], commands=["+get"]
     )

@@ -60,28 +60,29 @@ def names(count, text="k{}"):
 
 
 # By what is limited: a request just below the limit, one just above it, and the error.
+# They are built on demand, because they take 200 MB.
 LIMITS = {
-    "command": (
+    "command": lambda: (
         ["ECHO", "x" * (64 * MIB - 100)],
         ["ECHO", "x" * (64 * MIB + 1)],
         "ERR Protocol error: invalid bulk length",
     ),
-    "write": (
+    "write": lambda: (
         ["SET", "a", "x" * (32 * MIB - 100)],
         ["SET", "a", "x" * (32 * MIB)],
         "ERR the command has 33554465 bytes, but the limit is 33554432",
     ),
-    "arguments": (
+    "arguments": lambda: (
         ["SINTER", *names(99_999)],
         ["SINTER", *names(100_000)],
         "ERR 'sinter' takes at most 100000 arguments",
     ),
-    "settings": (
+    "settings": lambda: (
         ["CONFIG", "GET", *names(998, "k{}*")],
         ["CONFIG", "GET", *names(100_000, "k{}*")],
         "ERR 'config' takes at most 1000 arguments",
     ),
-    "prefixes": (
+    "prefixes": lambda: (
         ["CLIENT", "TRACKING", "ON", "BCAST", *["PREFIX", "a", "PREFIX", "b"] * 249],
         [
             "CLIENT",
@@ -92,62 +93,62 @@ LIMITS = {
         ],
         "ERR 'client' takes at most 1000 arguments",
     ),
-    "patterns": (
+    "patterns": lambda: (
         ["PSUBSCRIBE", *names(9_999, "k{}*")],
         ["PSUBSCRIBE", *names(10_000, "k{}*")],
         "ERR 'psubscribe' takes at most 10000 arguments",
     ),
-    "rules": (
+    "rules": lambda: (
         ["ACL", "SETUSER", "eve", f"({' '.join(names(990, '~k{}'))})"],
         ["ACL", "SETUSER", "eve", f"({' '.join(names(100_000, '~k{}'))})"],
         "ERR a user has at most 1000 rules",
     ),
-    "all rules": (
+    "all rules": lambda: (
         ["ACL", "SETUSER", "bob", *names(990, "~k{}")],
         ["ACL", "SETUSER", "bob", *names(20, "~more{}")],
         "ERR a user has at most 1000 rules",
     ),
-    "pattern": (
+    "pattern": lambda: (
         ["KEYS", "[^a]" * 1_024],
         ["KEYS", "[^a]" * 1_025],
         "ERR a pattern has at most 4096 bytes",
     ),
-    "pattern of a user": (
+    "pattern of a user": lambda: (
         ["ACL", "SETUSER", "ann", f"(~{'k' * 4_090})"],
         ["ACL", "SETUSER", "ann", f"(~{'k' * 5_000})"],
         "ERR a pattern has at most 4096 bytes",
     ),
-    "steps": (
+    "steps": lambda: (
         ["EVAL", "for i = 1, 19 * 10^6 do end return 1", "0"],
         ["EVAL", "for i = 1, 21 * 10^6 do end return 1", "0"],
         "ERR the script needs too many steps",
     ),
-    "memory": (
+    "memory": lambda: (
         ["EVAL", "return #string.rep('x', 30 * 2^20)", "0"],
         ["EVAL", "return #string.rep('x', 130 * 2^20)", "0"],
         "ERR the script needs too much memory",
     ),
-    "reply to a script": (
+    "reply to a script": lambda: (
         ["EVAL", f"{LARGE} return #redis.call('MGET', 'large', 'large')", "0"],
         ["EVAL", f"{LARGE} return #redis.call('MGET', 'large', 'large', 'large')", "0"],
         "ERR the script needs too much memory",
     ),
-    "writes of a script": (
+    "writes of a script": lambda: (
         ["EVAL", "redis.call('SET', 'b', string.rep('x', 31 * 2^20)) return 1", "0"],
         ["EVAL", "redis.call('SET', 'b', string.rep('x', 33 * 2^20)) return 1", "0"],
         TOO_MUCH_ROOM,
     ),
-    "result of a script": (
+    "result of a script": lambda: (
         ["EVAL", "return string.rep('x', 31 * 2^20)", "0"],
         ["EVAL", "return string.rep('x', 33 * 2^20)", "0"],
         TOO_MUCH_ROOM,
     ),
-    "priority": (
+    "priority": lambda: (
         ["RAFT", "PRIORITY", "id1", "100"],
         ["RAFT", "PRIORITY", "id1", "101"],
         "ERR the priority must be a number from 0 to 100",
     ),
-    "lease": (
+    "lease": lambda: (
         ["RAFT", "LEASE", "60000"],
         ["RAFT", "LEASE", "60001"],
         "ERR a lease must be between 0 and 60 seconds",
@@ -157,7 +158,7 @@ LIMITS = {
 
 @pytest.mark.parametrize("limited", LIMITS)
 def test_a_request_below_a_limit_works_and_one_above_it_is_refused(node, limited):
-    below, above, error = LIMITS[limited]
+    below, above, error = LIMITS[limited]()
 
     # On a busy machine, a node may stand still, and refuse a write for that reason.
     assert wait_until(lambda: not isinstance(node.execute(*below, timeout_s=60), ErrorReply), 60)

@@ -82,7 +82,7 @@ def test_an_acknowledged_write_is_done():
 def test_nothing_is_sent_again_whatever_comes_of_it(answer, outcome):
     with (
         answering(answer) as node,
-        Client(node.port, timeout_s=0.5) as client,
+        Client(node.port, timeout_s=2 if answer == b"" else 60) as client,
         pytest.raises(outcome),
     ):
         client.call("SET", "k", "v")

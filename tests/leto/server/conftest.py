@@ -42,6 +42,7 @@ from leto_sim.systems.servers.observer import INVARIANTS_INTERVAL_TURNS
 
 NOBODY = ConnectionId(0)
 
+STEPS_AT_ONE_TIME_MAX = 20_000  # a livelock reaches this within seconds
 QUICK = Config(
     election_timeout_min_us=200_000, election_timeout_max_us=400_000, heartbeat_interval_us=50_000
 )
@@ -455,17 +456,18 @@ class World:
 
     def settle(self):
         """Until nothing happens any more unless time passes."""
-        for _ in range(1_000_000):
-            while self.queue:
+        for _ in range(STEPS_AT_ONE_TIME_MAX):
+            if self.queue:
                 machine, server, event = self.queue.popleft()
                 if server is machine.server:  # not for a process that is gone
                     machine.handle(event)
+                continue
             due = [m for m in self.machines if self._is_due(m)]
             if not due:
                 return
             for machine in due:
                 machine.handle(ClockTicked())
-        raise AssertionError("it never becomes quiet")
+        raise AssertionError("livelock: the nodes keep working although no time passes")
 
     def run(self, milliseconds):
         """Let time pass."""

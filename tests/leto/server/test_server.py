@@ -338,3 +338,12 @@ def test_many_small_entries_do_not_rewrite_a_large_snapshot(world):
     assert OK == client.execute(f"SET medium {'x' * 10_000}")  # a quarter of the snapshot
     world.run(100)
     assert first_files != snapshot_files()
+
+
+def test_the_world_of_these_tests_reports_a_livelock(world):
+    machine = world.founded()
+    machine.handle = machine.tell  # each event causes another
+    machine.tell(object())
+
+    with pytest.raises(AssertionError, match="livelock"):
+        world.settle()
