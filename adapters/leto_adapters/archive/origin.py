@@ -17,7 +17,7 @@ from typing import Final
 from leto.raft.types import Index
 from leto_adapters.archive.folders import Folder, is_folder_name
 from leto_adapters.runtime.directory import sync_directory
-from leto_adapters.stored_files.backup_file import atomic_write
+from leto_adapters.stored_files.atomic import atomic_write
 
 _LAST_FOLDER_FILE: Final = "archive-folder"
 _RESTORED_FROM_FILE: Final = "restored-from"

@@ -24,7 +24,8 @@ from leto_adapters.commands.backup import describe_backup, fetch_backup
 from leto_adapters.commands.databases import export_sqlite
 from leto_adapters.commands.restore_flags import add_cutoff_flags, add_history_flag
 from leto_adapters.restoring.selection import Selection
-from leto_adapters.stored_files.backup_file import Description, atomic_write
+from leto_adapters.stored_files.atomic import atomic_write
+from leto_adapters.stored_files.backup_file import Description
 
 LISTED_KEYS_MAX: Final = 20
 

@@ -5,7 +5,6 @@ was forgotten for weeks must not vouch that a node is stopped.
 """
 
 import json
-import os
 from pathlib import Path
 
 import attrs
@@ -18,6 +17,7 @@ from leto_adapters.errors import Failed
 from leto_adapters.recovery.observations import Observations, Request, Shard
 from leto_adapters.recovery.planner import make_plan
 from leto_adapters.recovery.shards import follow_rebuild
+from leto_adapters.stored_files.atomic import replace_file
 
 
 @attrs.frozen
@@ -67,13 +67,9 @@ def save_state(path: Path, state: State) -> None:
     Raises:
         Failed: The file cannot be written.
     """
-    partial = path.with_name(f"{path.name}.partial")
+    content = json.dumps(_CONVERTER.unstructure(state), indent=1).encode()
     try:
-        with partial.open("w") as file:
-            json.dump(_CONVERTER.unstructure(state), file, indent=1)
-            file.flush()
-            os.fsync(file.fileno())
-        partial.replace(path)
+        replace_file(path, content, mode=0o666)
     except OSError as error:
         raise Failed(f"cannot write {path}: {error.strerror}; choose another --state") from error
 

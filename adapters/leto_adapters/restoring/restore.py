@@ -37,7 +37,7 @@ from leto_adapters.restoring.point_in_time import State
 from leto_adapters.restoring.selection import find_shard
 from leto_adapters.restoring.staging import Staged
 from leto_adapters.runtime.disk import Files
-from leto_adapters.stored_files.backup_file import atomic_write
+from leto_adapters.stored_files.atomic import atomic_write
 from leto_adapters.stored_files.new_node import NO_EPOCH_WARNING, create_empty_directory
 
 _DATABASE_NAME_NOTE: Final = (

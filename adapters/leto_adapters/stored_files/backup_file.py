@@ -17,18 +17,15 @@ atomically, so an incomplete backup never has the final name.
 import json
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 from struct import Struct
-from tempfile import mkstemp
 from typing import BinaryIO, Final, TypeAlias
 
 import attrs
 
 from leto_adapters.errors import Failed
-from leto_adapters.runtime.directory import sync_directory
-from leto_adapters.runtime.disk import sync_descriptor
+from leto_adapters.stored_files.atomic import atomic_write
 
 Description: TypeAlias = Mapping[str, str | int]
 
@@ -93,28 +90,6 @@ def _encode_backup(
     yield _MULTI_SHARD_MAGIC + json.dumps(descriptions).encode() + b"\n"
     for shard_index, chunk in chunks:
         yield _CHUNK_HEADER.pack(shard_index, len(chunk)) + chunk
-
-
-@contextmanager
-def atomic_write(path: Path) -> Iterator[tuple[BinaryIO, Path]]:
-    """Yield a temporary file and its path; on success, sync it and rename it to `path`."""
-    try:
-        descriptor, temporary_name = mkstemp(
-            prefix=f"{path.name}.", suffix=".partial", dir=path.parent
-        )
-        temporary_path = Path(temporary_name)  # `mkstemp` makes the file readable only by its owner
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                yield file, temporary_path
-                file.flush()
-                sync_descriptor(descriptor)
-            temporary_path.replace(path)
-        finally:
-            temporary_path.unlink(missing_ok=True)
-    except OSError as error:
-        error.filename = str(path)  # report the user's path, not the temporary one
-        raise
-    sync_directory(path.absolute().parent)
 
 
 def read_backup(path: Path) -> Sequence[Backup]:
