@@ -8,7 +8,6 @@ from leto.kv import KeyValueMachine
 from leto.raft.types import Index
 from leto.resp import Reply, Request
 from leto_sim import faults
-from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.runs.cluster_system import SAME_CONTENT
 from leto_sim.systems.servers.checks.history import History
 from leto_sim.systems.servers.checks.key_comparison import (
@@ -71,11 +70,6 @@ class KeyValueSystem(ServerSystem):
         """True if a fault may have held up messages between running servers."""
         has_unknown_faults = self.has_healed_quorum_first or bool(self.under_test.faults)
         return has_unknown_faults or not _DELAYING_FAULTS.isdisjoint(self.journal.fault_counts)
-
-    @property
-    def has_installed_snapshot(self) -> bool:
-        """True if a node has skipped log entries, and with them the replies to its own writes."""
-        return CoveragePoint.SNAPSHOT_INSTALLED.title in self.checkers.coverage.counts
 
     # --- The ending ---
 
