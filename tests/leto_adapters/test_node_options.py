@@ -23,7 +23,7 @@ from leto_adapters.database import connect, start_node
 from leto_adapters.database.node.hosting import Hosts
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.database.storage.machine import PageMachine
-from leto_adapters.node_options import DEFAULTS, VALUE_TYPES, NodeKeywords
+from leto_adapters.node_options import DEFAULTS, VALUE_TYPES, NodeKeywords, ValueType
 from leto_adapters.replicated import lifecycle, replicate, replicate_blocking
 from leto_adapters.startup.options import FLAGS
 
@@ -199,3 +199,12 @@ def test_the_command_reads_a_pipe_once_and_lets_a_missing_file_appear_later():
 
     assert ("piped",) == planned.value.args[0].settings.secrets
     assert 1 == command.main(["d", "--secret-file=absent"])
+
+
+def test_the_database_keeps_a_zero_for_any_type_that_accepts_it(tmp_path, monkeypatch):
+    size = ValueType("BYTES", "a size", lambda value: type(value) is int, int)
+    monkeypatch.setitem(VALUE_TYPES, "priority", size)
+
+    settings = NodeSettings.of(tmp_path, priority=0, http=0)
+
+    assert (0, None) == (settings.priority, settings.http)
