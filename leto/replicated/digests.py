@@ -5,11 +5,13 @@ fingerprints, so that they are not compared with those of earlier releases.
 """
 
 import re
+from collections.abc import Collection
 from hashlib import blake2b
 from typing import Final, TypeAlias
 
 from leto.replicated import collection_types
 from leto.replicated.collection_types import Chunks
+from leto.replicated.effects.reconstruction import reconstructing_type
 from leto.replicated.encoding import to_bytes
 from leto.replicated.machine import Machine, context_of, walk_fields
 from leto.replicated.pydantic_support import UNSET
@@ -19,34 +21,45 @@ from leto.steps import Steps
 Digests: TypeAlias = dict[str, list[str]]
 """The fingerprint of the type and the digest of the content, by the path of each field."""
 
+RECONSTRUCTED: Final = " reconstructed"
+"""The suffix of the path for a second digest of a field; see `effects.reconstruction`."""
+
 _CHUNKS_PER_STEP: Final = 4  # about 2 ms for small records
 # A version that lacks a field cannot know whether it was set to its default explicitly.
 _UNSET_NAMES: Final = re.compile(rb',"%b":\[[^]]*]' % UNSET.encode())
 
 
-def digest_fields(machine: Machine, schema: Schema) -> Steps[Digests]:
-    """Freeze the fields now, and return the steps that digest them."""
+def digest_fields(
+    machine: Machine, schema: Schema, reconstructed: Collection[str] = ()
+) -> Steps[Digests]:
+    """Freeze the fields now, and return the steps that digest them; `reconstructed` ones twice."""
     view = context_of(machine).undo_log.freeze()
     chunks = {
         path: field.stored_type.encode_chunks(vars(owner)[field.name], view)
         for path, owner, field in walk_fields(machine)
     }
+    for path, owner, field in walk_fields(machine):
+        if path in reconstructed:
+            chunks[path + RECONSTRUCTED] = reconstructing_type(field.stored_type).encode_chunks(
+                vars(owner)[field.name], context_of(machine).undo_log.freeze()
+            )
     return _digest_chunks(chunks, schema)
 
 
 def _digest_chunks(chunks: dict[str, Chunks], schema: Schema) -> Steps[Digests]:
     digests, work = {}, 0.0
     chunk_limits = collection_types.CHUNK_ELEMENTS, collection_types.CHUNK_BYTES
-    for field in schema.definitions[FIELDS].members:
+    for path, field_chunks in chunks.items():
+        field = schema.definitions[FIELDS].by_name[path.removesuffix(RECONSTRUCTED)]
         digest = blake2b(digest_size=8)
-        for chunk, size in chunks[field.name]:
+        for chunk, size in field_chunks:
             digest.update(_UNSET_NAMES.sub(b"", to_bytes(chunk)))
             work += size
             if work >= _CHUNKS_PER_STEP:
                 work = 0.0
                 yield
         layout = to_bytes([schema.fingerprint(field.shape), field.detail, chunk_limits])
-        digests[field.name] = [blake2b(layout, digest_size=4).hexdigest(), digest.hexdigest()]
+        digests[path] = [blake2b(layout, digest_size=4).hexdigest(), digest.hexdigest()]
     return digests
 
 

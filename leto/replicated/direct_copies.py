@@ -122,7 +122,7 @@ def _dict_copier(copy_key: Convert, copy_value: Convert) -> Convert:
 
 
 def _record_copier(cls: Type, enclosing: tuple[Type, ...]) -> Convert:
-    if cls in enclosing or not (names := _stored_parameters(cls)):
+    if cls in enclosing or not (names := stored_parameters(cls)):
         raise _NeedsRoundTrip
     hints = typing.get_type_hints(cls, include_extras=True)
     fields = [(name, _build(hints.get(name, object), (*enclosing, cls))) for name in names]
@@ -139,12 +139,18 @@ def _record_copier(cls: Type, enclosing: tuple[Type, ...]) -> Convert:
     return copy_record
 
 
-def _stored_parameters(cls: Type) -> list[str]:
-    """Return the fields of a record whose constructor only validates and stores them, or none."""
+def has_generated_init(cls: Type) -> bool:
+    """Return whether `dataclasses` or attrs has written a class's `__init__`."""
     code = getattr(cls.__init__, "__code__", None)
-    is_generated = code is not None and code.co_filename.startswith(("<string>", "<attrs"))
+    return code is not None and (
+        code.co_filename.startswith("<attrs") or code.co_qualname.startswith("__create_fn__")
+    )
+
+
+def stored_parameters(cls: Type) -> list[str]:
+    """Return the fields of a record whose constructor only validates and stores them, or none."""
     has_hook = hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_post_init__")
-    if not isinstance(cls, type) or not is_generated or has_hook:
+    if not isinstance(cls, type) or not has_generated_init(cls) or has_hook:
         return []
     fields: Any = ()
     if attrs.has(cls):

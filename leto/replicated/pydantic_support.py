@@ -1,7 +1,8 @@
 """The conversion of pydantic's models and `ValidationError` to and from plain data.
 
 `PYDANTIC_LEVEL` added support for field aliases. From `EXACT_EFFECTS_LEVEL` on, the key `UNSET` of
-each model lists the fields that were not set explicitly, if there are any.
+each model lists the fields that were not set explicitly, if there are any. The key `RENAMED`
+is never stored. With it, a translation lists the fields that a validator may compute from others.
 
 Leto does not depend on pydantic, so this module recognizes its classes without importing it.
 """
@@ -16,6 +17,8 @@ from leto.levels import EXACT_EFFECTS_LEVEL, PYDANTIC_LEVEL
 from leto.replicated.codec import Type
 
 UNSET: Final = "__unset__"
+RENAMED: Final = "__renamed__"
+_MARKS: Final = (UNSET, RENAMED)
 _CONTAINERS: Final = (dict, list)
 
 
@@ -28,9 +31,7 @@ def write_model(level: int, model: Any) -> object:  # noqa: ANN401 - any model
     """Convert a model to plain data at a command level, in the form that `read_model` accepts."""
     if level < PYDANTIC_LEVEL:
         return model.model_dump(mode="json")
-    model_class: Type = type(model)
-    options = {} if _can_validate_by_name(model_class) else {"by_alias": True}
-    plain = model.model_dump(mode="json", round_trip=True, **options)
+    plain = dump_model(model)
     if level >= EXACT_EFFECTS_LEVEL:
         for inner_model, fields in _models_in(model, plain):
             explicit = inner_model.__pydantic_fields_set__
@@ -40,17 +41,31 @@ def write_model(level: int, model: Any) -> object:  # noqa: ANN401 - any model
     return plain
 
 
+def dump_model(model: Any, **options: bool) -> object:  # noqa: ANN401 - any model
+    """Return a model's fields as plain data, without `UNSET`."""
+    if not _can_validate_by_name(model.__class__):
+        options["by_alias"] = True
+    return model.model_dump(mode="json", round_trip=True, **options)
+
+
 def read_model(level: int, plain: object, model_class: Type) -> object:
     """Convert plain data to a model. The data has JSON's types, so validation is never strict."""
+    if level < EXACT_EFFECTS_LEVEL:
+        plain = without_marks(plain, (RENAMED,))
     if level < PYDANTIC_LEVEL:
         return model_class.model_validate(plain)
     options = {"by_name": True} if _can_validate_by_name(model_class) else {}
-    stripped = _without_unset(plain) if level >= EXACT_EFFECTS_LEVEL else plain
+    stripped = without_marks(plain) if level >= EXACT_EFFECTS_LEVEL else plain
     model = model_class.model_validate(stripped, strict=False, **options)
     if stripped is not plain:
-        for inner_model, fields in _models_in(model, plain):
-            inner_model.__pydantic_fields_set__.difference_update(fields.get(UNSET, ()))
+        restore_unset(model, plain)
     return model
+
+
+def restore_unset(model: object, plain: object) -> None:
+    """Mark the fields that `plain` lists under `UNSET` as not set, also in inner models."""
+    for inner_model, fields in _models_in(model, plain):
+        inner_model.__pydantic_fields_set__.difference_update(fields.get(UNSET, ()))
 
 
 def _models_in(value: Any, plain: Any) -> Iterator[tuple[Any, dict[str, Any]]]:  # noqa: ANN401 - any value
@@ -59,7 +74,7 @@ def _models_in(value: Any, plain: Any) -> Iterator[tuple[Any, dict[str, Any]]]: 
         yield from _models_in(value.root, plain)
     elif type(plain) is dict and not isinstance(value, Mapping):
         for name, part in plain.items():
-            if type(part) in _CONTAINERS and name != UNSET:
+            if type(part) in _CONTAINERS and name not in _MARKS:
                 yield from _models_in(getattr(value, name, None), part)
         if hasattr(value, "__pydantic_fields_set__"):
             yield value, plain
@@ -72,18 +87,18 @@ def _models_in(value: Any, plain: Any) -> Iterator[tuple[Any, dict[str, Any]]]: 
                 yield from _models_in(element, part)
 
 
-def _without_unset(plain: Any) -> Any:  # noqa: ANN401 - plain data
-    """Return a copy of plain data without the keys `UNSET`, or the data itself if it has none."""
+def without_marks(plain: Any, marks: tuple[str, ...] = _MARKS) -> Any:  # noqa: ANN401 - plain data
+    """Return a copy of plain data without these keys, or the data itself if it has none."""
     if type(plain) not in _CONTAINERS:
         return plain
     result = plain
     for key, part in plain.items() if type(plain) is dict else enumerate(plain):
         if type(part) in _CONTAINERS:
-            stripped = None if key == UNSET else _without_unset(part)
+            stripped = None if key in marks else without_marks(part, marks)
             if stripped is not part:
                 result = plain.copy() if result is plain else result
                 result[key] = stripped
-                if key == UNSET:
+                if key in marks:
                     del result[key]
     return result
 

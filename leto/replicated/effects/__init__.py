@@ -6,6 +6,7 @@
 - `differences` turns that into changes. It matches sequences with `alignment`, and
   rejects what `default_factories` finds.
 - `field_writer` makes the changes in a machine, by means of `application` and `operations`.
-  `translation` rewrites them for another version's types.
+  `translation` rewrites them for another version's types, and `reconstruction` follows those
+  of Leto 0.6.
 - `shortcuts` saves the leader most of that work for a command that changes only a few elements.
 """

@@ -23,6 +23,7 @@ from leto.replicated.effects.formats import (
     Step,
 )
 from leto.replicated.effects.journal import Journal
+from leto.replicated.effects.reconstruction import ReconstructedKeys
 from leto.replicated.encoding import to_bytes
 from leto.replicated.schema.model import Plain
 from leto.replicated.sorted_contents import SharedSortedDict
@@ -46,6 +47,7 @@ class ChangeApplier:
         self.decoded: dict[int, object] = {}
         self._undo_log = undo_log
         self._journal = journal
+        self._reconstructed = ReconstructedKeys()
 
     def apply(self, stored_type: Any, old: Any, change: Change) -> Any:
         """Change a collection in place or build a new value, and return what to store.
@@ -94,14 +96,14 @@ class ChangeApplier:
         key_type, element = target.stored_type.key, target.stored_type.element
         for plain_key in removed:
             key = key_type.codec.decode(plain_key)
-            operations.delete_key(target, _stored_equivalent(target, key_type, key))
+            operations.delete_key(target, self._find_stored(target, key_type, key))
         for plain_key, change in entries:
             key = key_type.codec.decode(plain_key)
             if change[0] == INSERT:
                 operations.require_new(target, key)
                 value = self._decode(element, change[1])
             else:
-                key = _stored_equivalent(target, key_type, key)
+                key = self._find_stored(target, key_type, key)
                 value = self.apply(element, dict.__getitem__(target, key), change)
             operations.set_key(target, key, value)
         if order and not isinstance(target, SharedSortedDict):
@@ -132,32 +134,39 @@ class ChangeApplier:
             if step[0] == ADD:
                 operations.add_element(target, value)
             else:
-                value = _stored_equivalent(target, element, value, step[2])
+                value = self._find_stored(target, element, value, step[2])
                 operations.remove_element(target, value, step[2])
 
+    def _find_stored(
+        self, target: Any, value_type: ValueType, decoded: object, position: int | None = None
+    ) -> object:
+        """Return the key or element of a collection to which a decoded one refers.
 
-def _stored_equivalent(
-    target: Any, value_type: ValueType, decoded: object, position: int | None = None
-) -> object:
-    """Return the key or element of a collection to which a decoded one refers.
+        That is usually an equal one. But NaN, a record that is compared by identity, and a model
+        that has filled a private cache equal no copy of themselves. They are found by their
+        encoding. Lastly, the log or a snapshot may be that of Leto 0.6; see `reconstruction`.
 
-    That is usually an equal one. But NaN, a record that is compared by identity, and a model that
-    has filled a private cache equal no copy of themselves. They are found by their encoding.
-
-    Raises:
-        KeyError: No element has that encoding, or several have it.
-    """
-    if decoded in target:
-        return decoded
-    encode = value_type.codec.encode_unchecked
-    wanted = to_bytes(encode(decoded))
-    has_position = position is not None and type(target) is not SharedSet and position < len(target)
-    if has_position and to_bytes(encode(target[position])) == wanted:
-        return target[position]
-    matches = [each for each in target if to_bytes(encode(each)) == wanted]
-    if len(matches) != 1:
-        raise KeyError(decoded)
-    return matches[0]
+        Raises:
+            KeyError: No element matches, or several have that encoding.
+        """
+        if decoded in target:
+            return decoded
+        encode = value_type.codec.encode_unchecked
+        wanted = to_bytes(encode(decoded))
+        has_position = (
+            position is not None and not isinstance(target, SharedSet) and position < len(target)
+        )
+        if has_position and to_bytes(encode(target[position])) == wanted:
+            return target[position]
+        with suppress(KeyError):
+            return self._reconstructed.find(target, value_type, decoded)
+        matches = [each for each in target if to_bytes(encode(each)) == wanted]
+        if len(matches) > 1:
+            raise KeyError(decoded)
+        if matches:
+            return matches[0]
+        self._reconstructed.add_all(target, value_type)
+        return self._reconstructed.find(target, value_type, decoded)
 
 
 def _apply_list_step(target: list[Any], step: Step, decode: Callable[[Plain], object]) -> None:

@@ -3,28 +3,19 @@
 A factory is code, so it is not stored. A decoded `defaultdict` gets the type of its values instead.
 """
 
-import typing
 from collections import defaultdict
-from contextlib import suppress
 from functools import cache
-from typing import Any, get_args
+from typing import Any
 
 from leto.replicated.codec import NotPlain, Type, origin_of
+from leto.replicated.stored.structure import inner_classes
 from leto.replicated.values import parts_of
 
 
 @cache
 def has_defaultdict(annotation: Type) -> bool:
     """Return whether a type, or a field of one of its records or their subclasses, is one."""
-    found = [annotation]
-    for current in found:  # grows meanwhile
-        origin, inner = origin_of(current), list(get_args(current))
-        if isinstance(origin, type):
-            with suppress(NameError):
-                if hints := typing.get_type_hints(origin):
-                    inner += [*hints.values(), *type.__subclasses__(origin)]
-        found += [each for each in inner if each not in found and origin is not typing.ClassVar]
-    return defaultdict in map(origin_of, found)
+    return defaultdict in (origin_of(annotation), *inner_classes(annotation))
 
 
 def check_factories(value: Any, stored: Any) -> None:  # noqa: ANN401 - any value

@@ -48,7 +48,7 @@ from leto.replicated.schema.model import (
     subclasses_key,
 )
 from leto.replicated.tagged import find_class, first_spelling, is_union
-from leto.replicated.values import codec_of, substitute_type_variables
+from leto.replicated.values import codec_of, substitute_type_variables, variables_of
 
 _DEFAULT_BYTES_MAX: Final = 4_096
 _REQUIRED: Final = Parameter.empty
@@ -144,7 +144,7 @@ class _Describer:
         if annotation in self._open_aliases:
             return "scalar", annotation.__name__
         self._open_aliases.append(annotation)
-        shape = self.shape(substitute_type_variables(target, _variables_of(annotation)))
+        shape = self.shape(substitute_type_variables(target, variables_of(annotation)))
         self._open_aliases.pop()
         return shape
 
@@ -232,7 +232,7 @@ class _Describer:
                 )
                 for name, field in cls.model_fields.items()
             )
-        hints, variables = {}, _variables_of(annotation)
+        hints, variables = {}, variables_of(annotation)
         with suppress(NameError):  # a subclass that is never stored may have any annotations
             hints = typing.get_type_hints(cls)
         if attrs.has(cls):
@@ -314,16 +314,6 @@ def _default(value: object, factory: Type) -> object:
     if callable(factory):
         return factory() if origin_of(factory) in (list, dict, tuple) else _COMPUTED
     return _REQUIRED if value is attrs.NOTHING or value is dataclasses.MISSING else value
-
-
-def _variables_of(annotation: Type) -> dict[Any, Type]:
-    """Return the types of the type variables of a generic class, and of its generic bases."""
-    origin = origin_of(annotation)
-    variables = dict(zip(getattr(origin, "__parameters__", ()), get_args(annotation), strict=False))
-    for base in getattr(origin, "__orig_bases__", ()):
-        for variable, argument in _variables_of(base).items():
-            variables.setdefault(variable, substitute_type_variables(argument, variables))
-    return variables
 
 
 def _importable_subclasses(cls: Type) -> Iterator[type]:

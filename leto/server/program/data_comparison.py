@@ -13,22 +13,25 @@ replaying the log, unless another node with an intact past can still outvote it.
 
 With effects replication, an edit of a field's type can leave its copies different: a host may have
 dropped values in a rollback, or computed other defaults. All replies have come from the leader's
-copy, so the leader then logs that (REWRITE). The difference is reported only if it persists.
+copy, so the leader then logs that (REWRITE). The difference is reported only if it persists. The
+same holds for copies that differ only because Leto 0.6 has run an edited constructor on them.
 
 Invariants:
     1. A difference stops no node. Other than that, it replaces no data: the minority may be right.
     2. Two nodes compare a field only if it has the same type in both programs.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 import attrs
 
 from leto.levels import DESCRIBED_TYPES_LEVEL, EFFECTS_LEVEL
 from leto.raft.types import Micros, NodeId
-from leto.replicated.digests import Digests, differing_fields, digest_fields
+from leto.replicated.digests import RECONSTRUCTED, Digests, differing_fields, digest_fields
+from leto.replicated.effects.reconstruction import may_differ_by_constructors
 from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.machine import walk_fields
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.admin.check_result import (
     DIGEST_STEP_INTERVAL_US,
@@ -104,6 +107,8 @@ class DataComparison:
         self._past_digests: Digests = {}
         self._past_steps: Steps[Digests] | None = None
         self._rewritten_fields: list[str] = []
+        # The differing fields that a node of Leto 0.6 may have passed through another constructor.
+        self._fields_to_reconstruct: list[str] = []
         machine.on_comparison_request = self._apply
 
     def preview(self, reports: Iterable[Request]) -> None:
@@ -179,7 +184,9 @@ class DataComparison:
             and machine.change_log.executed[0] <= self._cluster_view.boot_last_index
         ):
             return
-        steps = digest_fields(machine.machine, machine.commands.schemas.own)
+        steps = digest_fields(
+            machine.machine, machine.commands.schemas.own, self._fields_to_reconstruct
+        )
         if name == self._past_name:
             self._past_steps, machine.result_checksum.is_withheld = steps, True
         else:
@@ -217,8 +224,30 @@ class DataComparison:
         machine, paths = self._machine, differing_fields(self._past_digests, digests)
         has_only_effects = machine.command_level >= EFFECTS_LEVEL and not machine.last_run_index
         if has_only_effects and len(self._cluster_view.raft.configuration.members) > 1:
-            return [path for path in paths if path not in machine.commands.schemas.edited_fields]
+            edited = machine.commands.schemas.edited_fields.union(self._with_constructors(paths))
+            return [path for path in paths if path not in edited]
         return paths
+
+    def _with_constructors(self, paths: Collection[str]) -> list[str]:
+        return [
+            path
+            for path, _, field in walk_fields(self._machine.machine)
+            if path in paths and may_differ_by_constructors(field.stored_type)
+        ]
+
+    def _differences_by_constructors(self, current: _Round, result: CheckResult) -> list[str]:
+        """Return the differing fields that are equal when reconstructed; have the others tried."""
+        if self._machine.command_level < EFFECTS_LEVEL:
+            return []
+        paths = self._with_constructors(result.fields)
+        self._is_due |= paths != self._fields_to_reconstruct
+        self._fields_to_reconstruct = paths
+        return [
+            path
+            for path in paths
+            for digests in [[each.get(path + RECONSTRUCTED) for each in current.digests.values()]]
+            if digests[0] is not None and digests.count(digests[0]) == len(digests)
+        ]
 
     def _report(self, current: _Round, digests: Digests) -> None:
         now = self._host.turn.now
@@ -256,9 +285,11 @@ class DataComparison:
     def _rewrite_edited_fields(self, current: _Round, result: CheckResult) -> bool:
         """Have the leader end the differences that an edit explains; return whether it tries to."""
         machine = self._machine
-        paths = [path for path in result.fields if path in machine.commands.schemas.edited_fields]
-        follows_edit = paths and machine.deployment.change_count != self._equal_at_change
-        if not follows_edit or result.is_rewritten or machine.command_level < EFFECTS_LEVEL:
+        explained = set(self._differences_by_constructors(current, result))
+        if machine.deployment.change_count != self._equal_at_change:
+            explained |= machine.commands.schemas.edited_fields
+        paths = [path for path in result.fields if path in explained]
+        if not paths or result.is_rewritten or machine.command_level < EFFECTS_LEVEL:
             self._rewrite_count = 0
             return False
         own_digests = current.digests.get(self._host.settings.name, {})
@@ -324,5 +355,6 @@ def _group_by_field(reports: dict[NodeId, Digests]) -> list[tuple[str, dict[Node
     groups: dict[tuple[str, str], dict[NodeId, bytes]] = {}
     for node_id, digests in reports.items():
         for path, (fingerprint, digest) in digests.items():
-            groups.setdefault((path, fingerprint), {})[node_id] = digest.encode()
+            if not path.endswith(RECONSTRUCTED):
+                groups.setdefault((path, fingerprint), {})[node_id] = digest.encode()
     return [(path, group) for (path, _), group in groups.items()]

@@ -1,0 +1,62 @@
+"""The import of a module that defines the class of a stored value.
+
+A command may import a subclass in its body, which only the leader runs. The other nodes learn the
+module's name from the log. Data must not make a node run arbitrary code, so they import only the
+program's own source, and never a module that is meant to run as a script.
+"""
+
+import sys
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+
+from leto.replicated import NotPlain
+
+_SCRIPTS = ("__main__", "__mp_main__")
+_LIBRARIES = sys.stdlib_module_names | {"leto", "leto_adapters", "leto_sim"}
+
+
+def import_own_module(classes: list[type], name: str) -> bool:
+    """Import a module if it belongs to the program that has these classes; return whether it does.
+
+    That is true of the classes' packages, and, unless they are installed, of their neighbours.
+
+    Raises:
+        NotPlain: The import has failed.
+    """
+    parts = name.split(".")
+    if parts[0] in _LIBRARIES or any(part in _SCRIPTS or not part.isidentifier() for part in parts):
+        return False
+    packages = {_package_of(cls.__module__) for cls in classes} - _LIBRARIES
+    own_folders = {
+        folder
+        for package in packages
+        for folder in _folders_with(package)
+        if not folder.name.endswith("-packages")
+    }
+    folders = _folders_with(parts[0])
+    is_own = bool(folders) and (parts[0] in packages or folders <= own_folders)
+    script = Path(getattr(sys.modules.get("__main__"), "__file__", None) or "").resolve()
+    if not is_own or any(each.joinpath(*parts).with_suffix(".py") == script for each in folders):
+        return False
+    try:
+        import_module(name)
+    except (Exception, SystemExit) as error:
+        raise NotPlain(f"the module {name} cannot be imported: {error!r}") from error
+    return True
+
+
+def _package_of(module_name: str) -> str:
+    """Return a module's top-level name. Under `python -m`, only its spec has the real one."""
+    spec = getattr(sys.modules.get(module_name), "__spec__", None)
+    return (module_name if spec is None else spec.name).partition(".")[0]
+
+
+def _folders_with(name: str) -> set[Path]:
+    """Return the folders that contain a top-level module or package, without importing it."""
+    if (module := sys.modules.get(name)) is not None:
+        paths = vars(module).get("__path__") or [vars(module).get("__file__")]
+    else:
+        spec = find_spec(name)
+        paths = [] if spec is None else spec.submodule_search_locations or [spec.origin]
+    return {Path(path).parent.resolve() for path in paths if path}

@@ -1,0 +1,89 @@
+"""The search for a stored value that a validator rejects for the same reason as a new one.
+
+A booking whose date had to be in the future stays stored when that date has passed. A command may
+still move it, put it into another record, or change its other fields, as it could in Python. Leto
+then validates the result, and must not blame the command for the date. So a rejection does not
+count if it has a *precedent*: a stored record, from which the new one may stem, gets it too.
+"""
+
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Any, Final
+
+from leto.levels import EFFECTS_LEVEL
+from leto.replicated.codec import NotPlain
+from leto.replicated.mutable_parts import has_mutable_part
+from leto.replicated.stored.codecs import stored_codec
+from leto.replicated.stored.rejections import Rejections, collect_rejections
+from leto.replicated.stored.structure import column_of, field_names, find_records
+
+_UNRELATED_VALUES_MAX: Final = 100
+
+
+class Precedents:
+    """The search within one command.
+
+    Args:
+        used: Yields the stored values that the command has copied, replaced or removed.
+        stored: Yields all fields of the machine. Reading an immutable value leaves no trace.
+    """
+
+    def __init__(
+        self, used: Callable[[], Iterable[object]], stored: Callable[[], Iterable[object]]
+    ) -> None:
+        self._used_values = used
+        self._used, self._stored = _RecordIndex(used), _RecordIndex(stored)
+        self._reasons: set[Hashable] = set()
+        self._tried: dict[int, object] = {}  # by identity
+
+    def cover(self, value: object, rejections: Rejections) -> bool:
+        """Return whether each rejection of a value has a precedent."""
+        unexplained = rejections.keys() - self._reasons
+        candidates = self._find_candidates(value, list(dict.fromkeys(rejections.values())))
+        while unexplained and (record := next(candidates, None)) is not None:
+            if id(record) not in self._tried:
+                self._tried[id(record)] = record
+                with collect_rejections() as found, suppress(NotPlain):
+                    stored_codec(record.__class__).round_trip(record)
+                self._reasons.update(found)
+                unexplained.difference_update(found)
+        return not unexplained
+
+    def _find_candidates(self, value: object, classes: list[type]) -> Iterator[Any]:
+        """Yield stored records of these classes, first those that are cheap to find."""
+        records = [record for cls in classes for record in find_records([value], cls)]
+        for record in records:
+            yield from self._used.find_related(record)
+        # A record may share nothing with its origin, for example if its only field is a list.
+        unrelated = list(islice(self._used_values(), _UNRELATED_VALUES_MAX))
+        for cls in classes:
+            yield from find_records(unrelated, cls)
+        for record in records:
+            if not has_mutable_part(record, EFFECTS_LEVEL):  # otherwise its origin was copied
+                yield from self._stored.find_related(record)
+
+
+class _RecordIndex:
+    """The records in some values, by their own identity and by that of each field's value."""
+
+    def __init__(self, values: Callable[[], Iterable[object]]) -> None:
+        self._values = values
+        self._by_class: dict[type, list[dict[int, object]]] = {}
+
+    def find_related(self, record: object) -> Iterator[object]:
+        """Yield the record if it is here, and for each of its fields one that shares the value."""
+        cls = type(record)
+        if cls not in self._by_class:
+            records = list(find_records(list(self._values()), cls))
+            self._by_class[cls] = [
+                dict(zip(map(id, column), records, strict=True))
+                for column in _columns(records, cls)
+            ]
+        for index, [part] in zip(self._by_class[cls], _columns([record], cls), strict=True):
+            if id(part) in index:
+                yield index[id(part)]
+
+
+def _columns(records: list[Any], cls: type) -> list[Iterable[object]]:
+    return [records, *(column_of(records, name) for name in field_names(cls))]

@@ -1,0 +1,84 @@
+"""The errors of validators and constructors that were overruled while stored data was decoded."""
+
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from traceback import walk_tb
+from typing import Any, Final, TypeAlias
+
+from leto.replicated.body_scope import CURRENT_SCOPE
+from leto.replicated.codec import Type
+from leto.replicated.pydantic_support import is_validation_error
+
+Rejections: TypeAlias = dict[Hashable, type]
+"""The innermost class that has rejected its data, by a key that identifies the reason."""
+
+_COLLECTED: Final = ContextVar[Rejections | None]("rejections", default=None)
+
+
+@contextmanager
+def collect_rejections() -> Iterator[Rejections]:
+    """Collect the errors that are overruled within the block."""
+    rejections: Rejections = {}
+    token = _COLLECTED.set(rejections)
+    try:
+        yield rejections
+    finally:
+        _COLLECTED.reset(token)
+
+
+def overrule(cls: type, error: Exception) -> None:
+    """Note that a class has rejected its data. Raise an error that says nothing about the data."""
+    if isinstance(error, RecursionError | MemoryError):
+        raise error
+    if (rejections := _COLLECTED.get()) is not None:
+        rejections.update(dict.fromkeys(_reasons_for(error), cls))
+
+
+def _reasons_for(error: Any) -> Iterator[Hashable]:  # noqa: ANN401 - it may be pydantic's
+    """Yield each violated rule, together with the value if the rule concerns a single field."""
+    if not is_validation_error(type(error)):
+        yield _source_of(error), None
+        return
+    for detail in error.errors():
+        cause, value = detail.get("ctx", {}).get("error"), detail["input"]
+        rule = _source_of(cause) if isinstance(cause, Exception) else detail["type"]
+        yield rule, None if isinstance(value, dict) else repr(value)
+
+
+def _source_of(error: Exception) -> Hashable:
+    """Identify an error by the lines that have raised it, because its text may show the time."""
+    return tuple(
+        (frame.f_code, line)
+        for frame, line in walk_tb(error.__traceback__)
+        if frame.f_globals.get("__package__") != __package__
+    )
+
+
+def overrule_hook(cls: Type, error: Exception) -> None:
+    """Call `overrule` for code that may have set further attributes, had it not raised."""
+    overrule(cls, error)
+    if _COLLECTED.get() is not None:
+        return  # the value may yet be refused
+    reason = f"{type(error).__name__}: {error!s:.200}"
+    if (scope := CURRENT_SCOPE.get()) is not None:
+        scope.failed_hooks.setdefault(cls.__name__, reason)
+    _explain_missing_attributes(cls, reason)
+
+
+def _explain_missing_attributes(cls: Type, reason: str) -> None:
+    """Add the reason to the class's `AttributeError`s. An instance may have no room for a mark."""
+    inherited = getattr(cls, "__getattr__", object.__getattribute__)
+    if getattr(inherited, "__module__", None) == __name__:
+        return
+
+    def get_missing(record: object, name: str) -> object:
+        try:
+            return inherited(record, name)
+        except AttributeError as error:
+            raise AttributeError(
+                f"{error}. A stored {cls.__name__} may have only its fields, because its"
+                f" constructor has raised {reason}. Make {name} a field or a property"
+            ) from None
+
+    cls.__getattr__ = get_missing

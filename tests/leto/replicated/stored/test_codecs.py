@@ -1,0 +1,252 @@
+"""A stored value keeps its logged fields, whatever its class makes of them later."""
+
+import pytest
+
+from leto.replicated import NotPlain
+from leto.replicated.machine import context_of
+from tests.support.programs import EffectsLog, load, restored
+
+PRELUDE = """
+import pydantic, typing_extensions
+from collections import Counter
+from pydantic import AfterValidator, Field, FutureDatetime, RootModel
+from pydantic import field_serializer, field_validator, model_validator
+def judge(number):
+    return rule(number)
+def accept(number):
+    if number < 0:
+        raise ValueError("negative")
+    return number
+def reject(number):
+    if number == 7:
+        raise ValueError("expired")
+    return accept(number)
+def rewrite(number):
+    return accept(number) + 100
+rule = accept
+Judged = Annotated[int, AfterValidator(judge)]
+"""
+APP = """
+class App(Machine, effects=True):
+    items: dict[int, Item]
+    @command
+    def run(self, code: str) -> Item | None:
+        exec(code, globals(), {"items": self.items})
+        return self.items.get(0)
+"""
+FIELDS = "\n number: int\n notes: NOTES\n"
+HOOK = "object.__setattr__(self, 'number', judge(self.number))"
+MODEL = "class Item(BaseModel, frozen=True):"
+CLASSES = {
+    "dataclass": f"@record\nclass Item:{FIELDS} def __post_init__(self): {HOOK}",
+    "slots": f"@dataclass(frozen=True, slots=True)\nclass Item:{FIELDS} def __post_init__(self): {HOOK}",
+    "own __init__": f"@record\nclass Item:{FIELDS} def __init__(self, number, notes):"
+    " vars(self).update(number=judge(number), notes=notes)",
+    "attrs hook": f"@attrs.frozen\nclass Item:{FIELDS} def __attrs_post_init__(self): {HOOK}",
+    "attrs converter": f"@attrs.frozen\nclass Item:{FIELDS} number = attrs.field(converter=judge)",
+    "attrs validator": f"@attrs.frozen(cache_hash=True)\nclass Item:{FIELDS}"
+    " number = attrs.field(validator=lambda _, __, number: judge(number))",
+    "pydantic dataclass": "@pydantic.dataclasses.dataclass(frozen=True)\n"
+    f"class Item:{FIELDS} number: Judged",
+    "annotated": f"{MODEL}{FIELDS} number: Judged",
+    "plain validator": f"{MODEL}{FIELDS} number: Annotated[int, pydantic.PlainValidator(judge)]",
+    "model_post_init": f"{MODEL}{FIELDS} def model_post_init(self, _): {HOOK}",
+    "before": f"{MODEL}{FIELDS} @model_validator(mode='before')\n"
+    " def check(cls, data): data['number'] = judge(data['number']); return data",
+    "after": f"{MODEL}{FIELDS} @model_validator(mode='after')\n def check(self): {HOOK}; return self",
+    "wrap": f"{MODEL}{FIELDS} @model_validator(mode='wrap')\n"
+    f" def check(cls, data, handler): self = handler(data); {HOOK}; return self",
+}
+
+
+def program(types):
+    return load(PRELUDE + types + APP)
+
+
+def stored(types, value):
+    scope = program(types)
+    log = EffectsLog(scope["App"](), scope["App"]())
+    log.call("run", f"items[0] = {value}")
+    return log, scope
+
+
+def restarted(log, scope):
+    return restored(scope["App"](), log.leader.snapshot(1 << 20)).machine
+
+
+def copies(log, scope):
+    machines = [*(node.machine for node in log.nodes), restarted(log, scope)]
+    return [dict(machine.items.items()) for machine in machines]
+
+
+@pytest.mark.parametrize("rule", ["reject", "rewrite"])
+@pytest.mark.parametrize("name", CLASSES)
+def test_an_old_value_can_be_read_changed_moved_and_returned(name, rule):
+    log, scope = stored(CLASSES[name].replace("NOTES", "list[str]"), "Item(number=7, notes=[])")
+    expected = scope["Item"](number=7, notes=["seen"])
+    scope["rule"] = scope[rule]
+
+    result = log.call("run", "items[0].notes.append('seen')")
+    log.call("run", "items[1] = items.pop(0)")
+
+    assert expected == result
+    assert [{1: expected}] * 3 == copies(log, scope)
+
+
+@pytest.mark.parametrize("name", CLASSES)
+def test_an_old_value_can_be_stored_again_but_excuses_no_other_invalid_one(name):
+    log, scope = stored(CLASSES[name].replace("NOTES", "str"), "Item(number=7, notes='')")
+    scope["rule"] = scope["reject"]
+
+    log.call("run", "items[1] = items[0]")
+    with pytest.raises(NotPlain, match="the field items"):
+        log.call(
+            "run", "items[0] = copy.copy(items[0]); object.__setattr__(items[0], 'number', -1)"
+        )
+
+    assert [[7]] * 3 == [[each.number for each in set(c.values())] for c in copies(log, scope)]
+
+
+INNER = """
+class Inner(BaseModel, frozen=True):
+    number: Judged = Field(alias="Number")
+    unset: int = 0
+class Other(BaseModel, frozen=True):
+    unset: int = 0
+@record
+class Plain:
+    number: int
+    def __post_init__(self): object.__setattr__(self, "number", judge(self.number))
+class Keys(typing_extensions.TypedDict):
+    number: Judged
+class Pair(NamedTuple):
+    number: Judged
+"""
+
+
+@pytest.mark.parametrize("rule", ["reject", "rewrite"])
+@pytest.mark.parametrize(
+    "annotation, value",
+    [
+        ("list[Inner]", "[Inner(Number=7)]"),
+        ("Other | Inner | None", "Inner(Number=7)"),
+        ("dict[Judged, tuple[Judged, date]]", "{7: (7, date.max)}"),
+        ("Plain", "Plain(7)"),
+        ("Keys", "{'number': 7}"),
+        ("Pair", "Pair(7)"),
+        ("RootModel[list[Judged]]", "[7]"),
+        ("'Judged | Item'", "Item(part=Item(part=7))"),
+    ],
+)
+def test_the_parts_of_a_model_keep_their_values(annotation, value, rule):
+    log, scope = stored(f"{INNER}{MODEL}\n part: {annotation}", f"Item(part={value})")
+    expected, snapshot = log.leader.machine.items[0], list(log.leader.snapshot(1 << 20))
+
+    scope["rule"] = scope[rule]
+
+    assert [{0: expected}] * 3 == copies(log, scope)
+    assert snapshot == list(restored(scope["App"](), snapshot).snapshot(1 << 20))
+
+
+def test_a_booking_whose_time_has_passed_can_be_cancelled():
+    booking = MODEL + "\n starts: %s\n seats: int = Field(1, ge=0)"
+    old, new = (program(booking % name)["App"]() for name in ("datetime", "FutureDatetime"))
+    log = EffectsLog(old, new)
+    log.call("run", "items[0] = Item(starts=datetime(2001, 1, 1))")
+    log.leader = log.nodes[1]
+
+    cancelled = log.call("run", "items[0] = items[0].model_copy(update={'seats': 0})")
+
+    assert (2001, 0) == (cancelled.starts.year, old.items[0].seats)
+    with pytest.raises(NotPlain, match="greater than or equal"):
+        log.call("run", "items[0] = items[0].model_copy(update={'seats': -1})")
+
+
+@pytest.mark.parametrize("rule", ["reject", "rewrite"])
+def test_validators_convert_removed_fields_and_other_types_but_nothing_else(rule):
+    log, _ = stored(
+        f"{MODEL}\n number: int\n cents: int\n tags: str", "Item(number=7, cents=500, tags='a,b')"
+    )
+    scope = program(f"""{MODEL}
+    number: Judged
+    euros: int
+    tags: Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split(","))]
+    @model_validator(mode="before")
+    def convert(cls, data): return data | dict(euros=data["cents"] // 100)""")
+    scope["rule"] = scope[rule]
+
+    assert {"number": 7, "euros": 5, "tags": ["a", "b"]} == vars(restarted(log, scope).items[0])
+
+
+def test_a_validator_still_reverses_a_serializer():
+    types = f"""{MODEL}
+    number: Judged
+    text: Annotated[
+        str,
+        pydantic.PlainSerializer(lambda text: "v1:" + text),
+        AfterValidator(lambda text: text.removeprefix("v1:")),
+    ]"""
+    log, scope = stored(types, "Item(number=7, text='a')")
+
+    scope["rule"] = scope["reject"]
+
+    assert {"number": 7, "text": "a"} == vars(restarted(log, scope).items[0])
+
+
+def test_a_converter_still_gives_a_field_its_class():
+    types = "@attrs.frozen\nclass Item:\n counts: dict[str, int] = attrs.field(converter=Counter)"
+
+    log, scope = stored(types, "Item('aab')")
+
+    assert [3] * 3 == [items[0].counts.total() for items in copies(log, scope)]
+
+
+@pytest.mark.parametrize(
+    "types",
+    [
+        (
+            f"{MODEL}\n number: int\n _declared: int = 1\n _twice: int\n"
+            " def model_post_init(self, _): self._twice = 2 * judge(self.number)"
+        ),
+        (
+            "@record\nclass Item:\n number: int\n _declared: int = field(default=1, init=False)\n"
+            " def __post_init__(self): vars(self)['_twice'] = 2 * judge(self.number)"
+        ),
+    ],
+    ids=["model", "dataclass"],
+)
+def test_an_attribute_that_a_failed_hook_would_have_set_explains_its_absence(types):
+    log, scope = stored(types, "Item(number=7)")
+    assert 14 == restarted(log, scope).items[0]._twice
+
+    scope["rule"] = scope["reject"]
+    machine = restarted(log, scope)
+
+    assert 1 == machine.items[0]._declared
+    assert {"Item": "ValueError: expired"} == context_of(machine).scope.failed_hooks
+    with pytest.raises(AttributeError, match="constructor has raised ValueError: expired"):
+        machine.items[0]._twice  # noqa: B018
+
+
+def test_a_change_through_an_attribute_that_refers_to_a_field_is_stored():
+    types = """@record\nclass Item:
+    notes: list[int]
+    def __post_init__(self): vars(self)["add"] = self.notes.append"""
+    log, scope = stored(types, "Item([])")
+
+    log.call("run", "items[0].add(1)")
+
+    assert [[1]] * 3 == [items[0].notes for items in copies(log, scope)]
+
+
+def test_a_scan_calls_no_validator():
+    log, scope = stored(
+        CLASSES["annotated"].replace("NOTES", "list[str]"), "Item(number=7, notes=[])"
+    )
+    log.call("run", "items[1] = items.pop(0)")
+    judged = []
+    scope["rule"] = judged.append
+
+    log.call("run", "assert [7] == [each.number for each in items.values()]")
+
+    assert [] == judged
