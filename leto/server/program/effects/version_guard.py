@@ -5,7 +5,7 @@ the call, and hands over to a host that can serve it. The caller then repeats th
 
 Invariants:
     1. No running host gets effects that it cannot store. It gets no value for a new field either,
-       unless it cannot lead, or has dropped such values before.
+       unless it cannot take over now, or has dropped such values before.
     2. A leader does not overwrite values that it has dropped and another host still has, unless a
        later version than that host's has removed their field.
     3. The caller can read the result.
@@ -71,13 +71,13 @@ class VersionGuard:
                 self._check_storable(effects, name)
 
     def _check_own_copy(self, effects: Effects) -> None:
-        can_lead = self._deployment.can_lead
-        for name in sorted(self._holders, key=lambda name: not can_lead(name)):
+        can_take_over = self._deployment.can_take_over
+        for name in sorted(self._holders, key=lambda name: not can_take_over(name)):
             if not self._needs_values_of(name, effects):
                 continue
             places = ", ".join(sorted(self._holders[name]))
             reason = f"the leader lacks the stored values of {places}, which {name} has"
-            if can_lead(name):
+            if can_take_over(name):
                 raise CallDeclined(Retry.AFTER_HANDOVER, reason, name, remedy=_AFTER_DEPLOY)
             remedy = "Start that host. To drop them, roll it back too, or remove it"
             raise CallDeclined(Retry.WHEN_HOST_RETURNS, reason, remedy=remedy)
@@ -86,7 +86,7 @@ class VersionGuard:
         schema, places = self._schemas[self._others[name]], self._holders[name]
         if places & self._dropped.missing:  # any command may have read a wrong default
             return self._has_own_values(name)
-        if self._schemas.precedes(schema.id, self._own_id) and not self._successor_among([name]):
+        if self._schemas.precedes(schema.id, self._own_id) and not self._successors_among([name]):
             return False  # this version has removed the field on purpose
         if not places <= places_of(schema):  # it has renamed one, so their fields are unknown
             return bool(effects)
@@ -106,10 +106,12 @@ class VersionGuard:
                 f"{subject}: {error}", self._hosts_with(self._others[name])
             ) from None
         unused = translator.dropped.keys() - self._dropped.of_host(name) - self._agreed_places
-        if not self._successor_among([name]):
+        if not self._successors_among([name]):
             return
         if gains_a_set(effects, translator):  # a duplicate would stop that host
             raise self._decline(f"{subject}, which has a set", [name])
+        if not self._deployment.can_take_over(name):
+            return  # it is catching up, perhaps with the new version, and calls must not wait
         if unused and not gains_a_set(
             translated, self._translator(self._others[name], self._own_id)
         ):
@@ -124,7 +126,7 @@ class VersionGuard:
         translator = self._translator(caller_id, self._own_id)
         translator.arguments(name, positional, dict(*keywords))
         used = translator.dropped.keys() & self._agreed_places
-        if used and self._successor_among(hosts):
+        if used and self._successors_among(hosts):
             raise self._decline(f"the leader's program lacks {min(used)}", hosts)
         if response.startswith(b"{") or translator.writer.results[name] == NONE:
             return
@@ -147,11 +149,14 @@ class VersionGuard:
         return places_of(self._deployment.agreed_schema)
 
     def _decline(self, reason: str, candidates: Iterable[str]) -> CallDeclined:
-        successor = self._successor_among(candidates)
-        return CallDeclined(Retry.AFTER_HANDOVER, reason, successor, remedy=_AFTER_DEPLOY)
+        successors = self._successors_among(candidates)
+        ready = next(filter(self._deployment.can_take_over, successors), "")
+        retry = Retry.WHEN_HOST_RETURNS if successors and not ready else Retry.AFTER_HANDOVER
+        return CallDeclined(retry, reason, ready, remedy=_AFTER_DEPLOY)
 
-    def _successor_among(self, names: Iterable[str]) -> str:
-        return next(filter(self._has_own_values, filter(self._deployment.can_lead, names)), "")
+    def _successors_among(self, names: Iterable[str]) -> list[str]:
+        """Return the hosts that could serve a call as the leader, now or when they keep up."""
+        return list(filter(self._has_own_values, filter(self._deployment.is_electable, names)))
 
     def _has_own_values(self, name: str) -> bool:
         """Return whether a host has all values of this one, except those that it has removed."""
