@@ -189,9 +189,9 @@ def is_unchanged(copy: Any, original: Any) -> bool:
     """Return whether a copy certainly still has the very same immutable parts as its original."""
     if copy is original:
         return True
-    cls: Type = type(copy)
-    if cls is not type(original):
+    if type(copy) is not type(original):
         return False
+    cls = copy.__class__
     if cls is list or isinstance(copy, tuple) or (cls is deque and copy.maxlen == original.maxlen):
         return len(copy) == len(original) and (
             all(map(is_, copy, original)) or all(map(is_unchanged, copy, original))
@@ -215,9 +215,10 @@ def is_unchanged(copy: Any, original: Any) -> bool:
 
 def find_records(values: list[Any], wanted: type) -> Iterator[Any]:
     """Yield the instances of a class in these values or collections. The long loops run in C."""
-    for cls in dict.fromkeys(map(type, values)):
-        if issubclass(cls, _SCALARS):
-            continue
+    classes: list[Type] = [
+        cls for cls in dict.fromkeys(map(type, values)) if not issubclass(cls, _SCALARS)
+    ]
+    for cls in classes:
         group = list(compress(values, map(is_, map(type, values), repeat(cls))))
         if cls is wanted:
             yield from group
