@@ -1,10 +1,12 @@
 """Small programs with many clients, whose invariants hold on redis-server and on Leto."""
 
 import time
+from collections import Counter
 from itertools import chain, pairwise
 
 import pytest
 
+from leto.resp import ErrorReply
 from tests.support.concurrent_clients import CLIENT_COUNT, in_one_shard
 
 DRAW = "math.random(1e9) .. '-' .. math.random(1e9)"
@@ -121,6 +123,23 @@ def test_each_entry_reaches_exactly_one_consumer_of_a_group(servers):
     assert sorted(chain(*ids[::2])) == sorted(chain(*ids[1::2]))
 
 
+def test_the_clients_of_every_node_get_turns_with_a_shared_token(servers):
+    holders = []
+    servers.connect()("RPUSH token 1")
+
+    def work(client, number):
+        while len(holders) < 150:
+            client("BLPOP token 0")
+            holders.append(number % 3)
+            time.sleep(0.003)
+            client("RPUSH token 1")
+
+    servers.run_clients(work)
+
+    turns = Counter(holders[:150])
+    assert min(turns[node] for node in range(3)) >= 15, turns
+
+
 # WATCH.
 
 
@@ -138,6 +157,27 @@ def test_optimistic_increments_are_never_lost(servers, read, write):
 
 
 # Subscriptions.
+
+
+@in_one_shard
+@pytest.mark.parametrize(
+    "start, end",
+    [("SUBSCRIBE", "UNSUBSCRIBE"), ("PSUBSCRIBE", "PUNSUBSCRIBE"), ("SUBSCRIBE", "RESET")],
+)
+def test_a_subscription_gets_exactly_the_messages_between_its_start_and_end(servers, start, end):
+    def work(publisher, number):
+        subscriber, channel, received = servers.connect(number + 1), f"channel{number}", []
+        for _ in range(5):
+            publisher("PUBLISH", channel, "before")
+            subscriber(start, channel)
+            publisher("PUBLISH", channel, "during")
+            reply = subscriber(end)
+            while isinstance(reply, tuple) and reply[0].endswith(b"message"):
+                received.append(reply[-1])
+                reply = subscriber.read()
+        return received
+
+    assert [[b"during"] * 5] * 3 == servers.run_clients(work, 3)
 
 
 def test_every_subscriber_gets_the_messages_of_each_publisher_in_order(servers):
@@ -180,6 +220,18 @@ def test_the_events_and_messages_of_a_script_keep_their_order(servers):
 
 
 # Tracking.
+
+
+@in_one_shard
+def test_a_redirect_to_a_client_of_any_node_works_or_is_rejected(servers):
+    clients = [servers.connect(number) for number in range(CLIENT_COUNT)]
+    listener, reader = clients[10:12]
+    listener_id = listener("CLIENT ID")
+    listener("SUBSCRIBE __redis__:invalidate")
+
+    reply, *_ = reader.pipeline(f"CLIENT TRACKING ON REDIRECT {listener_id}", "GET a", "SET a 1")
+
+    assert isinstance(reply, ErrorReply) or (b"a",) == listener.read()[2]
 
 
 @in_one_shard

@@ -186,6 +186,7 @@ def parse_blocking(keyspace: Keyspace | None, arguments: Request) -> tuple[Block
     "BLPOP key ... timeout",
     "write noscript blocking; access delete; 2.0.0",
     "Pop the first element of a list, or block until one is available",
+    differs="For all blocking pops, each node serves its clients in the order of their arrival, and the nodes take turns, which can delay a pop by 20 ms. The pop follows the push in a later log entry, so other commands can come first: with python-redis-lock, a client that releases the lock and asks again often overtakes those that wait.",
 )
 @command(
     "BRPOP key ... timeout",

@@ -118,7 +118,7 @@ def _id_predicate(values: Request) -> ClientPredicate | ErrorReply:
     ids = [parse_integer(value) for value in values]
     if any(client_id is None or client_id < 1 for client_id in ids):
         return ErrorReply("ERR client-id should be greater than 0")
-    return lambda connection: connection.id in ids
+    return lambda connection: connection.client_id in ids
 
 
 def _type_predicate(name: bytes) -> ClientPredicate | ErrorReply:

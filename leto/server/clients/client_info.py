@@ -20,7 +20,7 @@ def format_client_info(connection: ClientConnection, current_request: Request = 
     subscriptions = {kind: len(connection.subscriptions.get(kind, ())) for kind in SubscriptionKind}
     transaction, tracking = connection.transaction, connection.tracking
     fields = {
-        "id": connection.id,
+        "id": connection.client_id,
         "addr": connection.remote_address,
         "laddr": format_local_address(connection),
         "fd": connection.id,

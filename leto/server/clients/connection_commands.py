@@ -116,7 +116,7 @@ def hello(
             b"server": b"redis",
             b"version": REDIS_VERSION.encode(),
             b"proto": protocol,
-            b"id": connection.id,
+            b"id": connection.client_id,
             b"mode": b"standalone",
             b"role": b"master" if is_master else b"replica",
             b"modules": (),

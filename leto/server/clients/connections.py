@@ -377,6 +377,11 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         self.replies.add_unfiltered(message)
         self.schedule_flush()
 
+    def resolve_unfiltered(self, pending: PendingReply, message: bytes) -> None:
+        """Resolve a placeholder with an encoded reply, bypassing CLIENT REPLY OFF and SKIP."""
+        self.replies.resolve_unfiltered(pending, message)
+        self.schedule_flush()
+
     def add_pending(self, pending: PendingReply) -> None:
         """Queue a placeholder for replies that will be resolved later."""
         self.replies.add_pending(pending)

@@ -39,7 +39,7 @@ command(
     "SUBSCRIBE channel ...",
     f"{_FLAGS}; 2.0.0",
     "Subscribe to channels",
-    differs="Refused in transactions, like all commands that subscribe, because messages would arrive between the replies of EXEC.",
+    differs="Refused in transactions, like all commands that subscribe, because messages would arrive between the replies of EXEC. These commands ask the leader where the log stands, as a read does, unless the node has no leader. Wait for the confirmation before you publish through another node.",
 )
 command("UNSUBSCRIBE [channel ...]", f"{_FLAGS}; 2.0.0", "Unsubscribe from channels")
 command("PSUBSCRIBE pattern ...", f"{_FLAGS}; 2.0.0", "Subscribe to channel patterns")
@@ -89,10 +89,23 @@ class PubSub:
         }
         self._compiled_patterns = dict[bytes, Glob]()
         self._pattern_cost_per_byte = 0  # of matching a channel against all of them
-        self.handlers: Final[dict[str, CommandHandler]] = {}
+        self._executors: dict[str, Callable[[ClientConnection, Request], bytes | ErrorReply]] = {}
         for kind in SubscriptionKind:
-            self.handlers[f"{kind.value}subscribe"] = partial(self._subscribe, kind)
-            self.handlers[f"{kind.value}unsubscribe"] = partial(self._unsubscribe, kind)
+            self._executors[f"{kind.value}subscribe"] = partial(self._subscribe, kind)
+            self._executors[f"{kind.value}unsubscribe"] = partial(self._unsubscribe, kind)
+        self.handlers: Final[dict[str, CommandHandler]] = dict.fromkeys(self._executors, self.serve)
+
+    def serve(self, connection: ClientConnection, request: Request) -> None:
+        """Subscribe or unsubscribe at once, and confirm that even under CLIENT REPLY OFF."""
+        reply = self.execute(connection, request)
+        if isinstance(reply, ErrorReply):
+            connection.reply(reply)
+        else:
+            connection.reply_unfiltered(reply)
+
+    def execute(self, connection: ClientConnection, request: Request) -> bytes | ErrorReply:
+        """Subscribe or unsubscribe, and return the encoded confirmations or an error."""
+        return self._executors[request[0].lower().decode()](connection, request)
 
     @staticmethod
     def check_subscribed_command(connection: ClientState, command: Command) -> ErrorReply | None:
@@ -193,28 +206,28 @@ class PubSub:
 
     def _subscribe(
         self, kind: SubscriptionKind, connection: ClientConnection, request: Request
-    ) -> None:
-        """Serve SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE, confirming each channel or pattern."""
+    ) -> bytes | ErrorReply:
+        """Execute SUBSCRIBE, PSUBSCRIBE or SSUBSCRIBE, confirming each channel or pattern."""
         rejection = check_patterns(request[1:]) if kind is SubscriptionKind.PATTERN else None
         if rejection is not None:
-            connection.reply(rejection)
-            return
+            return rejection
         subscribed = connection.subscriptions.get(kind, {})
         new_names = [name for name in dict.fromkeys(request[1:]) if name not in subscribed]
         globs = self._compile_patterns(new_names) if kind is SubscriptionKind.PATTERN else {}
         size_bytes = sum([_subscription_bytes(name, globs.get(name)) for name in new_names])
         if not connection.memory.try_add(StateKind.SUBSCRIPTIONS, size_bytes):
-            connection.reply(STATE_MEMORY_EXCEEDED)
-            return
+            return STATE_MEMORY_EXCEEDED
         for pattern, glob in globs.items():
             if pattern not in self._compiled_patterns:
                 self._compiled_patterns[pattern] = glob
                 self._pattern_cost_per_byte += glob.cost_per_byte
         connection.subscriptions[kind] = subscribed
+        confirmations = []
         for name in request[1:]:
             subscribed[name] = None
             self.subscribers[kind].setdefault(name, {})[connection] = None
-            _send_confirmation(connection, kind, "subscribe", name)
+            confirmations.append(_encode_confirmation(connection, kind, "subscribe", name))
+        return b"".join(confirmations)
 
     def _compile_patterns(self, patterns: list[bytes]) -> dict[bytes, Glob]:
         """Compile patterns, reusing those to which other clients already subscribe."""
@@ -223,20 +236,22 @@ class PubSub:
 
     def _unsubscribe(
         self, kind: SubscriptionKind, connection: ClientConnection, request: Request
-    ) -> None:
-        """Serve (P|S)UNSUBSCRIBE. Without arguments, cancel all subscriptions of that kind.
+    ) -> bytes:
+        """Execute (P|S)UNSUBSCRIBE. Without arguments, cancel all subscriptions of that kind.
 
         As in Redis, a client without any such subscription gets one confirmation with a null name.
         """
         subscribed = connection.subscriptions.get(kind, {})
         names_to_cancel: tuple[bytes | None, ...] = request[1:] or tuple(subscribed) or (None,)
+        confirmations = []
         for name in names_to_cancel:
             if name in subscribed:
                 del subscribed[name]
                 self._remove_subscriber(connection, kind, name)
-            _send_confirmation(connection, kind, "unsubscribe", name)
+            confirmations.append(_encode_confirmation(connection, kind, "unsubscribe", name))
         if not any(connection.subscriptions.values()):
             connection.subscriptions = {}
+        return b"".join(confirmations)
 
     def _remove_subscriber(
         self, connection: ClientConnection, kind: SubscriptionKind, name: bytes
@@ -291,12 +306,12 @@ def _subscription_bytes(name: bytes, glob: Glob | None) -> int:
     return _SUBSCRIPTION_BYTES + len(name) + (0 if glob is None else glob.size_bytes)
 
 
-def _send_confirmation(
+def _encode_confirmation(
     connection: ClientConnection, kind: SubscriptionKind, action: str, name: bytes | None
-) -> None:
-    """Confirm a "subscribe" or "unsubscribe" `action`, even under CLIENT REPLY OFF."""
+) -> bytes:
+    """Encode the confirmation of a "subscribe" or "unsubscribe" `action`."""
     message = Push((f"{kind.value}{action}".encode(), name, _subscription_count(connection, kind)))
-    connection.reply_unfiltered(encode_reply(message, connection.protocol))
+    return encode_reply(message, connection.protocol)
 
 
 def _subscription_count(connection: ClientState, kind: SubscriptionKind) -> int:

@@ -148,6 +148,10 @@ class ReplyQueue:
         """Queue an encoded reply that CLIENT REPLY OFF and SKIP do not drop."""
         self.add(message if self._filter is None else PushMessage(message))
 
+    def resolve_unfiltered(self, pending: PendingReply, message: bytes) -> None:
+        """Give a placeholder an encoded reply that CLIENT REPLY OFF and SKIP do not drop."""
+        pending.encoded_reply = message if self._filter is None else PushMessage(message)
+
     def add_pending(self, pending: PendingReply) -> None:
         """Queue a placeholder for replies that will be resolved later."""
         self.items.append(pending)

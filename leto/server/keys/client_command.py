@@ -15,7 +15,6 @@ from leto.server.clients.connection_state import TrackingState
 from leto.server.clients.connections import ClientConnection
 from leto.server.keys.blocked_clients import UNBLOCKED
 from leto.server.keys.key_clients import KeyValueClientTable
-from leto.server.world import ConnectionId
 
 _CACHING_NEEDS_TRACKING: Final = ErrorReply(
     "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or"
@@ -100,9 +99,10 @@ def _parse_tracking_options(
                 client_id = parse_integer(client_id_text)
                 if client_id is None:
                     return errors.NOT_AN_INTEGER
-                if ConnectionId(client_id) not in clients.connected:
+                if (target := clients.find(client_id)) is None:
                     return ErrorReply("ERR The client ID you want redirect to does not exist")
                 requested.redirect_client_id = client_id
+                requested.redirect_connection_id = target.id
             case b"PREFIX" if (prefix := next(remaining, None)) is not None:
                 requested.prefixes[prefix] = None
             case b"BCAST":
@@ -212,7 +212,7 @@ def _unblock(clients: KeyValueClientTable, client_id: bytes, reason: bytes = b"T
         return ErrorReply("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     if parsed_id is None:
         return errors.NOT_AN_INTEGER
-    target = clients.connected.get(ConnectionId(parsed_id))
+    target = clients.find(parsed_id)
     if target is None or target.blocked is None:
         return 0
     target.blocked.unblock(NULL_ARRAY if reason.upper() == b"TIMEOUT" else UNBLOCKED)

@@ -172,13 +172,14 @@ def test_quit_is_answered_behind_everything_before_it_and_closes(world, client):
 
 
 def test_clients_are_listed_and_killed_by_what_they_are(client, other):
+    own_id, other_id = client.execute("CLIENT ID"), other.execute("CLIENT ID")
     other.execute("SUBSCRIBE news")
     (hearer,) = client.execute("CLIENT LIST TYPE pubsub").splitlines()
 
-    assert hearer == client.execute(f"CLIENT LIST ID {other.connection} 99").strip()
+    assert hearer == client.execute(f"CLIENT LIST ID {other_id} 99").strip()
     assert 1 == client.execute("CLIENT KILL TYPE pubsub SKIPME no")
     assert other.is_closed
-    assert 1 == client.execute(f"CLIENT KILL ID {client.connection} SKIPME no")
+    assert 1 == client.execute(f"CLIENT KILL ID {own_id} SKIPME no")
     assert client.is_closed
 
 

@@ -147,3 +147,14 @@ def test_a_key_evicted_from_the_table_is_invalidated_after_the_large_reply_that_
 
     _reply, *pushed = client.received()
     assert [told((b"a",))] == pushed
+
+
+def test_the_id_of_another_nodes_client_is_unknown(world):
+    _, first, second = world.cluster()
+    foreign_id = [world.client(first) for _ in range(20)][-1].execute("CLIENT ID")
+    client = [world.client(second) for _ in range(40)][-1]
+
+    assert "does not exist" in client.execute(f"CLIENT TRACKING ON REDIRECT {foreign_id}").message
+    assert 0 == client.execute(f"CLIENT KILL ID {foreign_id}")
+    assert b"" == client.execute(f"CLIENT LIST ID {foreign_id}")
+    assert foreign_id < 2**53

@@ -96,7 +96,7 @@ class ServerModel:
     initial_user: bytes | None = b"default"
     database: Database = attrs.field(init=False)
     _changed_keys: dict[DatabaseKey, None] = attrs.Factory(dict)  # since `serve_blocked_clients`
-    _publishing_machine: ServerMachine | None = None
+    _receivers: list[ServerMachine] = attrs.Factory(list)  # the node of each latest delivery
 
     def __attrs_post_init__(self) -> None:
         self.database = Database(self._publish)
@@ -263,8 +263,14 @@ class ServerModel:
         may_write = request[0] != b"EVAL_RO"
         if not (self.is_allowed(modes, command) and (may_write or is_read(command))):
             return ANY_ERROR
-        self._publishing_machine = client.machine
+        self._receivers.clear()
         reply = self.database.execute(modes.db_index, request)
+        if command[0].endswith(b"PUBLISH") and not _is_error(reply):
+            # The node that runs the command counts its subscribers, and the leader runs a script.
+            reply = sum(
+                machine is client.machine if command is request else machine.is_leader
+                for machine in self._receivers
+            )
         if not is_read(command):
             # SWAPDB also writes the keys that it replaces with equal copies.
             written_keys = self.database.duplicated_keys if command[0] == b"SWAPDB" else command
@@ -353,8 +359,8 @@ class ServerModel:
             client.expect_reply(request, Push((action, name, count)))
 
     def _publish(self, channel: bytes, text: bytes, is_sharded: bool) -> int:  # noqa: FBT001 - a hook
-        """Let the subscribers expect a message. Return how many the publisher's node has."""
-        kind, receiver_count = b"s" * is_sharded, 0
+        """Let the subscribers expect a message. Record their nodes in `_receivers`."""
+        kind = b"s" * is_sharded
         for client in self.clients:
             subscriptions = client.modes.subscriptions
             headers: list[tuple[bytes, ...]] = [
@@ -365,8 +371,8 @@ class ServerModel:
             headers += [(kind + b"message",)] * (channel in subscriptions[kind])
             for header in headers:
                 client.expect_message((*header, channel, text))
-            receiver_count += len(headers) * (client.machine is self._publishing_machine)
-        return receiver_count
+                self._receivers.append(client.machine)
+        return len(self._receivers)
 
     def _describe_subscriptions(self, args: Request) -> Expected:
         """Return the reply to PUBSUB, which covers the clients of all nodes."""

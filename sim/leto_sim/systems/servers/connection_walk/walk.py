@@ -218,9 +218,9 @@ class ConnectionWalk(Walk):
         """Close a connection, and wait until its node has noticed that."""
         client.connection.close(abort=abort)
         self._model.remove(client)
-        connected = client.machine.process_and_incarnation[1].server.status.clients.connected
+        clients = client.machine.process_and_incarnation[1].server.status.clients
         self.system.run_until(
-            lambda: client.client_id not in connected, "a client is not forgotten"
+            lambda: clients.find(client.client_id) is None, "a client is not forgotten"
         )
 
     def _choose_client(self, rng: Random) -> ModelledClient:
