@@ -43,7 +43,8 @@ class Reloader:
         self._secrets_error: str | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._reported: FilesRead | None = None
-        self._reload_secrets()
+        if not self._reload_secrets():
+            _warn_of_unintended_secrets(self.secrets)
         self._notify_node()
 
     def watch(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -90,6 +91,7 @@ class Reloader:
             return False
         self.secrets = secrets
         logs.log(LogLevel.INFO, "secrets reloaded", count=len(secrets))
+        _warn_of_unintended_secrets(secrets)
         return True
 
     def _notify_node(self) -> None:
@@ -103,3 +105,21 @@ class Reloader:
         if files != self._reported:
             self._reported = files
             self._on_files_read(files)
+
+
+def _warn_of_unintended_secrets(secrets: tuple[str, ...]) -> None:
+    """Log the secrets that are easy to guess and probably a mistake, without showing them."""
+    if any(secret.isspace() for secret in secrets):
+        logs.log(
+            LogLevel.WARNING,
+            "the secret is only white space",
+            remedy="put a real secret on the next line of the secret file on all nodes, and wait a"
+            " minute. Then delete the blank line on all nodes, and restart none for a minute",
+        )
+    if any(secret.lstrip().startswith(("#", "//", ";")) for secret in secrets):
+        logs.log(
+            LogLevel.WARNING,
+            "a secret looks like a comment",
+            remedy="a secret file has no comments, so that line is a valid password: delete it, or"
+            " change the secret if it is the first line",
+        )
