@@ -4,9 +4,12 @@ The replicated database and the simulator both register a VFS, for which `sqlite
 Most Pythons export SQLite's symbols. Some, such as uv's, hide them but can load extensions, and
 SQLite passes a table of its functions to each extension. `sqlite_api.c` is such an extension, which
 the package's build compiles.
+
+This module also knows where that library puts its temporary files.
 """
 
 import ctypes
+import os
 import sqlite3
 from contextlib import closing, suppress
 from functools import cache
@@ -15,6 +18,8 @@ from pathlib import Path
 from typing import Final
 
 EXTENSION: Final = Path(__file__).with_name("sqlite-api.so")
+
+_TEMPORARY_DIRECTORIES: Final = ("/var/tmp", "/usr/tmp", "/tmp", ".")  # noqa: S108 - SQLite's list
 
 # The positions in the structure `sqlite3_api_routines`, which only ever grows at its end.
 _POSITIONS: Final = {"vfs_find": 141, "vfs_register": 142, "vfs_unregister": 143, "randomness": 148}
@@ -47,6 +52,26 @@ def default_vfs_name() -> str:
     """Return the name of the VFS with which `sqlite3` opens files now."""
     name: bytes = _FIND_VFS(function_address("vfs_find"))(None).contents.name
     return name.decode()
+
+
+def has_temporary_directory() -> bool:
+    """Return whether one of the usual places for SQLite's temporary files is writable."""
+    configured = [os.environ.get(name, "") for name in ("SQLITE_TMPDIR", "TMPDIR")]
+    return any(
+        os.access(path, os.W_OK | os.X_OK) and Path(path).is_dir()
+        for path in [*filter(None, configured), *_TEMPORARY_DIRECTORIES]
+    )
+
+
+def ensure_temporary_directory(fallback: Path) -> None:
+    """Let all of this process's connections use `fallback`, if they have no usual place."""
+    if has_temporary_directory():
+        return
+    quoted = str(fallback.absolute()).replace("'", "''")  # a pragma takes no parameters
+    with closing(sqlite3.connect(":memory:")) as connection:
+        present = connection.execute("pragma temp_store_directory").fetchone()
+        if present is None or not os.access(present[0], os.W_OK):
+            connection.execute(f"pragma temp_store_directory = '{quoted}'")
 
 
 def address_of(library: ctypes.CDLL, name: str) -> int:

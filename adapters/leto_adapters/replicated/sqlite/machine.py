@@ -29,6 +29,7 @@ from leto_adapters.replicated.sqlite.readers import Readers, begin_reading, conn
 from leto_adapters.replicated.sqlite.versions import ANY_VERSION, OtherSqliteVersion
 from leto_adapters.replicated.sqlite.writer import Writer
 from leto_adapters.runtime.directory import sync_directory, sync_file
+from leto_adapters.sqlite_api import ensure_temporary_directory
 
 _DATABASE_NAME: Final = re.compile(r"database-(\d+)\.db")
 _INCOMING_NAME: Final = "incoming.partial"
@@ -71,6 +72,7 @@ class SqliteMachine:
     def open(self, directory: Path) -> Mapping[bytes, bytes]:
         """Open or create the database, and return its notes."""
         self._directory = directory
+        ensure_temporary_directory(directory)
         name_matches = (_DATABASE_NAME.fullmatch(file.name) for file in directory.iterdir())
         self._file_number = max(
             (int(name_match[1]) for name_match in name_matches if name_match), default=1
