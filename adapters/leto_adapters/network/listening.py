@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from leto.server.addresses import Address
+from leto.server.wording import Wording
 
 BACKLOG = 511  # Redis's default; the kernel caps it at net.core.somaxconn
 
@@ -60,6 +61,22 @@ def listen(address: Address) -> Sequence[socket.socket]:
             ) from error
         exit_stack.pop_all()
     return sockets
+
+
+def listen_as(wording: Wording, address: Address) -> Sequence[socket.socket]:
+    """Like `listen`, but explain an error of DNS with the options of one kind of node."""
+    try:
+        return listen(address)
+    except CannotListen as error:
+        cause = error.__cause__
+        if not (address.is_hostname and (error.may_pass or isinstance(cause, socket.gaierror))):
+            raise
+        raise CannotListen(
+            f"{error}. DNS does not lead {address.host} to this machine. In a container, listen on"
+            f" 0.0.0.0:{address.port}, and put the name into {wording.option('advertise')}",
+            in_use=False,
+            may_pass=error.may_pass,
+        ) from cause
 
 
 @contextmanager
