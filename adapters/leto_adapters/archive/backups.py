@@ -6,6 +6,7 @@ jump, `RetentionClock` delays the effect.
 Invariants:
     1. After a gap or damage that keeps the latest state from being restored, a backup is taken as
        soon as possible.
+    2. A backup is abandoned when the node replaces its data, which it would otherwise hold twice.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ import errno
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -43,6 +45,11 @@ _BACKUP_RETRY_FACTOR: Final = 10  # failed backups take at most a tenth of the t
 _VERIFICATION_PAUSE_FACTOR: Final = 4  # a verification works for at most a fifth of the time
 _DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _TASK_NAME: Final = "backups"
+_BACKUP_CHECK_INTERVAL_S: Final = 0.02  # a restore loads only a few megabytes in this time
+
+
+class _StateReplaced(Exception):
+    """The signal that a backup was abandoned, and must be taken of the node's new data."""
 
 
 class BackupArchiver:
@@ -85,6 +92,8 @@ class BackupArchiver:
                 await self._check_catalog(
                     end, raft.last_applied if has_new_slots else gap_end_index
                 )
+            except _StateReplaced:
+                continue
             except (OSError, Failed) as error:
                 reason = error.strerror if isinstance(error, OSError) else None
                 disk.set_error(_TASK_NAME, reason or str(error))
@@ -269,7 +278,12 @@ class BackupArchiver:
         chunks = self._fetch_chunks_from_loop(loop, self._disk.reserve_bytes())
         write_future = run_in_thread(lambda: write_backup(path, [description], chunks))
         try:
-            while not (await asyncio.wait([write_future], timeout=STALL_S))[0]:
+            while not (await asyncio.wait([write_future], timeout=_BACKUP_CHECK_INTERVAL_S))[0]:
+                if self._backup_chunks is not None and not status.admission.is_state_usable:
+                    self._backup_chunks = None
+                    with suppress(Failed):  # the thread must not fetch the next backup's chunks
+                        await write_future
+                    raise _StateReplaced
                 is_stalled = loop.time() - self._backup_progress_at_s > STALL_S
                 if is_stalled and self._backup_chunks is not None:
                     self._backup_chunks = None  # it would keep every overwritten value in memory
