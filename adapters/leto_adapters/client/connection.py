@@ -1,8 +1,13 @@
-"""A connection of redis-py that reports a reset in the same way on every version of Python."""
+"""Connections of redis-py that survive slow DNS, and report resets alike on every Python."""
 
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import redis.asyncio
+
+from leto.server.addresses import Address
+from leto_adapters.network.resolver import CannotResolve, Resolver
 
 
 class _CheckedConnection(redis.asyncio.Connection):
@@ -24,3 +29,37 @@ def detect_resets(client: redis.asyncio.Redis) -> None:
     pool = client.connection_pool
     if pool.connection_class is redis.asyncio.Connection:
         pool.connection_class = _CheckedConnection
+
+
+class _ResolvingConnection(redis.asyncio.Connection):
+    """A mixin for plain and TLS connections, which looks up the host with a `Resolver`."""
+
+    resolver: Resolver
+    _ip_address = ""
+
+    async def _connect(self) -> None:
+        address = Address(self.host, self.port)
+        try:
+            hosts = await self.resolver.resolve(address, self.socket_connect_timeout)
+        except CannotResolve as error:
+            raise redis.ConnectionError(f"DNS: {error}") from error
+        for host in hosts[:-1]:
+            with suppress(OSError):
+                return await self._connect_to(host)
+        return await self._connect_to(hosts[-1])
+
+    async def _connect_to(self, ip_address: str) -> None:
+        self._ip_address = ip_address
+        await super()._connect()  # type: ignore[no-untyped-call]  # untyped in redis-py
+
+    def _connection_arguments(self) -> Mapping[str, Any]:
+        arguments = {**super()._connection_arguments(), "host": self._ip_address}
+        return arguments | {"server_hostname": self.host} if "ssl" in arguments else arguments
+
+
+def use_resolver(client: redis.asyncio.Redis) -> None:
+    """Let a new client connect even if each lookup takes longer than its connect timeout."""
+    pool = client.connection_pool
+    if issubclass(pool.connection_class, redis.asyncio.Connection):  # not a Unix socket
+        bases = _ResolvingConnection, pool.connection_class
+        pool.connection_class = type("Connection", bases, {"resolver": Resolver()})

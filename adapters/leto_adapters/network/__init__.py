@@ -1,7 +1,7 @@
 """TCP connections, with or without TLS.
 
 - `listening`: opens the ports and the Unix socket on which a node listens
-- `dialer`: connects to another node
+- `dialer`: connects to another node, whose host name `resolver` looks up
 - `connection`: one open connection, as an asyncio protocol
 - `lingering`: closes a connection without losing its last replies
 - `certificates` and `tls`: the SSL contexts, and the encryption of a connection

@@ -8,5 +8,6 @@ disk jobs), `disk_space` and `disk_forecast` (free space), `randomness`, and `se
 Then read about the connections between nodes: `identity` (this node's ids and addresses), `link`
 (one connection), `dialer` (reconnection with backoff), `links` (all connections to peers),
 `duplicates` (two processes with one node id), `client_addresses` and `peer_versions` (data from the
-peers' handshakes), and `shared_port` (one port for peers and clients).
+peers' handshakes), `address_hints` (where hosts with names were seen), and `shared_port` (one port
+for peers and clients).
 """

@@ -11,6 +11,7 @@ refused, until the listening socket is closed.
 """
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
 import attrs
 
@@ -21,6 +22,10 @@ from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.settings import Limits
 from leto.server.world import DialFailed
+
+# A world begins the reason for a failed connection with these, if the peer may well be running.
+DNS_FAILURE: Final = "DNS: "
+TLS_FAILURE: Final = "TLS: "
 
 _SUSPICION_US = 500_000  # how long a suspect peer is redialled at short intervals
 _SUSPECT_RETRY_US = 5_000
@@ -39,6 +44,7 @@ class Route:
     retry_at: Micros = 0
     is_dialing: bool = False  # a dial or a handshake is in progress
     unreachable_since: Micros | None = None  # the first failure since the last link
+    last_error: str = ""  # why the last attempt has failed
     logged_error: str = ""  # the last error that was logged, to avoid repeating it
     suspect_until: Micros | None = None  # set when the member closes its link: it may have crashed
 
@@ -100,7 +106,7 @@ class PeerDialer:
             route.is_dialing = False
             route.suspect_until = None
             route.unreachable_since = None
-            route.logged_error = ""
+            route.last_error = route.logged_error = ""
             route.backoff.reset()
 
     def on_rejected(self, node_id: NodeId) -> None:
@@ -151,6 +157,7 @@ class PeerDialer:
         not logged.
         """
         route.is_dialing = False
+        route.last_error = failure_reason
         if self._is_suspect(route):
             self._schedule_dial(route, _SUSPECT_RETRY_US)
             return

@@ -57,7 +57,7 @@ class DiskSpace:
         previous_flags = self.has_space, self.has_reserve
         self._snapshot_bytes = snapshot_bytes
         self.has_reserve = free_bytes >= max(1, self._reserve_bytes // 4 + snapshot_bytes)
-        needed_bytes = max(1, self._reserve_bytes + snapshot_bytes)
+        needed_bytes = max(1, self.reserved_bytes)
         if self.has_space and free_bytes < needed_bytes:
             self.has_space = False
             self._turn.log_error(
@@ -69,6 +69,11 @@ class DiskSpace:
                 "enough disk space is free again: writes are accepted", free_bytes=free_bytes
             )
         return previous_flags != (self.has_space, self.has_reserve)
+
+    @property
+    def reserved_bytes(self) -> int:
+        """The free space below which writes that add data are rejected."""
+        return self._reserve_bytes + self._snapshot_bytes
 
     @property
     def usable_bytes(self) -> int:

@@ -58,9 +58,10 @@ class Link(Endpoint):
         self.remote_address = remote_address
         self.is_outbound = is_outbound
         self.local_address = ""  # `Links` sets it on inbound links
-        # `Links` sets the next three attributes on outbound links.
+        # `Links` sets the next four attributes on outbound links.
         self.resolved_address = remote_address  # numeric; `remote_address` may be a host name
         self.expected_node_id: NodeId | None = None
+        self.is_hinted = False  # another member has seen a member at this address
         self.on_handshake: HandshakeCallback | None = None
         # The peer's `Hello`. It is set when the handshake succeeds, which means that the link is
         # up.
