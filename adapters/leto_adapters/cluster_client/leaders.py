@@ -20,6 +20,7 @@ from leto_adapters.cluster_client.connection import (
     Credentials,
     Unreachable,
     connect,
+    explain_missing_leader,
     fetch_info_at,
     is_transient,
 )
@@ -68,7 +69,16 @@ class LeaderFinder:
     def __init__(self, addresses: Sequence[Address], credentials: Credentials) -> None:
         self._addresses = list(addresses)
         self._credentials = credentials
+        self._errors: dict[Address, Unreachable] = {}  # those of the last search
+        self._leader_error: Unreachable | None = None  # of a leader that its follower has named
         connect(addresses, credentials).close()  # fail at once on a wrong address
+
+    @property
+    def obstacle(self) -> str | None:
+        """Why the last search may have missed a leader that is running, or None."""
+        if (explanation := explain_missing_leader(self._errors.values())) or not self._leader_error:
+            return explanation
+        return f"the leader cannot be asked: {self._leader_error}"
 
     def find_all(self) -> Sequence["Leader"]:
         """Return the leader of each shard that currently has one, and remember new addresses.
@@ -79,6 +89,7 @@ class LeaderFinder:
         Raises:
             RetryLater: No node responds.
         """
+        self._errors, self._leader_error = {}, None
         info = self._fetch_info(self._addresses)
         other_shards = list_other_shards(info)
         other_shard_addresses = [list(shard.nodes.values()) for shard in other_shards]
@@ -117,7 +128,7 @@ class LeaderFinder:
             [int(leader.info.fields.get("groups", 1)) for leader in leaders], default=1
         )
         if len(leaders) < shard_count:
-            raise RetryLater(f"waiting for a leader in the shard of {name}")
+            raise RetryLater(self.obstacle or f"waiting for a leader in the shard of {name}")
         names = ", ".join(sorted([member for leader in leaders for member in leader.members]))
         raise NoSuchMember(f"no node is named '{name}': the members are {names}")
 
@@ -128,10 +139,11 @@ class LeaderFinder:
         responds.
         """
         infos: list[NodeInfo] = []
-        for address in list(addresses):
+        for address in addresses:  # if this is `_addresses`, it grows meanwhile
             try:
                 infos.append(fetch_info_at(address, self._credentials))
-            except Unreachable:
+            except Unreachable as error:
+                self._errors[address] = error
                 continue
             member_addresses = [
                 parse_address(member.client_address) for member in infos[-1].members
@@ -144,14 +156,18 @@ class LeaderFinder:
             if infos[-1].leader_address:
                 return infos[-1]
         if not infos:
-            raise RetryLater("waiting for a node that answers")
+            raise RetryLater(self.obstacle or "waiting for a node that answers")
         return infos[0]
 
     def _resolve_leader(self, info: NodeInfo) -> "Leader":
         """Return the leader that a node's INFO names, once that node confirms that it leads."""
         address = parse_address(info.leader_address)
         if address is not None and not info.is_leader:
-            info = self._fetch_info([address])
+            try:
+                info = self._fetch_info([address])
+            except RetryLater:
+                self._leader_error = self._errors[address]
+                raise
         if address is None or not info.is_leader:
             raise RetryLater("waiting for a leader")
         return Leader(address, self._credentials, info)

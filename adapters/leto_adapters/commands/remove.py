@@ -26,7 +26,8 @@ def main(arguments: Sequence[str]) -> int:
             leader = leaders.find_for_member(options.name)
         except RetryLater as error:
             raise Failed(
-                f"the shard of {options.name} has no leader: leto recover shows what to do"
+                leaders.obstacle
+                or f"the shard of {options.name} has no leader: leto recover shows what to do"
             ) from error
         slots, is_database = leader.slots, "write_lock" in leader.info.fields
         retry_until_done(lambda: _leave(leaders, options.name))

@@ -3,7 +3,7 @@
 import os
 import sys
 from argparse import ArgumentParser, ArgumentTypeError, Namespace
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -107,6 +107,20 @@ def parse_addresses(text: str) -> Sequence[Address]:
     return addresses
 
 
+def load_settings(options: Namespace) -> Mapping[str, str]:
+    """Return the settings of this machine's node, from `--config` and the environment.
+
+    Raises:
+        Failed: The settings file cannot be used.
+    """
+    try:
+        return read_options(
+            ["-config", options.config] if options.config else [], os.environ
+        ).values
+    except WrongOption as error:
+        raise Failed(str(error)) from error
+
+
 def load_credentials(options: Namespace) -> Credentials:
     """Build credentials from the flags, falling back to a node's config file and environment.
 
@@ -115,9 +129,8 @@ def load_credentials(options: Namespace) -> Credentials:
     Raises:
         Failed: A file cannot be read.
     """
+    settings = load_settings(options)
     try:
-        config_args = ["-config", options.config] if options.config else []
-        settings = read_options(config_args, os.environ).values
         user, password = "default", read_secret(settings, "requirepass")
     except WrongOption as error:
         raise Failed(str(error)) from error

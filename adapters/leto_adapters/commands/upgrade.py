@@ -47,4 +47,4 @@ def _upgrade_shard(leaders: LeaderFinder, shard_id: int) -> None:
         if leader.info.cluster_id == shard_id:
             leader.execute("RAFT", "UPGRADE")
             return
-    raise RetryLater("waiting for a leader")
+    raise RetryLater(leaders.obstacle or "waiting for a leader")

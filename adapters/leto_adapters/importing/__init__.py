@@ -3,7 +3,7 @@
 Modules, in reading order:
 
 - `target` writes to the cluster, through one `shard_writer` for each shard. `report` prints
-  progress and skipped keys.
+  progress and skipped keys, and `scratch` creates temporary files.
 - `dumps` turns RDB contents into commands, and `writes` translates replicated commands.
 - `files` and `load_files` import RDB and append-only files.
 - `servers` discovers and pauses the source servers, and `replies` checks their reply types.

@@ -6,7 +6,6 @@ existing key and sets the expiry time; further commands append the rest of a lar
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from tempfile import TemporaryFile
 from typing import Final
 
 from leto.kv import DATABASE_COUNT
@@ -28,6 +27,7 @@ from leto.kv.types.streams.value import (
 from leto.resp import Request
 from leto_adapters.cluster_client.connection import make_request
 from leto_adapters.importing.report import DATABASE_TOO_HIGH_REASON, Report
+from leto_adapters.importing.scratch import Scratch
 from leto_adapters.importing.target import Target
 
 STRING_BYTES: Final = 8 << 20  # the most data of a string or stream in one command
@@ -69,7 +69,7 @@ class DumpWriter:
             case Key() if item.database >= DATABASE_COUNT:
                 self._report.record_skipped(item.name, item.database, DATABASE_TOO_HIGH_REASON)
             case Key():
-                for request in commands_for(item):
+                for request in commands_for(item, self._target.scratch):
                     self._target.write(item.database, item.name, request)
                 self._report.key_count += 1
             case Library(code=code):
@@ -113,7 +113,7 @@ class DumpWriter:
             self._buffered_keys_and_values = []
 
 
-def commands_for(key: Key) -> Iterator[Request]:
+def commands_for(key: Key, scratch: Scratch) -> Iterator[Request]:
     """Yield the commands that recreate a key, replacing any existing key with its name.
 
     If there are several, the last one sets the expiry again: the key may have expired after the
@@ -122,8 +122,10 @@ def commands_for(key: Key) -> Iterator[Request]:
     key_name, expires_at_ms = key.name, key.expires_at_ms or 0
     if isinstance(key.value, ChunkedCollection):
         collection_type, chunks = key.value.collection_type, key.value.chunks
-        make_commands = _stream_commands if collection_type is Stream else _collection_commands
-        commands = make_commands(collection_type, key_name, expires_at_ms, chunks)
+        if collection_type is Stream:
+            commands = _stream_commands(Stream, key_name, expires_at_ms, chunks, scratch)
+        else:
+            commands = _collection_commands(collection_type, key_name, expires_at_ms, chunks)
     else:
         commands = _string_commands(key_name, expires_at_ms, key.value)
     command_count = 0
@@ -196,6 +198,7 @@ def _stream_commands(
     key: bytes,
     expires_at_ms: int,
     chunks: Iterator[Sequence[bytes]],
+    scratch: Scratch,
 ) -> Iterator[Request]:
     """Yield the commands that recreate a stream from `chunks` of serialized parts.
 
@@ -207,8 +210,8 @@ def _stream_commands(
     """
     first_entries: list[bytes] = []
     metadata: list[bytes] = []  # starts with the part that has the counters
-    size_bytes = 0
-    with TemporaryFile() as remaining_entries_file:
+    size_bytes = file_bytes = 0
+    with scratch.create_file() as remaining_entries_file:
         for part in chain.from_iterable(chunks):
             if not part.startswith(_STREAM_ENTRY_PREFIX):
                 metadata.append(part)
@@ -217,8 +220,10 @@ def _stream_commands(
                 size_bytes += len(part)
             else:
                 record = part.removeprefix(_STREAM_ENTRY_PREFIX)
-                remaining_entries_file.write(len(record).to_bytes(_LENGTH_BYTES, "big") + record)
-        if not remaining_entries_file.tell():
+                framed = len(record).to_bytes(_LENGTH_BYTES, "big") + record
+                scratch.write(remaining_entries_file, framed, file_bytes)
+                file_bytes += len(framed)
+        if not file_bytes:
             yield _restore_command(collection_type, key, expires_at_ms, first_entries + metadata)
             return
         last_id = first_entries[-1].removeprefix(_STREAM_ENTRY_PREFIX)[:ID_BYTES]
@@ -226,7 +231,6 @@ def _stream_commands(
         yield _restore_command(
             collection_type, key, 0, [*first_entries, provisional_counters, *metadata[1:]]
         )
-        remaining_entries_file.seek(0)
         while encoded_length := remaining_entries_file.read(_LENGTH_BYTES):
             record = remaining_entries_file.read(int.from_bytes(encoded_length, "big"))
             yield make_request("XADD", key, format_id(record), *decode_entry_fields(record))

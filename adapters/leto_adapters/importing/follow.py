@@ -109,7 +109,9 @@ class LiveImport:
             self._sources = []
             for address in layout.slots:
                 server = attrs.evolve(self._seed_server, address=address)
-                source = SourceServer(server, self._report, has_all_keys=len(layout.slots) == 1)
+                source = SourceServer(
+                    server, self._report, self._target.scratch, has_all_keys=len(layout.slots) == 1
+                )
                 self._sources.append(exit_stack.enter_context(closing(source)))
                 source.link.start()
             error_reply = self._target.configure("HOLDEXPIRY", str(EXPIRY_PAUSE_MS))

@@ -12,6 +12,7 @@ from leto.resp import RequestParser
 from leto_adapters.errors import Failed
 from leto_adapters.importing.psync import ReplicationLink
 from leto_adapters.importing.report import Report
+from leto_adapters.importing.scratch import Scratch
 from leto_adapters.importing.servers import Server
 from leto_adapters.importing.spool import FullResyncNeeded, Spool
 from leto_adapters.importing.target import Target
@@ -28,10 +29,13 @@ class SourceServer:
     Args:
         server: Its address and credentials.
         report: The receiver of progress messages and skipped keys.
+        scratch: The place for the spool.
         has_all_keys: True if it is the only source, and not one master of a Redis Cluster.
     """
 
-    def __init__(self, server: Server, report: Report, *, has_all_keys: bool) -> None:
+    def __init__(
+        self, server: Server, report: Report, scratch: Scratch, *, has_all_keys: bool
+    ) -> None:
         """Prepare to replicate from `server`; `link.start` connects to it.
 
         `has_all_keys` is true for a standalone server, and false for one of several masters of a
@@ -40,7 +44,7 @@ class SourceServer:
         self.server = server
         self._report = report
         self._has_all_keys = has_all_keys
-        self.spool = Spool()
+        self.spool = Spool(scratch)
         self.link = ReplicationLink(server, self.spool, report.print_message)
         self._write_translator = WriteTranslator()
         self._parser = RequestParser()

@@ -8,9 +8,10 @@ been read completely.
 import os
 import time
 from collections import deque
-from tempfile import TemporaryFile
 from threading import Condition
 from typing import Final
+
+from leto_adapters.importing.scratch import Scratch
 
 CHUNK_BYTES: Final = 1 << 20
 
@@ -24,9 +25,10 @@ class FullResyncNeeded(Exception):
 class Spool:
     """A file-backed byte queue with one writer thread and one reader thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, scratch: Scratch) -> None:
         """Create an empty temporary file, and the condition that guards the queue's state."""
-        self._file = TemporaryFile(buffering=0)  # noqa: SIM115 - closed by `close`
+        self._scratch = scratch
+        self._file = scratch.create_file()
         self._state_changed = Condition()
         self._written_bytes = self._read_bytes = 0  # offsets in the current file
         self.retains_read_data = False  # set by the reader to allow `rewind`
@@ -47,7 +49,7 @@ class Spool:
         lag. Writes in quick succession share one pair.
         """
         with self._state_changed:
-            os.pwrite(self._file.fileno(), chunk, self._written_bytes)
+            self._scratch.write(self._file, chunk, self._written_bytes)
             self._written_bytes += len(chunk)
             now = time.time()
             if not self._arrival_times or now - self._arrival_times[-1][1] > _TIMESTAMP_INTERVAL_S:

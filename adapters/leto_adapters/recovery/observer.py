@@ -6,6 +6,7 @@ from pathlib import Path
 
 import attrs
 
+from leto_adapters.cluster_client.connection import Unresolved
 from leto_adapters.recovery import swap
 from leto_adapters.recovery.directories import DirectoryReader, is_locked, read_owner_name
 from leto_adapters.recovery.manual_steps import find_pending
@@ -24,12 +25,14 @@ class Observer:
         addresses: The client addresses at which to start looking for nodes.
         local_directories: The data directories of this host's nodes, by name.
         paths: The archives, backups and data directories that may only be read.
+        scratch: The directory for copies of other hosts' files.
     """
 
     network: Network
     addresses: Sequence[str]
     local_directories: Mapping[str, Path] = attrs.field(factory=dict[str, Path])
     paths: SourceReader
+    scratch: Path = Path()
     _reader: DirectoryReader = attrs.field(factory=DirectoryReader, init=False)
 
     def observe(self, remembered: tuple[Shard, ...]) -> Observations:
@@ -50,7 +53,8 @@ class Observer:
         return Observations(
             running=running,
             stored=stored,
-            silent=silent,
+            silent={address: str(error) for address, error in silent.items()},
+            unresolved=tuple([at for at, error in silent.items() if isinstance(error, Unresolved)]),
             files=self._reader,
             sources=self.paths.sources,
             explicit_ids=self.paths.explicit_ids,
@@ -60,7 +64,8 @@ class Observer:
                 {name for name, path in local_directories.items() if is_locked(path)}
             ),
             interrupted_directories=tuple(map(str, interrupted)),
-            existing_copies=frozenset(map(str, Path().glob(f"{COPY_PREFIX}*"))),
+            scratch=str(self.scratch),
+            existing_copies=frozenset(map(str, self.scratch.glob(f"{COPY_PREFIX}*"))),
             remembered=remembered,
         )
 

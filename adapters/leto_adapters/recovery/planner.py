@@ -49,11 +49,22 @@ def make_plan(observations: Observations, request: Request) -> Plan:
             shards=observations.remembered,
         )
     try:
-        return _plan_shards(observations, request)
+        return _put_dns_first(_plan_shards(observations, request), observations)
     except ChoiceNeeded as question:
         return question.plan + Plan(shards=observations.remembered)
     except Failed as error:
         return Plan(needs=(str(error),), shards=observations.remembered)
+
+
+def _put_dns_first(plan: Plan, observations: Observations) -> Plan:
+    """Begin a plan's problems with the names that do not resolve, whose nodes may be running."""
+    if not (plan.problems and observations.unresolved):
+        return plan
+    problem = (
+        f"DNS does not resolve {', '.join(observations.unresolved)}. Check that first, and recover"
+        " only from the loss of nodes that are gone for good"
+    )
+    return attrs.evolve(plan, problems=(problem, *plan.problems))
 
 
 def _plan_shards(observations: Observations, request: Request) -> Plan:

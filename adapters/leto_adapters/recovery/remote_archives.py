@@ -43,7 +43,7 @@ def advise_copy(shard: Shard, observations: Observations) -> str:
         return ""
     node = min(nodes, key=lambda node: observations.running_named(node.name) is None)
     archive = f"{place_of(node, observations).host}:{PurePath(node.archive_folder).parent}"
-    target = f"archive-of-{node.name}"
+    target = str(PurePath(observations.scratch, f"archive-of-{node.name}"))
     return (
         f"{node.name} has an archive of {shard.label}, which you may copy while the node runs."
         f" Delete any older copy, run `{shlex.join(['scp', '-rp', archive, target])}`, and pass"

@@ -1,6 +1,7 @@
 import pytest
 
 from leto_adapters.importing.psync import _LengthDelimiter, _MarkerDelimiter
+from leto_adapters.importing.scratch import Scratch
 from leto_adapters.importing.spool import FullResyncNeeded, Spool
 from leto_adapters.importing.writes import WriteTranslator
 
@@ -27,7 +28,7 @@ def test_a_dump_ends_at_its_mark_or_length_however_it_is_cut(size):
 
 
 def test_what_is_spooled_comes_out_in_order_and_leaves_nothing():
-    spool = Spool()
+    spool = Spool(Scratch())
     for _ in range(3):
         spool.write(b"one")
         spool.write(b"two")
