@@ -11,7 +11,6 @@ import attrs
 
 from leto.control_commands import DATABASE, LEVEL
 from leto.kv import command_for, required_command_level, unwrap_envelope
-from leto.levels import COMMAND_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
 from leto.raft.types import NodeId, Term
@@ -36,6 +35,7 @@ class VersionedMachine(Protocol):
 
     name: str
     command_level: int
+    runs_old_release: bool
 
     @property
     def node_id(self) -> NodeId | None: ...
@@ -80,7 +80,7 @@ class CommandLevelChecker:
                 self._allows_newest_level |= (
                     sets_level
                     and self._is_log_unused
-                    and required_level >= COMMAND_LEVEL
+                    and required_level >= self._level_of_current_release()
                     and not self._has_promoted_old_node(entry.id.term)
                 )
                 self._is_log_unused &= isinstance(command_for(unwrap_envelope(request)), ErrorReply)
@@ -88,6 +88,9 @@ class CommandLevelChecker:
                     message = f"{b' '.join(request[:4])!r} at {entry.id} needs command level {required_level}"
                     message += f"; {oldest_machine.name} knows {oldest_machine.command_level}"
                     raise PropertyViolated(COMMANDS_KNOWN_TO_ALL, message)
+
+    def _level_of_current_release(self) -> int:
+        return min(each.command_level for each in self._machines if not each.runs_old_release)
 
     def _record_promotions(self, entry: Entry) -> None:
         """Remember the entry's term for each node that it makes a voter."""
@@ -100,8 +103,7 @@ class CommandLevelChecker:
     def _has_promoted_old_node(self, term: Term) -> bool:
         """Return whether the leader of `term` has made a node of an older release a voter."""
         return any(
-            machine.command_level < COMMAND_LEVEL
-            and self._promotion_terms.get(machine.node_id) == term
+            machine.runs_old_release and self._promotion_terms.get(machine.node_id) == term
             for machine in self._machines
         )
 
