@@ -1,5 +1,6 @@
 """The servers behind the page, without a browser."""
 
+import pytest
 import json
 import subprocess
 import sys
@@ -14,6 +15,7 @@ def wait(playground):
     playground.advance(playground.now_us + 5_000_000, steps_max=100_000)
 
 
+@pytest.mark.extended
 def test_the_servers_need_only_the_packages_that_the_page_loads(tmp_path):
     for spec in map(find_spec, PACKAGES):
         path = Path(spec.origin).parent if spec.submodule_search_locations else Path(spec.origin)
@@ -26,6 +28,7 @@ def test_the_servers_need_only_the_packages_that_the_page_loads(tmp_path):
     assert 3 == len(json.loads(state)["nodes"])
 
 
+@pytest.mark.extended
 def test_a_value_survives_the_leader_and_a_link_repeats_the_visit():
     visit = Playground()
     wait(visit)
@@ -45,6 +48,7 @@ def test_a_value_survives_the_leader_and_a_link_repeats_the_visit():
     assert [True, True] == [r'"\"hello\""' in one.state() for one in (visit, again)]
 
 
+@pytest.mark.extended
 def test_random_faults_violate_a_property_only_with_the_planted_bug():
     visit = Playground(seed=5)
     visit.do(("toggle faults",))
