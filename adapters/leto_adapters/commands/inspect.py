@@ -206,7 +206,8 @@ def _searchable_texts(request: Request) -> Iterable[bytes]:
 def _format_request(request: Request) -> str:
     """Return a request's arguments, or a summary if they are the pages of a database."""
     if request[0] == OUTCOMES:  # the calls first, and then the result and the changes of each
-        _, calls, responses, effects = decode_outcomes(request)
+        outcomes = decode_outcomes(request)
+        calls, responses, effects = outcomes.calls, outcomes.responses, outcomes.effects
         request = *calls, b"->", *chain.from_iterable(zip(responses, effects, strict=True))
     part = _decode_commit(request)
     if part is None:

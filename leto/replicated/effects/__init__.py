@@ -2,9 +2,9 @@
 
 - `formats` defines those changes as plain data.
 - `draft` runs a command on a private copy of the machine. The collections of that copy, in
-  `draft_contents` and `draft_lists`, remember what the command has replaced (`journal`).
+  `draft_contents`, `draft_lists` and `draft_sets`, remember what it has replaced (`journal`).
 - `differences` turns that into changes. It matches sequences with `alignment`, and
-  rejects what `default_factories` finds.
+  rejects what `default_factories` finds. `losses` warns about what storing does not keep.
 - `field_writer` makes the changes in a machine, by means of `application` and `operations`.
   `translation` rewrites them for another version's types, and `reconstruction` follows those
   of Leto 0.6.

@@ -1,26 +1,27 @@
 """The application of logged changes to the fields of a machine, or of its draft."""
 
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from leto.replicated.changes import UndoLog
-from leto.replicated.codec import NotPlain
+from leto.replicated.codec import Convert, NotPlain
 from leto.replicated.contents import SharedSet
 from leto.replicated.effects import operations
 from leto.replicated.effects.formats import (
     ADD,
     DICT,
-    EDIT,
     INSERT,
     POP,
     PUSH,
-    REMOVE,
     REPLACE,
-    SPLICE,
     Change,
-    Step,
+    Edit,
+    HeapStep,
+    NamedStep,
+    SetStep,
+    Splice,
+    steps_of,
 )
 from leto.replicated.effects.journal import Journal
 from leto.replicated.effects.reconstruction import ReconstructedKeys
@@ -61,7 +62,7 @@ class ChangeApplier:
             if kind == REPLACE:
                 return self._decode(stored_type, change[1])
             elements = list(old)  # the writer has a collection where this version has a tuple
-            for step in change[1:]:
+            for step in steps_of(change):
                 _apply_list_step(elements, step, lambda plain: stored_type.codec.decode([plain])[0])
             return stored_type.codec.normalize(elements)
         if self._journal is None:
@@ -73,9 +74,9 @@ class ChangeApplier:
         elif kind == REPLACE:
             operations.refill(old, self._decode(stored_type, change[1]))
         elif isinstance(old, list):
-            self._change_list(old, change[1:])
+            self._change_list(old, steps_of(change))
         else:
-            self._change_set(old, change[1:])
+            self._change_set(old, steps_of(change))
         if self._journal is not None:
             getattr(old, "elements", old).recorded_length = len(old)
         return old
@@ -112,30 +113,31 @@ class ChangeApplier:
             for start, stop in [*order, (max(stop for _, stop in order), None)]:
                 dict.update(target, items[start:stop])
 
-    def _change_list(self, target: Any, steps: list[Step]) -> None:
+    def _change_list(self, target: Any, steps: list[NamedStep]) -> None:
         element = target.stored_type.element
         decode = partial(self._decode, element)
         checks_order = self._journal is None and not target.stored_type.is_nested
         for step in steps:
-            if step[0] == EDIT:
-                _put(target, step[1], self.apply(element, _get(target, step[1]), step[2]))
+            if isinstance(step, Edit):
+                inner = self.apply(element, _get(target, step.position), step.change)
+                _put(target, step.position, inner)
                 continue
-            if checks_order and step[0] in (SPLICE, POP):
-                start, removed = (0, step[2:]) if step[0] == POP else step[1:3]
-                if _get(target, slice(start, start + len(removed))) != removed:
-                    with suppress(NotPlain):  # the writer's elements are collections
-                        operations.move_into_place(target, start, list(map(decode, removed)))
+            if checks_order and isinstance(step, Splice):
+                _prepare_removal(target, step.position, step.removed, decode)
+            elif checks_order and isinstance(step, HeapStep) and step.kind == POP:
+                _prepare_removal(target, 0, [step.element], decode)
             _apply_list_step(target, step, decode)
 
-    def _change_set(self, target: Any, steps: list[Step]) -> None:
+    def _change_set(self, target: Any, steps: list[NamedStep]) -> None:
         element = target.stored_type.element
         for step in steps:
-            value = self._decode(element, step[1])
-            if step[0] == ADD:
+            assert isinstance(step, SetStep), "a translation has converted the steps of a list"
+            value = self._decode(element, step.element)
+            if step.kind == ADD:
                 operations.add_element(target, value)
             else:
-                value = self._find_stored(target, element, value, step[2])
-                operations.remove_element(target, value, step[2])
+                value = self._find_stored(target, element, value, step.position)
+                operations.remove_element(target, value, step.position)
 
     def _find_stored(
         self, target: Any, value_type: ValueType, decoded: object, position: int | None = None
@@ -169,18 +171,25 @@ class ChangeApplier:
         return self._reconstructed.find(target, value_type, decoded)
 
 
-def _apply_list_step(target: list[Any], step: Step, decode: Callable[[Plain], object]) -> None:
+def _prepare_removal(target: list[Any], start: int, removed: list[Plain], decode: Convert) -> None:
+    """Bring the logged elements to `start`, in case this list has another order."""
+    if _get(target, slice(start, start + len(removed))) != removed:
+        with suppress(NotPlain):  # the writer's elements are collections
+            operations.move_into_place(target, start, list(map(decode, removed)))
+
+
+def _apply_list_step(target: list[Any], step: NamedStep, decode: Convert) -> None:
     """Apply a step to a list of values. It is a step of a set if the writer's field is one."""
-    kind = step[0]
-    if kind == SPLICE:
-        _, start, removed, added = step
-        operations.splice(target, start, len(removed), list(map(decode, added)))
-    elif kind == PUSH:
-        operations.push(target, step[1], decode(step[2]))
-    elif kind == POP:
-        operations.pop(target, step[1])
-    elif kind == ADD:
-        list.insert(target, len(target) if step[2] is None else step[2], decode(step[1]))
+    assert not isinstance(step, Edit), "only a collection is changed in place"
+    if isinstance(step, Splice):
+        operations.splice(target, step.position, len(step.removed), list(map(decode, step.added)))
+    elif isinstance(step, HeapStep):
+        if step.kind == PUSH:
+            operations.push(target, step.position, decode(step.element))
+        else:
+            operations.pop(target, step.position)
+    elif step.kind == ADD:
+        position = len(target) if step.position is None else step.position
+        list.insert(target, position, decode(step.element))
     else:
-        assert kind == REMOVE, f"{kind!r} is not a step of a list"
-        list.pop(target, operations.find(target, decode(step[1]), step[2]))
+        list.pop(target, operations.find(target, decode(step.element), step.position))

@@ -34,7 +34,9 @@ A change states what it expects: a removed or changed key exists, and an added k
 set does not. So a version whose types merge or alter them notices that it cannot follow.
 """
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from leto.replicated.schema.model import Plain
 
 Change: TypeAlias = list[Any]
 Step: TypeAlias = list[Any]
@@ -53,3 +55,54 @@ POP: Final = "pop"
 
 ADD: Final = "add"
 REMOVE: Final = "remove"
+
+
+class Splice(NamedTuple):
+    """A step that replaces a range of a list."""
+
+    kind: str
+    position: int
+    removed: list[Plain]
+    added: list[Plain]
+
+
+class Edit(NamedTuple):
+    """A step that changes a collection inside a list."""
+
+    kind: str
+    position: int
+    change: Change
+
+
+class HeapStep(NamedTuple):
+    """A step of the kind `PUSH` or `POP`."""
+
+    kind: str
+    position: int
+    element: Plain
+
+
+class SetStep(NamedTuple):
+    """A step of the kind `ADD` or `REMOVE`."""
+
+    kind: str
+    element: Plain
+    position: int | None
+
+
+NamedStep: TypeAlias = Splice | Edit | HeapStep | SetStep
+
+_STEP_CLASSES: Final[dict[str, type[NamedStep]]] = {
+    SPLICE: Splice,
+    EDIT: Edit,
+    PUSH: HeapStep,
+    POP: HeapStep,
+    ADD: SetStep,
+    REMOVE: SetStep,
+}
+
+
+def steps_of(change: Change) -> list[NamedStep]:
+    """Return the steps of a change of the kind `LIST` or `SET`, with names for their parts."""
+    # The classes' own constructors take twice as long.
+    return [tuple.__new__(_STEP_CLASSES[step[0]], step) for step in change[1:]]

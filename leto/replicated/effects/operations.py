@@ -29,7 +29,7 @@ def refill(target: Any, source: Any) -> None:
     if isinstance(source, list):
         list.clear(target)
     elif type(source) is SharedSet:
-        dict.clear(target.elements)
+        target.remove_stored(target.stored_copy())
     else:
         target.clear()
     target.fill(source.stored_copy())
@@ -77,8 +77,8 @@ def add_element(target: Any, value: object) -> None:
 
 def remove_element(target: Any, value: object, position: int | None) -> None:
     """Remove an element from a set, a sorted set or a sorted list."""
-    if type(target) is SharedSet:
-        dict.__delitem__(target.elements, value)
+    if isinstance(target, SharedSet):
+        target.remove_stored([value])
     else:
         target.pop(find(target, value, position))
 

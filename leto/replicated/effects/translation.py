@@ -5,17 +5,19 @@ from collections import Counter
 from leto.replicated.effects.formats import (
     ADD,
     DICT,
-    EDIT,
     INSERT,
     LIST,
     POP,
     REMOVE,
     REPLACE,
     SET,
-    SPLICE,
     Change,
+    Edit,
     Effects,
+    NamedStep,
+    Splice,
     Step,
+    steps_of,
 )
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.schema.model import FIELDS, Incompatible, Member, Plain, Shape, format_place
@@ -88,27 +90,29 @@ class _ChangeTranslator:
             return [DICT, removed, entries, order]
         if kind not in (LIST, SET) or read[0] != "list":
             raise self._error()
-        steps = [self._step(step, written[1], read[1], kinds) for step in change[1:]]
+        steps = [self._step(step, written[1], read[1], kinds) for step in steps_of(change)]
         if kind == LIST and kinds and kinds[0] in _UNORDERED:
             return [SET, *_as_set_steps(steps)]
-        return [kind, *steps]
+        return [kind, *map(list, steps)]
 
-    def _step(self, step: Step, written: Shape, read: Shape, kinds: list[str]) -> Step:
-        kind = step[0]
-        if kind == EDIT and kinds[:1] == ["list"]:
-            return [EDIT, step[1], self.change(step[2], written, read, kinds[1:])]
-        if kind == SPLICE:
-            _, position, removed, added = step
-            if written[0] in ("list", "dict") and None in removed:  # they are collections
-                if kinds[:1] != ["list"]:
-                    raise self._error()
-            else:
-                removed = [self._value(each, written, read) for each in removed]
-            return [SPLICE, position, removed, [self._value(each, written, read) for each in added]]
-        if kind == EDIT or kinds[1:]:
+    def _step(self, step: NamedStep, written: Shape, read: Shape, kinds: list[str]) -> NamedStep:
+        is_list, inner_kinds = kinds[:1] == ["list"], kinds[1:]
+        if isinstance(step, Edit):
+            if not is_list:
+                raise self._error()
+            return step._replace(change=self.change(step.change, written, read, inner_kinds))
+        if isinstance(step, Splice):
+            removes_collections = written[0] in ("list", "dict") and None in step.removed
+            if not removes_collections:
+                step = step._replace(
+                    removed=[self._value(each, written, read) for each in step.removed]
+                )
+            elif not is_list:
+                raise self._error()
+            return step._replace(added=[self._value(each, written, read) for each in step.added])
+        if inner_kinds:
             raise self._error()
-        at = 1 if kind in (ADD, REMOVE) else 2
-        return [*step[:at], self._value(step[at], written, read), *step[at + 1 :]]
+        return step._replace(element=self._value(step.element, written, read))
 
     def _error(self) -> Incompatible:
         return Incompatible(
@@ -116,14 +120,15 @@ class _ChangeTranslator:
         )
 
 
-def _as_set_steps(steps: list[Step]) -> list[Step]:
+def _as_set_steps(steps: list[NamedStep]) -> list[Step]:
     """Return what a list's steps remove and add in total, so that a moved element stays."""
     gains = Counter[bytes]()
     for step in steps:
-        if step[0] == SPLICE:
-            gains.subtract(map(to_bytes, step[2]))
-            gains.update(map(to_bytes, step[3]))
+        assert not isinstance(step, Edit), "a set holds no collections"
+        if isinstance(step, Splice):
+            gains.subtract(map(to_bytes, step.removed))
+            gains.update(map(to_bytes, step.added))
         else:
-            gains[to_bytes(step[2])] += -1 if step[0] == POP else 1
+            gains[to_bytes(step.element)] += -1 if step.kind == POP else 1
     removals = [[REMOVE, from_bytes(each), None] for each in (-gains).elements()]
     return removals + [[ADD, from_bytes(each), None] for each in gains.elements()]

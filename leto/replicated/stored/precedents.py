@@ -11,12 +11,10 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
-from leto.levels import EFFECTS_LEVEL
 from leto.replicated.codec import NotPlain
-from leto.replicated.mutable_parts import has_mutable_part
 from leto.replicated.stored.codecs import stored_codec
 from leto.replicated.stored.rejections import Rejections, collect_rejections
-from leto.replicated.stored.structure import column_of, field_names, find_records
+from leto.replicated.stored.structure import column_of, copy_fields, field_names, find_records
 
 _UNRELATED_VALUES_MAX: Final = 100
 
@@ -60,7 +58,7 @@ class Precedents:
         for cls in classes:
             yield from find_records(unrelated, cls)
         for record in records:
-            if not has_mutable_part(record, EFFECTS_LEVEL):  # otherwise its origin was copied
+            if copy_fields(record) is record:  # otherwise its origin was copied
                 yield from self._stored.find_related(record)
 
 

@@ -17,13 +17,13 @@ from typing import Final, NamedTuple
 from leto.replicated.effects.formats import (
     ADD,
     DICT,
-    EDIT,
     INSERT,
     PUSH,
-    REMOVE,
     REPLACE,
-    SPLICE,
     Change,
+    Edit,
+    Splice,
+    steps_of,
 )
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.schema.model import Plain
@@ -144,16 +144,16 @@ def _values_in(change: Change, place: list[Plain]) -> Iterator[tuple[list[Plain]
         for key, inner in change[2]:
             yield from _values_in(inner, [*place, key])
     else:
-        for number, step in enumerate(change[1:]):
-            if step[0] == EDIT:
-                yield from _values_in(step[2], [*place, step[1]])
-            elif step[0] == SPLICE:
-                for position, plain in (*enumerate(step[2], step[1]), *enumerate(step[3], step[1])):
-                    yield [*place, position], True, plain
+        for number, step in enumerate(steps_of(change)):
+            if isinstance(step, Edit):
+                yield from _values_in(step.change, [*place, step.position])
+            elif isinstance(step, Splice):
+                for elements in step.removed, step.added:
+                    for position, plain in enumerate(elements, step.position):
+                        yield [*place, position], True, plain
             else:  # an element is typically replaced by a removal and the addition after it
-                is_addition = step[0] in (ADD, PUSH)
-                plain = step[1] if step[0] in (ADD, REMOVE) else step[2]
-                yield [*place, number - is_addition], True, plain
+                is_addition = step.kind in (ADD, PUSH)
+                yield [*place, number - is_addition], True, step.element
 
 
 def _compare(base: bytes, content: bytes) -> list[_Part]:

@@ -65,3 +65,8 @@ class Bases:
         """Return deltas whose expansion restores the present bases. They are encoded lazily."""
         pieces = [self.cleared_at_ms, *self.by_name.items()] if self.cleared_at_ms else []
         return (DELTA_PREFIX + to_bytes([piece]) for piece in pieces)
+
+    def check_invariants(self) -> None:
+        """Assert that the bases are counted, and that a snapshot would have them."""
+        assert self.size_bytes == sum(map(len, self.by_name.values())), "the size is their total"
+        assert self.cleared_at_ms or not self.by_name, "a time precedes the first base"

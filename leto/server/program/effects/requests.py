@@ -43,6 +43,7 @@ Like the response for an exception, it starts with a brace, so change feeds leav
 class Outcomes(NamedTuple):
     """The content of an OUTCOMES request. `calls` is the request that the leader has prepared."""
 
+    revision: int
     schema_id: bytes
     calls: Request
     responses: list[bytes]
@@ -51,9 +52,11 @@ class Outcomes(NamedTuple):
 
 def decode_outcomes(request: Request) -> Outcomes:
     """Decode an OUTCOMES request."""
-    _, _, schema_id, name, identity, count, packed = request
+    _, revision, schema_id, name, identity, count, packed = request
     parts = unpack_responses(packed, 3 * int(count))
-    return Outcomes(schema_id, (name, identity, *parts[::3]), parts[1::3], parts[2::3])
+    return Outcomes(
+        int(revision), schema_id, (name, identity, *parts[::3]), parts[1::3], parts[2::3]
+    )
 
 
 def count_outcomes(request: Request) -> int:
