@@ -2,10 +2,14 @@
 
 The types cover what the manual allows, except pydantic models, which the simulator does not depend
 on. A value is built from Python's own classes, so it also serves as the model of a field.
+
+Some records behave differently on each host, as during a deploy: a constructor signs a text with
+the host's name, or a validator rejects what another host has signed.
 """
 
 import enum
 from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -20,6 +24,23 @@ from sortedcontainers import SortedDict, SortedList, SortedSet
 
 from leto.replicated.codec import Type, origin_of
 from leto.replicated.tagged import is_union
+
+HOST_SIGNATURE: Final = ContextVar("host_signature", default="")
+"""`@` and the name of the host whose code is running. It is empty in a log without effects."""
+
+
+def _sign_again(record: object, name: str) -> None:
+    if signature := HOST_SIGNATURE.get():
+        object.__setattr__(record, name, getattr(record, name).partition("@")[0] + signature)
+
+
+def _sign_if_new(text: str) -> str:
+    return text if "@" in text else text + HOST_SIGNATURE.get()
+
+
+def _require_own_signature(_record: object, _field: object, text: str) -> None:
+    if not text.endswith(HOST_SIGNATURE.get()):
+        raise ValueError("another host has signed this")
 
 
 class Colour(enum.StrEnum):
@@ -39,6 +60,9 @@ class Ticket:
     priority: int
     note: str = field(compare=False)
 
+    def __post_init__(self) -> None:
+        _sign_again(self, "note")
+
 
 class Record:
     """The base class of the generated records, which have a `label` and some `content`."""
@@ -48,10 +72,19 @@ class Record:
 def _record_class(style: str, content: Type) -> type[Record]:
     """Create a class for a type of content. A `Note` is mutable, so only a record can hold one."""
     fields = {"label": str, "content": content}
+    # The others keep the shortcuts for simple records tested.
+    is_signed = not {int, float, bool} & {content, *get_args(content)}
     if style == "Crate":
         declared = {name: attrs.field() for name in fields}
+        if is_signed:
+            declared["label"] = attrs.field(
+                converter=_sign_if_new, validator=_require_own_signature
+            )
         return attrs.frozen(type(style, (Record,), {"__annotations__": fields, **declared}))
-    return make_dataclass(style, list(fields.items()), bases=(Record,), frozen=style != "Note")
+    hooks = {"__post_init__": lambda record: _sign_again(record, "label")} if is_signed else {}
+    return make_dataclass(
+        style, list(fields.items()), bases=(Record,), namespace=hooks, frozen=style != "Note"
+    )
 
 
 def is_record(annotation: Type) -> bool:
@@ -140,3 +173,15 @@ def draw_value(rng: Random, annotation: Type) -> Any:  # noqa: ANN401 - a value 
     if issubclass(origin, dict):
         return origin([tuple(draw_value(rng, part) for part in arguments) for _ in range(count)])
     return origin([draw_value(rng, arguments[0]) for _ in range(count)])
+
+
+def construct_again(value: Any) -> Any:  # noqa: ANN401 - a value of any type
+    """Return a deep copy of an argument, for which the constructors of its records have run."""
+    cls: Type = type(value)
+    if cls is Ticket:
+        return Ticket(value.priority, value.note)
+    if is_record(cls):
+        return cls(value.label, construct_again(value.content))
+    if cls in (list, tuple, dict):
+        return cls(map(construct_again, value.items() if cls is dict else value))
+    return value
