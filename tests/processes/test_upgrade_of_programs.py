@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from leto_adapters.processes import wait_until
+from tests.released.test_object_types import ask as ask_node
 from tests.support.real_nodes import free_ports
 
 from .test_upgrade import THIRD, earlier
@@ -17,6 +19,7 @@ pytestmark = pytest.mark.thorough
 FIFTH = "e37cc53efdd9a807a4808649fa57686638c8e785"
 SIXTH = "5d3008b67d71d26ae97288d2d8a1cd9befa8f82a"
 LEVEL_9 = "017ab3d4f53aa0098e361178c4fbe2a37b012d03"
+RELEASE_0_6 = "cecd25da3d2b42a91da783f2f49dd3022305ee06"
 
 HOST = """
 import enum, heapq, json, sys
@@ -109,6 +112,98 @@ def test_hosts_of_both_releases_serve_one_object(release, earlier, tmp_path, mon
             start(name)
             assert not is_earlier(name)
             every_host_reserves()
+    finally:
+        for host in hosts.values():
+            host.kill()
+            host.wait()
+            host.stdin.close()
+            host.stdout.close()
+
+
+BILLING = """
+import sys, threading
+from dataclasses import dataclass
+from leto_adapters.replicated import Machine, command, replicate_blocking
+name, address, join, percent = sys.argv[1:]
+
+@dataclass(frozen=True)
+class Invoice:
+    number: int
+    gross: int = 0
+
+    def __post_init__(self):
+        object.__setattr__(self, "gross", int(percent))
+
+class Billing(Machine, effects=True):
+    invoices: dict[Invoice, int]
+
+    @command
+    def bill(self) -> int:
+        self.invoices[Invoice(len(self.invoices))] = 0
+        self.invoices[next(iter(self.invoices))] += 1
+        return len(self.invoices)
+
+def keep_calling():
+    while not is_done.wait(0.02):
+        told.append(billing.bill())
+
+def stop_calling():
+    assert caller.is_alive(), "a call has failed"
+    is_done.set()
+    caller.join()
+    return told
+
+with replicate_blocking(Billing(), name=name, directory=name, address=address, join=join) as billing:
+    told, is_done = [billing.bill()], threading.Event()
+    (caller := threading.Thread(target=keep_calling, daemon=True)).start()
+    for expression in sys.stdin:
+        print(eval(expression), flush=True)
+"""
+
+
+def test_copies_end_equal_if_a_constructor_changes_during_an_upgrade(
+    earlier, tmp_path, monkeypatch
+):
+    addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+    hosts, told = {}, []
+
+    def ask(name, expression):
+        print(expression, file=hosts[name].stdin, flush=True)
+        return json.loads(hosts[name].stdout.readline())
+
+    def start(name, percent):
+        arguments = name, addresses[name], ",".join(addresses.values()), percent
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        hosts[name] = subprocess.Popen(
+            [sys.executable, "-c", BILLING, *arguments], cwd=tmp_path, **pipes
+        )
+
+    def restart(name, percent):
+        told.extend(ask(name, "stop_calling()"))
+        hosts[name].communicate()
+        start(name, percent)
+        assert ask(name, "told")
+
+    def copy_of(name):
+        return ask(name, "billing.read(lambda it: [each.gross for each in it.invoices])")
+
+    try:
+        earlier(RELEASE_0_6)
+        for name in addresses:
+            start(name, "119")
+        restart("c", "121")
+        ask_node(addresses["c"], b"SNAPSHOT")
+        monkeypatch.delenv("PYTHONPATH")
+        restart("a", "121")
+        assert (119, 121) == (copy_of("a")[0], copy_of("c")[0])
+
+        for name in "bc":
+            restart(name, "121")
+        for name in addresses:
+            told += ask(name, "stop_calling()")
+
+        assert wait_until(lambda: copy_of("a") == copy_of("b") == copy_of("c"), 60)
+        assert list(range(1, len(copy_of("a")) + 1)) == sorted(told)
     finally:
         for host in hosts.values():
             host.kill()

@@ -1,0 +1,89 @@
+"""A node imports the subclass of a stored value, but only from the program's own source."""
+
+import importlib
+import sys
+
+import pytest
+
+from leto.server.program.session_machine import ProgramTooOld
+from leto_adapters.replicated.own_modules import import_own_module
+from tests.support.programs import EffectsLog, restored
+
+SHOP = """
+from dataclasses import dataclass
+from typing import Any
+from leto_adapters.replicated import Machine, command
+
+@dataclass(frozen=True)
+class Event:
+    order: int
+
+class App(Machine, effects=True):
+    events: list[Event]
+    untyped: list[Any]
+
+    @command
+    def refund(self, field: str) -> None:
+        from late_refunds import Refund
+        getattr(self, field).append(Refund(1))
+"""
+FILES = {
+    "own/late_shop.py": SHOP,
+    "own/late_refunds.py": "from late_shop import *\nclass Refund(Event): pass\nclass Nobody: pass",
+    "own/late_tool/__main__.py": "",
+    "own/late_script.py": "",
+    "site-packages/late_library.py": "",
+}
+
+
+@pytest.fixture
+def app(tmp_path, monkeypatch):
+    for name, text in FILES.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    for folder in "own", "site-packages":
+        monkeypatch.syspath_prepend(tmp_path / folder)
+    script = str(tmp_path / "own/late_script.py")
+    monkeypatch.setattr(sys.modules["__main__"], "__file__", script, raising=False)
+    yield importlib.import_module("late_shop").App
+    for name in "late_shop", "late_refunds":
+        sys.modules.pop(name, None)
+
+
+def apply_in_another_process(app, field, class_name=b"Refund"):
+    log = EffectsLog(app(), app())
+    [request] = log.prepare(log.request("refund", field))
+    del sys.modules["late_refunds"]
+    log.apply(tuple(part.replace(b"Refund", class_name) for part in request))
+    return log.nodes[1]
+
+
+@pytest.mark.parametrize("was_described", [False, True])
+def test_a_follower_and_a_restart_import_what_a_body_has_imported(app, was_described):
+    if was_described:
+        importlib.import_module("late_refunds")
+
+    snapshot = list(apply_in_another_process(app, "events").snapshot(1 << 20))
+    del sys.modules["late_refunds"]
+
+    assert "[Refund(order=1)]" == repr(restored(app(), snapshot).machine.events)
+
+
+def test_a_value_of_any_imports_nothing(app):
+    with pytest.raises(ProgramTooOld, match="late_refunds"):
+        apply_in_another_process(app, "untyped")
+
+    assert "late_refunds" not in sys.modules
+
+
+def test_only_a_subclass_of_the_annotation_is_accepted(app):
+    with pytest.raises(ProgramTooOld, match="Event has no subclass Nobody"):
+        apply_in_another_process(app, "events", b"Nobody")
+
+
+@pytest.mark.parametrize(
+    "name", ["late_library", "late_script", "late_tool.__main__", "late_missing", "this", ".a", ""]
+)
+def test_libraries_and_scripts_are_not_imported(app, name):
+    assert not import_own_module([app], name)
+    assert name not in sys.modules
