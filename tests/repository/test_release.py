@@ -43,7 +43,7 @@ def test_every_supported_python_is_tested():
 
 def test_every_dependency_of_users_has_a_lower_bound_that_is_tested():
     extras = PROJECT["optional-dependencies"]
-    for_users = sorted(extras.keys() - {"test", "bench", "check", "docs"})
+    for_users = sorted(extras.keys() - {"test", "test-all", "bench", "check", "docs"})
     requirements = [*PROJECT["dependencies"], *(one for name in for_users for one in extras[name])]
 
     assert [] == [one for one in requirements if ">=" not in one]
