@@ -1,11 +1,12 @@
 """The servers behind the page, without a browser."""
 
-import pytest
 import json
 import subprocess
 import sys
 from importlib.util import find_spec
 from pathlib import Path
+
+import pytest
 
 from leto_sim.api.playground import Playground
 from tools.playground.build import PACKAGES
