@@ -5,7 +5,8 @@ can resume.
 
 A follower requests a chunk only when the previous one is durable, so only the last chunk can be
 torn, and one chunk's worth of bytes is discarded. If the chunk size was larger before the restart,
-some torn data may remain. The final checksum detects that, and the transfer starts over.
+some torn data may remain. The final checksum detects that, and the transfer starts over. For
+the same reason, the reads bypass the page cache, where a failed sync may have left unwritten data.
 """
 
 from collections.abc import Mapping
@@ -48,7 +49,7 @@ class PartialSnapshotReader:
         size_bytes = min(self._read_bytes, self._size_bytes - self._offset)
         if size_bytes == 0:
             return None
-        return ReadAt(received_name(self._last_included), self._offset, size_bytes)
+        return ReadAt(received_name(self._last_included), self._offset, size_bytes, is_check=True)
 
     def feed(self, data: bytes) -> None:
         """Consume the result of the last `step`. Empty data means the end of the file."""

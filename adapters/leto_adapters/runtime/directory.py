@@ -126,7 +126,12 @@ def create_durably(path: Path) -> None:
         return
     create_durably(path.parent)
     path.mkdir(mode=0o700, exist_ok=True)
-    sync_directory(path.parent)
+    try:
+        sync_directory(path.parent)
+    except OSError:
+        with suppress(OSError):  # the next start would take the directory for a durable one
+            path.rmdir()
+        raise
 
 
 def sync_file(path: Path) -> None:

@@ -19,6 +19,7 @@ from leto.wal.recovery import Recovered, Recovery
 from leto.wire.values import ClusterId
 from leto_sim.systems.servers.disk import SimulatedDirectory
 
+DIRTY_AND_SYNC_DIRECTORY = WriteAt("starting", 0, b""), Delete("starting"), SyncDirectory()
 IDENTITY = Owner(NodeId(1), "id1")
 CLUSTER = ClusterId(0xC1)
 FOUNDING = SnapshotMark(configuration=EMPTY_CONFIGURATION)
@@ -62,10 +63,10 @@ def full_segments():
 def test_new_node_is_founded_by_one_frame():
     opened = create_log(Recovered(), IDENTITY, cluster_id=CLUSTER, founding=FOUNDING)
 
-    sync_directory, write, *syncs = opened.steps
+    write, *syncs = opened.steps[3:]
 
     (frame,) = frames_in(write)
-    assert sync_directory == SyncDirectory()
+    assert DIRTY_AND_SYNC_DIRECTORY == opened.steps[:3]
     assert frame.record == SegmentHead(
         identity=IDENTITY, cluster_id=CLUSTER, incarnation=1, snapshot=FOUNDING
     )
@@ -90,13 +91,15 @@ def test_each_life_syncs_what_it_found_and_begins_a_segment_of_its_own():
         segments=(Segment(3, 1),),
         next_segment=5,
         leftovers=(FOUR,),
+        unconfirmed_frames=b"7 bytes",
     )
 
     opened = open_log(recovered)
 
-    sync_found, sync_names, write, *rest = opened.steps
+    rewrite, sync_found, write, *rest = opened.steps[3:]
     (frame,) = frames_in(write)
-    assert (sync_found, sync_names) == (SyncFile(THREE), SyncDirectory())
+    assert DIRTY_AND_SYNC_DIRECTORY == opened.steps[:3]
+    assert (WriteAt(THREE, 70, b"7 bytes"), SyncFile(THREE)) == (rewrite, sync_found)
     assert frame.record == attrs.evolve(head, incarnation=5)
     assert frame.sequence > 13, "what is left of an earlier frame 13 does not count"
     assert frame.synced == Position(3, 77)
@@ -122,7 +125,7 @@ def test_what_may_be_torn_of_a_received_part_is_cut_off_before_the_node_starts()
     opened = open_log(Recovered(head=head, end=Position(1, 77), next_segment=2, part=part))
 
     file = "snapshot-9-1.received.partial"
-    assert (SyncFile(file), Truncate(file, 40), SyncFile(file)) == opened.steps[2:5]
+    assert (SyncFile(file), Truncate(file, 40), SyncFile(file)) == opened.steps[5:8]
     assert part == opened.restored.part
     other = SnapshotChunk(last_included=EntryId(1, 12), offset=0, data=b"x")
     assert Delete(file) == opened.log.operations_for(Write(seq=1, chunk=other))[0]

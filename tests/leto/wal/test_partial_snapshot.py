@@ -23,7 +23,7 @@ def test_all_but_the_last_chunk_is_read_in_bounded_pieces():
         steps += [] if part.step is None else [part.step]
         part.feed(piece)
 
-    assert [ReadAt(FILE, 0, 3), ReadAt(FILE, 3, 2)] == steps
+    assert [ReadAt(FILE, 0, 3, is_check=True), ReadAt(FILE, 3, 2, is_check=True)] == steps
     assert part.step is None
     assert part.part == SnapshotPart(last_included=LAST, size_bytes=5, checksum=crc32(b"abcde"))
 

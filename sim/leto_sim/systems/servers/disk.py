@@ -4,6 +4,9 @@ A server submits disk jobs, each a sequence of operations, and gets each result 
 
 It guarantees only contract 4 of `leto.server.world`: synced data survives a power cut, and so does
 an arbitrary subset of the unsynced sectors and directory changes. Killing a process loses nothing.
+
+A failed sync behaves as on Linux: it can mark data as clean without writing it. Reads still return
+that data, but no later sync makes it durable unless it is written again.
 """
 
 from collections import deque
@@ -38,6 +41,8 @@ class SimulatedFile:
     synced_size: int = 0  # the durable length
     _old_sectors: dict[int, bytes] = attrs.field(factory=dict[int, bytes], init=False)
     # `_old_sectors` has the durable content of each sector written since the last sync.
+    # Those of them that a failed sync has marked as clean.
+    _dropped_sectors: set[int] = attrs.field(factory=set[int], init=False)
 
     def write_at(self, offset: int, data: bytes) -> None:
         """Write `data` at `offset`, filling any gap after the end of the file with zeros."""
@@ -54,9 +59,17 @@ class SimulatedFile:
         self.content.extend(bytes(size_bytes - len(self.content)))
 
     def sync(self) -> None:
-        """Make the current content and length durable."""
-        self._old_sectors.clear()
+        """Make the length and the dirty sectors durable."""
+        dropped = sorted(self._dropped_sectors)
+        self._old_sectors = {sector: self._old_sectors[sector] for sector in dropped}
         self.synced_size = len(self.content)
+
+    def fail_sync(self, rng: Random) -> None:
+        """Mark some or all of the dirty sectors as clean, without making them durable."""
+        probability = rng.choice((0.5, 1.0))
+        self._dropped_sectors.update(
+            sector for sector in self._old_sectors if rng.random() < probability
+        )
 
     def synced_content(self, offset: int = 0) -> bytes:
         """Return the content as of the last sync, from `offset` on."""
@@ -83,8 +96,9 @@ class SimulatedFile:
         lost_sectors = {
             sector: old_state
             for sector, old_state in self._old_sectors.items()
-            if rng.random() < loss_probability
+            if rng.random() < loss_probability or sector in self._dropped_sectors
         }
+        self._dropped_sectors.clear()
         old_state, new = self.synced_size, len(self.content)
         intermediate_size = rng.randint(min(old_state, new), max(old_state, new))
         self.content = self._with_sectors(
@@ -106,6 +120,7 @@ class SimulatedFile:
     def _save_old_sectors(self, start: int, end: int) -> None:
         """Save the durable content of the sectors in a byte range, before they are changed."""
         for sector in range(start // SECTOR_BYTES, -(-end // SECTOR_BYTES)):
+            self._dropped_sectors.discard(sector)
             if sector not in self._old_sectors:
                 begin = sector * SECTOR_BYTES
                 self._old_sectors[sector] = bytes(self.content[begin : begin + SECTOR_BYTES])
@@ -121,6 +136,7 @@ class SimulatedDirectory:
         self.durable_files: dict[str, SimulatedFile] = {}  # the entries that survive a power cut
         # Directory changes since the last sync: a name and its new file, or None for a deletion.
         self._unsynced: list[tuple[str, SimulatedFile | None]] = []
+        self._is_dirty = False  # a failed sync clears this, and any change sets it again
 
     def listing(self) -> tuple[world.FileFound, ...]:
         """Return the name and size of each file, sorted by name."""
@@ -159,9 +175,8 @@ class SimulatedDirectory:
                     file.synced_size, self.max_synced_sizes.get(name, 0)
                 )
             case disk_ops.SyncDirectory():
-                for change in self._unsynced:
-                    self._make_durable(change)
-                self._unsynced.clear()
+                while self._is_dirty and self._unsynced:
+                    self._make_durable(self._unsynced.pop(0))
             case disk_ops.ReadAt(file=name, offset=offset, size_bytes=size_bytes):
                 return bytes(self._file(name).content[offset : offset + size_bytes])
             case disk_ops.Truncate(file=name, size_bytes=size_bytes):
@@ -182,6 +197,16 @@ class SimulatedDirectory:
             if data:
                 self._open_or_create(operation.file).write_at(operation.offset, data)
 
+    def fail(self, operation: disk_ops.DiskOperation, rng: Random) -> None:
+        """Perform an operation that ends with an I/O error."""
+        match operation:
+            case disk_ops.SyncFile(file=name):
+                self._file(name).fail_sync(rng)
+            case disk_ops.SyncDirectory():
+                self._is_dirty = False
+            case _:
+                self.perform_partly(operation, rng)
+
     def cut_power(self, rng: Random) -> None:
         """Lose a random subset of the unsynced directory changes and sectors."""
         loss_probability = rng.choice((0.0, 0.5, rng.random(), 1.0))
@@ -197,6 +222,7 @@ class SimulatedDirectory:
         """Bind `name` to `file`, or delete it if `file` is None. The change is not durable yet."""
         _bind_name(self._names, name, file)
         self._unsynced.append((name, file))
+        self._is_dirty = True
 
     def _make_durable(self, change: tuple[str, SimulatedFile | None]) -> None:
         """Make one directory change durable: a name with its new file, or None for a deletion."""
@@ -349,6 +375,8 @@ class DiskQueue:
                 self._perform_operation(operation)
                 for operation in job.steps[:completed_operation_count]
             ]
+            if completed_operation_count < len(job.steps):
+                self._directory.fail(job.steps[completed_operation_count], self._rng)
         except StepFailed as failure:
             reason = str(failure)
         else:

@@ -25,6 +25,8 @@ from leto.wal import (
     Recovered,
     Recovery,
     SnapshotReader,
+    SyncDirectory,
+    SyncFile,
     WriteAheadLog,
     create_log,
     open_log,
@@ -192,6 +194,15 @@ class LogDriver:
         """Perform a part of the next step in `directory`, as if the process died during it."""
         if self._queue and not callable(step := self._queue[0]):
             directory.perform_partly(step, rng)
+
+    def fail_next_sync(self, rng: Random) -> None:
+        """Perform the queued steps up to a sync, and let that one fail. The node must then stop."""
+        while self._queue:
+            if isinstance(step := self._queue[0], SyncFile | SyncDirectory):
+                self._journal.log_event(f"{type(step).__name__} fails")
+                self.directory.fail(step, rng)
+                self._queue.clear()
+            self.run_disk_steps(1)
 
     def start(self) -> SnapshotPart | None:
         """Recover the log, check its state, and queue the disk steps that open it.

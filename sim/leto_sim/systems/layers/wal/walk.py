@@ -91,7 +91,7 @@ class WalWalk(Walk):
 
         If the log is still being opened, finish that first, unless the action is a crash.
         """
-        if not self._driver.is_open and step.action not in ("crash", "crash_a_copy"):
+        if not self._driver.is_open and step.action not in ("crash", "crash_a_copy", "fail_sync"):
             self._driver.run_disk_steps()
         self._commit_index = max(self._commit_index, self._driver.latest_state.last_included.index)
         self.journal.log_event(step.action)
@@ -402,6 +402,15 @@ class WalWalk(Walk):
     def crash(self, rng: Random) -> None:
         """Kill the process or cut the power, and start again."""
         self._crash(self._driver.directory, rng)
+        self._restart()
+
+    @action(share=0.5, weight=2)
+    def fail_sync(self, rng: Random) -> None:
+        """Let a sync fail, and start again with what it has left in the page cache."""
+        self._driver.fail_next_sync(rng)
+        self._restart()
+
+    def _restart(self) -> None:
         self._commit_index = 0  # the next step restores it from the snapshot
         self.start()
 
