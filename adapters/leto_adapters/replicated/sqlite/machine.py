@@ -23,7 +23,7 @@ from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.replicated.sqlite.calls import COMPARE, NO_RESULT, VOTE, DecodedCall
 from leto_adapters.replicated.sqlite.comparison import Comparison, digest_database
-from leto_adapters.replicated.sqlite.files import copy_database
+from leto_adapters.replicated.sqlite.files import copy_database, rewrite_unsynced
 from leto_adapters.replicated.sqlite.import_checks import check_import
 from leto_adapters.replicated.sqlite.readers import Readers, begin_reading, connect_read_only
 from leto_adapters.replicated.sqlite.versions import ANY_VERSION, OtherSqliteVersion
@@ -77,6 +77,7 @@ class SqliteMachine:
         self._file_number = max(
             (int(name_match[1]) for name_match in name_matches if name_match), default=1
         )
+        rewrite_unsynced(self._path)
         self._delete_leftovers()
         self._writer = Writer(self._path, foreign_keys=self._foreign_keys)
         self.readers = Readers(self._path, foreign_keys=self.enforces_foreign_keys)

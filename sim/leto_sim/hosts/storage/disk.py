@@ -383,6 +383,8 @@ class Disk:
         self._power_loss_count += 1
         self.apply_times()
         self._inodes.replace_tree(tree)
+        for _, inode, _ in tree:  # the page cache outlasts a process, but not the power
+            inode.dropped_sectors.clear()
         self._state_at_last_exit = {}
         self.sync_test_changes()
 

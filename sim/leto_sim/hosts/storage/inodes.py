@@ -235,7 +235,6 @@ class InodeTable:
                 self._attach(inode, str(path), path.stat().st_ino)
         # A directory's mode may forbid access to its entries, so these come first.
         for inode, path in reversed(first_paths.items()):
-            inode.dropped_sectors.clear()
             os.utime(path, ns=inode.times_ns)
             path.chmod(stat.S_IMODE(inode.mode))
 
