@@ -23,7 +23,7 @@ from leto.server.host.host import Host
 from leto.server.host.timers import Timer, Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
-from leto.server.log.batches import WriteBatcher
+from leto.server.log.batches import WriteBatcher, check_current_permissions
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import PendingWrite
 from leto.steps import ELEMENTS_AT_ONCE, Steps
@@ -177,7 +177,8 @@ class LargeWrites:
         """
         (request,) = write.requests
         body = yield from encode_request_in_steps(request)
-        rejection = self._admission.check_write()  # the node's state may have changed
+        # The node's state and the ACL may have changed meanwhile.
+        rejection = self._admission.check_write() or check_current_permissions(write)
         if rejection is None and len(body) > self._write_bytes_max:
             rejection = errors.too_large(len(body), self._write_bytes_max)
         if rejection is None and may_grow and len(request) > ELEMENTS_AT_ONCE:
