@@ -29,6 +29,10 @@ class LeaderClockEstimate:
         if term > self.term or (term == self.term and stamp_us > self.stamp_us(now)):
             self.term, self._stamp_us, self._received_at = term, stamp_us, now
 
+    def lag_max_us(self, now: Micros) -> int:
+        """Return how far the estimate may have fallen behind since the last report, if any."""
+        return (now - self._received_at) // _SLEW_DIVISOR if self.term else 0
+
     def stamp_us(self, now: Micros) -> int:
         """Return the estimated reading of the leader's clock at the local monotonic time `now`.
 
