@@ -24,7 +24,9 @@ SENTENCES = (
 def test_sentences_count_only_without_codes(lines, facts):
     info = "\r\n".join(["name:id1", "division_waits_for:id2", *lines]).encode()
 
-    (node,), _ = find_running_nodes(SimpleNamespace(fetch_infos=lambda _: [info]), ["a:1"], ())
+    (node,), _ = find_running_nodes(
+        SimpleNamespace(fetch_infos=lambda _: [info], unix_ms=int), ["a:1"], ()
+    )
 
     assert facts == (node.rejects_writes, node.unserved_names)
 

@@ -144,3 +144,19 @@ def test_a_second_attempt_at_a_rollback_by_hand_needs_no_flag(new_site, capsys):
 
     assert 0 == restore_copy(site, site.archive)
     assert ": 5 keys" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "ahead_ms,expected", [(0, []), (60_000, ["ahead of"]), (-60_000, ["behind"])]
+)
+def test_a_plan_names_the_wrong_clock_of_a_survivor(new_site, ahead_ms, expected):
+    site = new_site(3)
+    *lost, survivor = site.machines
+    survivor.clock_ahead_ms = ahead_ms
+    for machine in lost:
+        site.wipe(machine)
+    site.world.run(2_000)
+
+    losses = " ".join(site.plan()["losses"])
+
+    assert expected == re.findall("the clock of id3 is (.*?) this machine's", losses)
