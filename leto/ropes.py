@@ -46,6 +46,18 @@ class Rope:
         """Return the concatenation of all parts, computed at once."""
         return b"".join(self.parts)
 
+    def equals_slice(self, data: bytes, start: int, end: int) -> bool:
+        """Return whether the rope equals `data[start:end]`. A long rope is not copied."""
+        if end - start != self._size_bytes:
+            return False
+        if self._size_bytes <= LONG_BYTES:  # faster than a loop over many small parts
+            return data.startswith(b"".join(self.parts), start)
+        for part in self.parts:
+            if not data.startswith(part, start):
+                return False
+            start += len(part)
+        return True
+
     def join_in_steps(self) -> Steps[Checksummed]:
         """Concatenate the parts and compute their CRC-32, yielding after every `_STEP_BYTES`."""
         buffer = FixedSizeBuffer(self._size_bytes)

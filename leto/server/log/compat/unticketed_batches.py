@@ -34,12 +34,9 @@ class UnticketedBatches:
         self._batch_ids: deque[int] = deque()  # some may no longer be in flight
 
     def encode(self, batch: Batch) -> Rope:
-        """Encode a proposed batch without a ticket, and queue its id for `take_committed`.
-
-        `batch.bodies` are its encoded requests. A `Rope` concatenates them without copying.
-        """
+        """Encode a proposed batch without a ticket, and queue its id for `take_committed`."""
         self._batch_ids.append(batch.batch_id)
-        return Rope(batch.bodies)
+        return batch.sealed_body
 
     def take_committed(self, term: Term) -> Batch | None:
         """Remove and return the oldest in-flight batch without a ticket, if it belongs to `term`.
