@@ -78,11 +78,12 @@ class CommandSyntax:
 def load_syntaxes() -> Sequence[CommandSyntax]:
     """Parse `requests.txt`, and return the syntax of each command."""
     lines = files(__package__).joinpath("requests.txt").read_text(encoding="utf-8").splitlines()
-    return [_parse_line(line.split()) for line in lines if not line.startswith("#")]
+    return [parse_syntax(line) for line in lines if not line.startswith("#")]
 
 
-def _parse_line(symbols: list[str]) -> CommandSyntax:
-    """Parse the words of one command's syntax, with an optional leading marker for its flags."""
+def parse_syntax(line: str) -> CommandSyntax:
+    """Parse one command's syntax, with an optional leading marker for its flags."""
+    symbols = line.split()
     marker = symbols.pop(0) if symbols[0] in {"-", "!", "$"} else ""
     name = symbols[0].lower()
     return CommandSyntax(
@@ -116,14 +117,19 @@ def _parse_alternatives(symbols: Iterator[str]) -> _Alternatives:
 class RequestGenerator:
     """A generator of random requests for one client.
 
-    `values_from_replies` has values taken from earlier replies: a `session` ID and a `dump`
-    payload. `parameters` has the names of the CONFIG parameters. `omitted_share` is the probability
-    that an optional part of a command is left out; even at 0, that is one of the random choices.
+    `values_from_replies` has values taken from earlier replies: a `session` ID, a `client` ID and a
+    `dump` payload. `parameters` has the names of the CONFIG parameters. `omitted_share` is the
+    probability that an optional part of a command is left out; even at 0, that is one of the random
+    choices.
     """
 
     def __init__(self, rng: Random, now_ms: Callable[[], int], prefixes: Sequence[bytes]) -> None:
         """Set up the functions that draw each placeholder's values. Keys start with `prefixes`."""
-        self.values_from_replies = {"session": b"999999", "dump": b"\x00\x01x\x0b\x00"}
+        self.values_from_replies = {
+            "session": b"999999",
+            "client": b"0",
+            "dump": b"\x00\x01x\x0b\x00",
+        }
         self.parameters: Sequence[bytes] = [b"maxmemory"]
         self.omitted_share = 0.0
         self.keys_per_type = 2

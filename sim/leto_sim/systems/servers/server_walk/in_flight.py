@@ -24,6 +24,11 @@ def _is_taking_snapshot(node: ServerIncarnation) -> bool:
     return view is not None and view.storage.is_taking_snapshot
 
 
+def _is_building_entry(node: ServerIncarnation) -> bool:
+    member = node.server.status.member
+    return member is not None and member.is_building_entry
+
+
 def _has_pop_attempt(node: ServerIncarnation) -> bool:
     clients = node.server.status.clients.connected.values()
     return any(client.blocked is not None and not client.blocked.may_block for client in clients)
@@ -33,6 +38,7 @@ WORK_IN_FLIGHT: Final[Mapping[str, Callable[[ServerIncarnation], bool]]] = {
     "a client's write": lambda node: node.connection_checker.has_pending_write(is_proxied=False),
     "a proxied write": lambda node: node.connection_checker.has_pending_write(is_proxied=True),
     "a blocking pop": _has_pop_attempt,
+    "building an entry": _is_building_entry,
     "an uncommitted entry": lambda node: node.status.last_log.index > node.status.commit_index,
     "a partly applied entry": lambda node: node.server.status.applier.is_mid_entry,
     "taking a snapshot": _is_taking_snapshot,
