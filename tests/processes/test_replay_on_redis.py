@@ -16,6 +16,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from leto.resp import ErrorReply, MapReply, SetReply
+from leto.resp.doubles import parse_double
 from tests.properties import (
     test_redis_agreement,
     test_redis_bits,
@@ -95,10 +96,11 @@ def ignore_order_after_cursor(reply):
     return (reply[0], ignore_order(reply[1])) if isinstance(reply, tuple) else reply
 
 
-def ignore_sign_of_zero(reply):
+def ignore_format_of_scores(reply):
     if isinstance(reply, tuple):
-        return tuple(map(ignore_sign_of_zero, reply))
-    return b"0" if reply == b"-0" else reply
+        return tuple(map(ignore_format_of_scores, reply))
+    score = parse_double(reply) if isinstance(reply, bytes) else None
+    return reply if score is None else score
 
 
 def ignore_why_block_is_invalid(reply):
@@ -109,10 +111,10 @@ def ignore_why_block_is_invalid(reply):
 # All replies that need not equal those of Redis 7.0: a pattern for the command, and what differs.
 INEXACT_REPLIES = [
     # Version or encoding: later versions have more fields, count a group's entries differently,
-    # and allow BLOCK in scripts. Redis keeps a score of -0 only in a large sorted set.
+    # allow BLOCK in scripts, and print fewer digits. Only a large sorted set keeps the sign of -0.
     (b"XINFO", ignore_varying_fields),
     (b"XREAD", ignore_why_block_is_invalid),
-    (b"Z.*", ignore_sign_of_zero),
+    (b"Z.*", ignore_format_of_scores),
     # Time: the replay runs later.
     (b"|".join(TIMED), ignore_time),
     (b"XINFO|XPENDING", ignore_delivery_times),
@@ -123,10 +125,11 @@ INEXACT_REPLIES = [
 
 
 def is_replayable(request):
-    """Return False for a request that deletes `order`, or whose effect depends on the time."""
+    """Return False for a request that deletes `order`, depends on the time, or scans a part."""
     name, *arguments = [word.upper() for word in request]
     compares_ttls = name in {b"EXPIRE", b"PEXPIRE"} and {b"GT", b"LT"} & set(arguments)
-    return not (name.startswith(b"FLUSH") or compares_ttls)
+    may_scan_a_part = name in {b"HSCAN", b"SSCAN", b"ZSCAN"} and b"COUNT" in arguments
+    return not (name.startswith(b"FLUSH") or compares_ttls or may_scan_a_part)
 
 
 def is_same_reply(request, expected, actual):
