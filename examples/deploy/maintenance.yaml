@@ -1,5 +1,5 @@
 # A pod with the volumes of leto-0, in which to run `leto restore` while the StatefulSet is scaled
-# to zero. statefulset.yaml has the commands.
+# to zero. docs/how-to/run-on-kubernetes.md has the commands.
 apiVersion: v1
 kind: Pod
 metadata: {name: leto-0-maintenance, labels: {app: leto-maintenance}}

@@ -16,14 +16,16 @@ from redis import Redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
+from tests.applications.recipes import CELERY_OPTIONS, OPTIONS
+
 ROLE, HOST, TAG = sys.argv[1:]
 PASSWORD = Path("/etc/leto/password").read_text("utf-8").strip()
 URL = f"rediss://:{PASSWORD}@{HOST}:5379?ssl_ca_certs=/etc/leto/ca.crt&ssl_cert_reqs=required"
 ORDERS = f"{{{TAG}}}orders"
 
-client = Redis.from_url(URL, socket_timeout=None, retry=Retry(ConstantBackoff(0.5), 1200))
+client = Redis.from_url(URL, **OPTIONS | {"retry": Retry(ConstantBackoff(0.5), 1200)})
 app = Celery(broker=URL)
-app.conf.broker_transport_options = {"global_keyprefix": f"{{{TAG}}}"}
+app.conf.broker_transport_options = {**CELERY_OPTIONS, "global_keyprefix": f"{{{TAG}}}"}
 
 
 def record(name, number):

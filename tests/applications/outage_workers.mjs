@@ -6,7 +6,7 @@ import { Queue, Worker } from "bullmq";
 
 const [name, ...paths] = process.argv.slice(2);
 const { hostname: host, port, password } = new URL(process.env.LETO);
-const connection = { host, port: Number(port), password };
+const connection = { host, port: Number(port), password, keepAlive: 5000, connectTimeout: 2000 };
 
 if (paths.length) {
   const queue = new Queue(`{${name}}`, { connection });

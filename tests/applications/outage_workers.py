@@ -13,8 +13,8 @@ import redis
 import rq
 from celery import Celery
 from kombu.transport.redis import QoS
-from redis.backoff import ConstantBackoff
-from redis.retry import Retry
+
+from tests.applications.recipes import CELERY_OPTIONS, OPTIONS
 
 SHARDS_GUIDE = Path(__file__).parents[2] / "docs/how-to/use-a-sharded-cluster.md"
 
@@ -28,7 +28,10 @@ def create_file(path):
 
 def celery_app(url):
     app = Celery(broker=url, set_as_current=False)
-    app.conf.broker_transport_options = {"global_keyprefix": "{celery}"}  # for shards
+    app.conf.broker_transport_options = {
+        **CELERY_OPTIONS,
+        "global_keyprefix": "{celery}",
+    }  # for shards
     app.task(name="create_file")(create_file)
     return app
 
@@ -46,7 +49,7 @@ def record_deliveries():
 
 
 def connect(url):
-    return redis.Redis.from_url(url, socket_timeout=None, retry=Retry(ConstantBackoff(0.5), 120))
+    return redis.Redis.from_url(url, **OPTIONS)
 
 
 if __name__ == "__main__":

@@ -1,13 +1,13 @@
 """The life of the manual's installation, with Celery workers that are never restarted.
 
 Each node has its own machine, archive and certificate. The operator types what Leto prints.
+The same happens in pods, whose names DNS caches for 30 s.
 """
 
 import re
 import shlex
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -15,22 +15,17 @@ import pytest
 from leto_adapters.processes import wait_until
 from tests.support.installations import (
     TIMEOUT_S,
-    Network,
-    can_create_machines,
+    TODAY,
+    await_health,
+    install,
+    make_leader,
+    network,
     unpack_previous_release,
 )
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(2400)]
 
-TODAY = Path(__file__).parents[2]
-
-
-@pytest.fixture
-def network(tmp_path):
-    if not can_create_machines():
-        pytest.skip("this needs Linux with user namespaces, iproute2 and openssl")
-    with Network(tmp_path) as network:
-        yield network
+__all__ = ["network"]
 
 
 class Shop:
@@ -39,7 +34,9 @@ class Shop:
     def __init__(self, machine, node, tag):
         self._machine, self._node, self._tag = machine, node, tag
         self._processes = {
-            role: machine.spawn(self._command(role), f"{tag}.{role}", C_FORCE_ROOT="1")
+            role: machine.spawn(
+                self._command(role), f"{tag}.{role}", C_FORCE_ROOT="1", PYTHONPATH=TODAY
+            )
             for role in ("producer", "worker")
         }
 
@@ -75,28 +72,39 @@ def assert_working(shops):
         assert set() == acknowledged - shop.read_orders()
 
 
-def await_health(machine, node_count):
-    def is_healthy():
-        status = machine.run("sh -c 'until leto status >status 2>&1; do sleep 1; done; cat status'")
-        return node_count == len(re.findall(r"(?m)^leto\d +(leader|follower) ", status))
-
-    assert wait_until(is_healthy, timeout_s=TIMEOUT_S)
-
-
-def install(machines, checkout, join):
-    for machine in machines:
-        machine.install(checkout)
-        machine.configure(checkout, join)
-    with ThreadPoolExecutor() as terminals:
-        list(terminals.map(lambda machine: machine.run("systemctl start leto"), machines))
-
-
 def restart_each(machines, change):
     for machine in machines:
         change(machine)
         machine.run("systemctl stop leto")
         machine.run("systemctl start leto")
         await_health(machine, len(machines))
+
+
+def roll(pods, application):
+    """Replace each pod as Kubernetes does, and fail if a ready one cannot write meanwhile."""
+    program = shlex.join([sys.executable, str(Path(__file__).with_name("journey_writer.py"))])
+
+    def start_writer(pod):
+        log = application.path(f"{pod.address}.pauses")
+        log.write_text("")
+        process = application.spawn(f"{program} {pod.address}", log.name)
+        assert wait_until(log.read_text, timeout_s=TIMEOUT_S)  # it has seen /readyz
+        return process, log
+
+    def stop_writer(process, log):
+        process.terminate()
+        assert 0 == process.wait(TIMEOUT_S), log.read_text()
+        return float(log.read_text().split()[-1])
+
+    writers, pauses_s = {pod: start_writer(pod) for pod in pods}, []
+    for pod in reversed(pods):
+        pauses_s.append(stop_writer(*writers[pod]))
+        pod.run("systemctl stop leto")
+        pod.run("systemctl start leto")
+        writers[pod] = start_writer(pod)
+    pauses_s += [stop_writer(*writer) for writer in writers.values()]
+    print(f"the longest pause through a ready node: {max(pauses_s):.2f} s")  # noqa: T201
+    await_health(pods[0], len(pods))
 
 
 def recover(here, command):
@@ -129,8 +137,7 @@ def recover(here, command):
 
 def lose_majority(survivor, *others):
     """The survivor leads, so that it has every acknowledged write."""
-    if "raft_role:leader" not in survivor.run("sh -c 'leto send INFO raft | grep raft_role'"):
-        survivor.run(f"leto send RAFT TRANSFER {survivor.name}")
+    make_leader(survivor)
     for machine in others:
         machine.lose_data_disk()
     time.sleep(15)  # longer than any request waits for a leader
@@ -146,8 +153,11 @@ def undo_flush(machine):
     return recover(machine, f"leto recover --before {moment}")
 
 
-def test_workers_outlive_an_upgrade_a_split_a_lost_majority_and_a_rollback(network, tmp_path):
-    nodes = [network.add_machine(f"leto{number}", number) for number in range(1, 7)]
+@pytest.mark.parametrize("in_pods", [False, True], ids=["machines", "pods"])
+def test_workers_outlive_an_upgrade_a_split_a_lost_majority_and_a_rollback(
+    network, in_pods, tmp_path
+):
+    nodes = [network.add_machine(f"leto{number}", number, is_pod=in_pods) for number in range(1, 7)]
     first, lower, upper = nodes[0], nodes[:3], nodes[3:]
     install(lower, unpack_previous_release(tmp_path), join=lower)
     await_health(first, 3)
@@ -159,6 +169,8 @@ def test_workers_outlive_an_upgrade_a_split_a_lost_majority_and_a_rollback(netwo
     restart_each(lower, lambda machine: machine.install(TODAY))
     first.run("leto upgrade")
     restart_each(lower, lambda machine: machine.configure(TODAY, join=lower))
+    if in_pods:
+        roll(lower, application)
     assert_working(shops)
 
     install(upper, TODAY, join=lower)
@@ -166,6 +178,8 @@ def test_workers_outlive_an_upgrade_a_split_a_lost_majority_and_a_rollback(netwo
     first.run("leto split leto4 leto5 leto6 --slot 8192")
     for machine in nodes:
         machine.configure(TODAY, join=nodes if machine in lower else upper + lower)
+    if in_pods:
+        roll(nodes, application)
     assert_working(shops)
 
     lose_majority(*lower)

@@ -40,7 +40,8 @@ class Worker:
     def __init__(self, name, url, directory):
         self.name, self.url, self.jobs = f"{type(self).__name__}-{name}", url, []
         self.log = directory / f"{self.name}.log"
-        self.options = {"cwd": HERE, "env": os.environ | {"LETO": url, "C_FORCE_ROOT": "1"}}
+        variables = {"LETO": url, "C_FORCE_ROOT": "1", "PYTHONPATH": str(HERE.parents[1])}
+        self.options = {"cwd": HERE, "env": os.environ | variables}
 
     def __enter__(self):
         with self.log.open("w") as log:

@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -19,6 +20,7 @@ from tests.support.real_nodes import new_node, start
 
 __all__ = ["new_node"]
 
+GUIDE = (HERE / "../../docs/how-to/run-on-kubernetes.md").read_text("utf-8")
 PROTECTED_BY = {"requirepass", "secret", "tls-ca", "tls-cert", "tls-key"}
 
 
@@ -56,6 +58,16 @@ def test_containers_have_a_memory_limit_a_health_check_and_a_fixed_image():
     assert "IfNotPresent" == container["imagePullPolicy"]
 
 
+def test_the_image_has_the_extras_of_the_commands_in_the_guide():
+    project = tomllib.loads((HERE / "../../pyproject.toml").read_text("utf-8"))["project"]
+    installed = (HERE / "../../tools/constraints/run.txt").read_text("utf-8")
+    extras = project["optional-dependencies"]
+    needed = [each for name in re.findall(r"leto (\w+)", GUIDE) for each in extras.get(name, ())]
+
+    assert needed
+    assert [] == [each for each in needed if f"\n{each.partition('>')[0]}==" not in installed]
+
+
 def test_the_maintenance_pod_has_the_image_and_the_volumes_of_the_first_node():
     *_, stateful_set = yaml.safe_load_all((HERE / "statefulset.yaml").read_text("utf-8"))
     (node,) = stateful_set["spec"]["template"]["spec"]["containers"]
@@ -79,7 +91,7 @@ def test_the_commands_for_containers_back_up_and_restore(new_node, tmp_path):
 
     def run(pattern, *arguments):
         """Run the command that matches in both files, with this test's directories."""
-        texts = [(HERE / name).read_text("utf-8") for name in ("compose.yaml", "statefulset.yaml")]
+        texts = [(HERE / "compose.yaml").read_text("utf-8"), GUIDE]
         (command,) = {re.search(pattern, text)[0] for text in texts}
         command = command.replace("/var/lib/leto", str(data)).replace("/backups", str(backups))
         leto = "" if command.startswith("cd") else f"{sys.executable} -m leto_adapters.command_line"

@@ -20,7 +20,7 @@ PIP_TOOLS = "pip-tools==7.6.2"
 HERE = Path(__file__).resolve().parent
 WITH_EXTRAS = re.compile(r"^([\w.-]+)\[[^\]]*\]==", re.MULTILINE)
 STAGES: dict[str, tuple[str, ...]] = {
-    "run": ("uvloop",),
+    "run": ("uvloop", "certs", "database"),  # the container image runs every command
     "test": ("uvloop", "sim", "test"),
     "bench": ("uvloop", "sim", "test", "test-all", "bench"),
     "check": ("uvloop", "sim", "test", "test-all", "bench", "check"),
