@@ -1,6 +1,7 @@
 """A client of the pod at the given address, which writes from the moment when the pod is ready.
 
-It repeats nothing, so an outage ends it with an error. After SIGTERM, it prints its longest wait.
+It repeats a write only once, which a proxy may need when another shard's leader stops. So an outage
+ends it with an error. After SIGTERM, it prints its longest wait.
 """
 
 import signal
@@ -32,7 +33,7 @@ client = Redis(
     ssl_ca_certs="/etc/leto/ca.crt",
     ssl_check_hostname=False,
     socket_timeout=None,
-    retry=Retry(NoBackoff(), 0),
+    retry=Retry(NoBackoff(), 1),
 )
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 while not is_ready():

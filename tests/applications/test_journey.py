@@ -168,9 +168,12 @@ def test_workers_outlive_an_upgrade_a_split_a_lost_majority_and_a_rollback(
 
     restart_each(lower, lambda machine: machine.install(TODAY))
     first.run("leto upgrade")
-    restart_each(lower, lambda machine: machine.configure(TODAY, join=lower))
     if in_pods:
+        for pod in lower:
+            pod.configure(TODAY, join=lower)
         roll(lower, application)
+    else:
+        restart_each(lower, lambda machine: machine.configure(TODAY, join=lower))
     assert_working(shops)
 
     install(upper, TODAY, join=lower)

@@ -292,7 +292,7 @@ def start_all(machines):
 
 def await_health(machine, node_count):
     def is_healthy():
-        status = machine.run("sh -c 'until s=$(leto status 2>&1); do sleep 2; done; echo \"$s\"'")
+        status = machine.run("sh -c 'until s=$(leto status 2>&1); do sleep 4; done; echo \"$s\"'")
         return node_count == len(re.findall(r"(?m)^leto\d +(leader|follower) ", status))
 
     assert wait_until(is_healthy, timeout_s=TIMEOUT_S)
