@@ -34,6 +34,7 @@ with replicate_blocking(Sqlite(), name="a", directory="/var/lib/leto/it's", addr
 }
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("kind", PROGRAMS)
 def test_large_statements_need_only_the_data_directory(network, kind):
     pod = network.add_machine("web", 1, is_pod=True)
