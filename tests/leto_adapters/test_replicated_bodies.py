@@ -46,10 +46,10 @@ app = App()
 
 @pytest.fixture(params=[False, True], ids=["own node", "shared node"])
 def run(request, tmp_path):
-    async def main(use):
+    async def main(use, digits):
         scope = load(SHOP)
         scope["user"].set("start")
-        decimal.setcontext(decimal.Context(prec=6))
+        decimal.setcontext(decimal.Context(prec=digits))
         async with replicate(
             scope["app"],
             name="a",
@@ -59,7 +59,7 @@ def run(request, tmp_path):
         ) as app:
             return await use(app, scope)
 
-    return lambda use: asyncio.run(main(use))
+    return lambda use, digits=28: asyncio.run(main(use, digits))
 
 
 def test_a_body_that_uses_the_global_name_sells_only_what_is_there(run):
@@ -69,14 +69,15 @@ def test_a_body_that_uses_the_global_name_sells_only_what_is_there(run):
     assert (3, 0) == run(sell)
 
 
-def test_each_body_starts_from_the_context_of_the_nodes_start(run):
+@pytest.mark.parametrize("digits, amount", [(6, "1234.57"), (28, "1234.5678")])
+def test_each_body_starts_from_the_context_of_the_nodes_start(run, digits, amount):
     async def pay(app, scope):
         scope["user"].set("ann")
         decimal.getcontext().prec = 3
         receipts = [await app.pay(), *await asyncio.gather(app.pay(), app.pay())]
         return receipts, decimal.getcontext().prec
 
-    assert (["start 1234.57"] * 3, 3) == run(pay)
+    assert ([f"start {amount}"] * 3, 3) == run(pay, digits)
 
 
 def test_threads_and_callbacks_that_a_body_starts_see_only_committed_data(run):

@@ -174,8 +174,10 @@ class ChangeApplier:
 def _prepare_removal(target: list[Any], start: int, removed: list[Plain], decode: Convert) -> None:
     """Bring the logged elements to `start`, in case this list has another order."""
     if _get(target, slice(start, start + len(removed))) != removed:
-        with suppress(NotPlain):  # the writer's elements are collections
+        try:  # noqa: SIM105 - `suppress` is slower
             operations.move_into_place(target, start, list(map(decode, removed)))
+        except NotPlain:  # the writer's elements are collections
+            pass
 
 
 def _apply_list_step(target: list[Any], step: NamedStep, decode: Convert) -> None:

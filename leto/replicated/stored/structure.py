@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
-from functools import cache, partial
+from functools import cache
 from itertools import chain, compress, repeat
 from operator import is_
 from types import MemberDescriptorType
@@ -110,7 +110,7 @@ class _Copiers(dict[type, Convert | None]):
             has_records = any(map(is_record_class, inner_classes(cls)))
             if not has_records and not may_have_mutable_part(cls, EFFECTS_LEVEL):
                 return None
-            return partial(self._copy_record, frozenset(field_names(cls)), not is_mutable)
+            return self._make_record_copier(cls, is_frozen=not is_mutable)
         if issubclass(cls, tuple):
             return self._copy_tuple
         copiers: dict[type, Convert] = {list: self._copy_list, deque: self._copy_deque}
@@ -122,8 +122,9 @@ class _Copiers(dict[type, Convert | None]):
         return value if copier is None else copier(value)
 
     def _copy_list(self, values: Any) -> list[Any]:
-        if any(map(self.__getitem__, map(type, values))):
-            return list(map(self.copy_value, values))
+        for cls in {*map(type, values)}:
+            if self[cls] is not None:
+                return list(map(self.copy_value, values))
         return list(values)
 
     def _copy_tuple(self, values: tuple[Any, ...]) -> object:
@@ -140,25 +141,44 @@ class _Copiers(dict[type, Convert | None]):
                 result[key] = copier(value)
         return result
 
-    def _copy_record(self, fields: frozenset[str], is_frozen: bool, record: Any) -> object:  # noqa: FBT001
-        state = _state_of(record)
-        copies = self._copy_dict(state)
-        if is_frozen and all(map(is_, copies.values(), state.values())):
-            return record
-        if not fields.issuperset(state):
-            for name in state.keys() - fields:
-                self._share(state[name])
-        copy = object.__new__(type(record))
-        for name, part in copies.items():
-            _set_attribute(copy, name, part)
-        if hasattr(record, "__pydantic_fields_set__"):
-            private = record.__pydantic_private__
-            if private is not None:
-                private = {name: self._share(part) for name, part in private.items()}
+    def _make_record_copier(self, cls: Type, *, is_frozen: bool) -> Convert:
+        fields, has_slots = (
+            frozenset(field_names(cls)),
+            bool(_slot_names(cls)) or not cls.__dictoffset__,
+        )
+        is_model = is_pydantic_model(cls)
+
+        def copy_record(record: Any) -> object:
+            state, is_immutable = _state_of(record) if has_slots else vars(record).copy(), is_frozen
+            for name, part in state.items():
+                if (copier := self[type(part)]) is not None and name in fields:
+                    state[name] = copied = copier(part)
+                    is_immutable = is_immutable and copied is part
+            if is_immutable and fields <= state.keys():  # a descriptor may keep a field elsewhere
+                return record
+            if not fields.issuperset(state):
+                for name in state.keys() - fields:
+                    self._share(state[name])
+            copy = object.__new__(cls)
+            if has_slots:
+                for name, part in state.items():
+                    _set_attribute(copy, name, part)
+            else:
+                _set_attribute(copy, "__dict__", state)
+            if is_model:
+                self._copy_model_state(record, copy)
+            return copy
+
+        return copy_record
+
+    def _copy_model_state(self, model: Any, copy: object) -> None:
+        private = model.__pydantic_private__
+        if private is not None:
+            private = {name: self._share(part) for name, part in private.items()}
+        _set_attribute(copy, "__pydantic_fields_set__", model.__pydantic_fields_set__.copy())
+        if not model.__pydantic_root_model__:  # its class has None for both
+            _set_attribute(copy, "__pydantic_extra__", self.copy_value(model.__pydantic_extra__))
             _set_attribute(copy, "__pydantic_private__", private)
-            _set_attribute(copy, "__pydantic_extra__", self.copy_value(record.__pydantic_extra__))
-            _set_attribute(copy, "__pydantic_fields_set__", record.__pydantic_fields_set__.copy())
-        return copy
 
     def _share(self, value: object) -> object:
         if self._is_complete and not isinstance(value, _SCALARS):
@@ -168,10 +188,12 @@ class _Copiers(dict[type, Convert | None]):
 
 def _state_of(record: Any) -> dict[str, Any]:
     """Return a record's attributes, without those in which pydantic keeps its own state."""
-    state: dict[str, Any] = getattr(record, "__dict__", {})
+    state = dict(getattr(record, "__dict__", {}))
     for name in _slot_names(record.__class__):
-        with suppress(AttributeError):  # `getattr` would compute a cached property of attrs
-            state = state | {name: object.__getattribute__(record, name)}
+        try:  # noqa: SIM105 - `suppress` is slower
+            state[name] = object.__getattribute__(record, name)  # computes no cached property
+        except AttributeError:
+            pass
     return state
 
 
