@@ -3,7 +3,7 @@
 import sys
 from contextlib import suppress
 
-from leto_adapters.replicated import Machine, NotDone, Unknown, command, replicate_blocking
+from leto_adapters.replicated import Machine, NotDone, command, replicate_blocking
 
 
 class Words(Machine, effects=True):
@@ -16,7 +16,7 @@ class Words(Machine, effects=True):
 
 def add(replica, word):
     while True:
-        with suppress(NotDone, Unknown):
+        with suppress(NotDone):
             replica.add(word)
             return replica.read(lambda own_copy: sorted(own_copy.words))
 
