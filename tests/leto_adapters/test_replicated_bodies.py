@@ -80,9 +80,13 @@ def test_each_body_starts_from_the_context_of_the_nodes_start(run, digits, amoun
     assert ([f"start {amount}"] * 3, 3) == run(pay, digits)
 
 
-def test_threads_and_callbacks_that_a_body_starts_see_only_committed_data(run):
+def test_threads_and_callbacks_that_a_body_starts_see_only_committed_data(run, caplog):
     async def sell_out(app, scope):
-        return await app.sell_out(), await scope["seen"].get()
+        seen = await app.sell_out(), await scope["seen"].get()
+        async with asyncio.timeout(30):
+            while "a command's thread has read older data" not in caplog.text:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        return seen
 
     in_thread, in_callback = run(sell_out)
 

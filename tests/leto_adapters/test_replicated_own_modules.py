@@ -26,10 +26,24 @@ class App(Machine, effects=True):
     def refund(self, field: str) -> None:
         from late_refunds import Refund
         getattr(self, field).append(Refund(1))
+
+    @command
+    def annotate(self) -> None:
+        from late_refunds import Note
+        self.events.append(Note(1, []))
+        self.events[0].lines.append("a")
+"""
+REFUNDS = """
+from late_shop import Event, dataclass
+class Refund(Event): pass
+class Nobody: pass
+@dataclass(frozen=True)
+class Note(Event):
+    lines: list[str]
 """
 FILES = {
     "own/late_shop.py": SHOP,
-    "own/late_refunds.py": "from late_shop import *\nclass Refund(Event): pass\nclass Nobody: pass",
+    "own/late_refunds.py": REFUNDS,
     "own/late_tool/__main__.py": "",
     "own/late_script.py": "",
     "site-packages/late_library.py": "",
@@ -67,6 +81,17 @@ def test_a_follower_and_a_restart_import_what_a_body_has_imported(app, was_descr
     del sys.modules["late_refunds"]
 
     assert "[Refund(order=1)]" == repr(restored(app(), snapshot).machine.events)
+
+
+def test_a_change_inside_such_a_subclass_reaches_all_nodes(app):
+    log = EffectsLog(app(), app())
+
+    for request in log.prepare(log.request("annotate"), log.request("annotate")):
+        log.apply(request)
+    log.leader = log.nodes[1]
+    log.call("annotate")
+
+    assert [["a"] * 3] * 2 == [node.machine.events[0].lines for node in log.nodes]
 
 
 def test_a_value_of_any_imports_nothing(app):

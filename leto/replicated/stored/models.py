@@ -25,8 +25,18 @@ from leto.replicated.pydantic_support import (
     without_marks,
 )
 from leto.replicated.stored.records import field_types, restore_record
-from leto.replicated.stored.rejections import collect_rejections, overrule, overrule_hook
-from leto.replicated.stored.structure import copy_fields, field_names, is_record_class
+from leto.replicated.stored.rejections import (
+    collect_rejections,
+    is_explained_within,
+    overrule,
+    overrule_change,
+    overrule_hook,
+)
+from leto.replicated.stored.structure import (
+    copy_fields,
+    field_names,
+    is_record_class,
+)
 from leto.replicated.stored.tolerant_schemas import TolerantValidator
 from leto.replicated.tagged import is_union
 from leto.replicated.values import substitute_type_variables, variables_of
@@ -106,6 +116,8 @@ def _restore_fields(model: Any, plain: Any, *, is_rejected: bool) -> None:
             vars(model)[name] = validated
             if is_rejected and validated == value:
                 raise NotPlain(f"{cls.__name__}.{name} rejects what its serializer has stored")
+        elif not is_explained_within(field.annotation):
+            overrule_change(cls, name)
 
 
 def _dump(model: Any) -> Any:
@@ -228,6 +240,7 @@ def _restore_inner(annotation: Type, owner: Type, data: Any) -> object:
             return restore_model(data, cls)
         fields = _bare_dataclass_fields(annotation, owner)
         parts = {name: fields[name].decode(part) for name, part in data.items() if name in fields}
-        return restore_record(cls, parts, lambda _name, _value: False)
+        texts = {name: repr(part) for name, part in parts.items()}
+        return restore_record(cls, parts, lambda name, value: repr(value) == texts[name])
     except (TypeError, AttributeError) as error:
         raise ValueError(str(error)) from error  # only this lets a union try its next member

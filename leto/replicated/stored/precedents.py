@@ -63,7 +63,7 @@ class Precedents:
 
 
 class _RecordIndex:
-    """The records in some values, by their own identity and by that of each field's value."""
+    """The records in some values, by their identity and by the value of each field."""
 
     def __init__(self, values: Callable[[], Iterable[object]]) -> None:
         self._values = values
@@ -75,13 +75,18 @@ class _RecordIndex:
         if cls not in self._by_class:
             records = list(find_records(list(self._values()), cls))
             self._by_class[cls] = [
-                dict(zip(map(id, column), records, strict=True))
-                for column in _columns(records, cls)
+                dict(zip(keys, records, strict=True)) for keys in _keys_of(records, cls)
             ]
-        for index, [part] in zip(self._by_class[cls], _columns([record], cls), strict=True):
-            if id(part) in index:
-                yield index[id(part)]
+        for index, [key] in zip(self._by_class[cls], _keys_of([record], cls), strict=True):
+            if key in index:
+                yield index[key]
 
 
-def _columns(records: list[Any], cls: type) -> list[Iterable[object]]:
-    return [records, *(column_of(records, name) for name in field_names(cls))]
+def _keys_of(records: list[Any], cls: type) -> Iterator[Iterable[int]]:
+    """Yield a key of each record for each index. A deep copy keeps the keys of its fields."""
+    yield map(id, records)
+    for name in field_names(cls):
+        try:
+            yield list(map(hash, column_of(records, name)))
+        except TypeError:
+            yield map(id, column_of(records, name))

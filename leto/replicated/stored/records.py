@@ -15,7 +15,7 @@ from cattrs.gen import override
 from leto.replicated.codec import DecodeHook, NotPlain, Type, origin_of
 from leto.replicated.direct_copies import has_generated_init, stored_parameters
 from leto.replicated.encoding import to_bytes
-from leto.replicated.stored.rejections import overrule, overrule_hook
+from leto.replicated.stored.rejections import overrule, overrule_change, overrule_hook
 from leto.replicated.stored.structure import copy_fields, field_names, is_unchanged
 from leto.replicated.values import substitute_type_variables, variables_of
 
@@ -109,6 +109,7 @@ def restore_record(
     for name, part in logged.items():
         value = getattr(record, name, _ABSENT)
         if not is_unchanged(value, part) and not is_logged(name, value):
+            overrule_change(cls, name)
             object.__setattr__(record, name, part)
     return record
 

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias
 from leto.replicated.body_scope import CURRENT_SCOPE
 from leto.replicated.codec import Type
 from leto.replicated.pydantic_support import is_validation_error
+from leto.replicated.stored.structure import inner_classes
 
 Rejections: TypeAlias = dict[Hashable, type]
 """The innermost class that has rejected its data, by a key that identifies the reason."""
@@ -35,15 +36,36 @@ def overrule(cls: type, error: Exception) -> None:
         rejections.update(dict.fromkeys(_reasons_for(error), cls))
 
 
+def overrule_change(cls: type, name: str) -> None:
+    """Note that a constructor has changed a field.
+
+    For a new value, that counts as a rejection: a node of Leto 0.6 would store the changed field,
+    and any node would derive the other attributes from it.
+    """
+    if (rejections := _COLLECTED.get()) is not None:
+        rejections[cls, name] = cls
+
+
+def is_explained_within(annotation: Type) -> bool:
+    """Return whether a record of this type, or one inside it, has already been overruled."""
+    classes = (_COLLECTED.get() or {}).values()
+    return any(cls is annotation or cls in inner_classes(annotation) for cls in classes)
+
+
+def is_validating() -> bool:
+    """Return whether the caller is inside `collect_rejections`."""
+    return _COLLECTED.get() is not None
+
+
 def _reasons_for(error: Any) -> Iterator[Hashable]:  # noqa: ANN401 - it may be pydantic's
-    """Yield each violated rule, together with the value if the rule concerns a single field."""
+    """Yield each violated rule, together with the value if that has no parts to change."""
     if not is_validation_error(type(error)):
         yield _source_of(error), None
         return
     for detail in error.errors():
         cause, value = detail.get("ctx", {}).get("error"), detail["input"]
         rule = _source_of(cause) if isinstance(cause, Exception) else detail["type"]
-        yield rule, None if isinstance(value, dict) else repr(value)
+        yield rule, None if isinstance(value, dict | list) else repr(value)
 
 
 def _source_of(error: Exception) -> Hashable:
@@ -58,7 +80,7 @@ def _source_of(error: Exception) -> Hashable:
 def overrule_hook(cls: Type, error: Exception) -> None:
     """Call `overrule` for code that may have set further attributes, had it not raised."""
     overrule(cls, error)
-    if _COLLECTED.get() is not None:
+    if is_validating():
         return  # the value may yet be refused
     reason = f"{type(error).__name__}: {error!s:.200}"
     if (scope := CURRENT_SCOPE.get()) is not None:

@@ -7,15 +7,32 @@ attributes. The model's own node is replaced, because pydantic would use its ord
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from leto.replicated.codec import Convert, Type
+from leto.replicated.codec import Convert, Type, origin_of
 from leto.replicated.stored.rejections import overrule, overrule_hook
+from leto.replicated.stored.structure import copy_fields
 
 # ruff: noqa: ANN401, BLE001 - validators take, return and raise anything
 
 CoreSchema: TypeAlias = dict[str, Any]
+
+_LIMITS: Final = frozenset(
+    (
+        *("gt", "ge", "lt", "le", "multiple_of", "max_digits", "decimal_places"),
+        *("min_length", "max_length", "pattern", "now_op", "tz_constraint"),
+    )
+)
+_INNER_SCHEMAS: Final = (
+    "schema",
+    "items_schema",
+    "keys_schema",
+    "values_schema",
+    "choices",
+    "steps",
+)
 
 
 class TolerantValidator:
@@ -25,6 +42,8 @@ class TolerantValidator:
         core = sys.modules["pydantic_core"]
         self._class = cls
         self._decode_field = decode_field
+        self._unchecked_fields: dict[str, Any] = {}
+        self._core = core
         self._builders = core.core_schema
         self._definitions: dict[str, CoreSchema] = {}
         self._config = {"populate_by_name": True, "validate_by_name": True}
@@ -60,15 +79,40 @@ class TolerantValidator:
     def _rewrite_field(self, name: str, schema: CoreSchema) -> Any:
         if schema["type"] == "default":  # it has an effect only as the outermost node
             return schema | {"schema": self._rewrite_field(name, schema["schema"])}
-        validate = partial(self._validate_field, name)
+        validate = partial(self._validate_field, name, schema)
         return self._builders.no_info_wrap_validator_function(validate, schema)
 
-    def _validate_field(self, name: str, data: object, validate: Convert) -> object:
+    def _validate_field(
+        self, name: str, schema: CoreSchema, data: object, validate: Convert
+    ) -> object:
         try:
-            return validate(data)
+            return validate(copy_fields(data))
         except Exception as error:
             overrule(self._class, error)
+        with suppress(Exception):  # the validators may have to reverse a serializer
+            value = self._unchecked_field(name, schema).validate_python(
+                copy_fields(data), strict=False
+            )
+            if self._has_annotated_class(name, value):
+                return value
         return self._decode_field(name, data)
+
+    def _unchecked_field(self, name: str, schema: CoreSchema) -> Any:
+        """Return a validator that converts a field's data, but does not check the result."""
+        if name not in self._unchecked_fields:
+            whole = self._builders.definitions_schema(
+                _without_checks(schema), list(self._definitions.values())
+            )
+            self._unchecked_fields[name] = self._core.SchemaValidator(whole, self._config)
+        return self._unchecked_fields[name]
+
+    def _has_annotated_class(self, name: str, value: object) -> bool:
+        """Return False if a function that has raised was the one to build the field's type."""
+        cls = origin_of(self._class.model_fields[name].annotation)
+        is_custom = (
+            hasattr(cls, "__get_pydantic_core_schema__") and cls.__module__ != "pydantic.types"
+        )
+        return not is_custom or isinstance(value, cls)
 
     def _run_validator(self, kind: str, function: Any, value: object, *arguments: Any) -> object:
         try:
@@ -91,3 +135,26 @@ class TolerantValidator:
         except Exception as error:
             overrule_hook(cls, error)
         return model
+
+
+def _without_checks(schema: Any) -> Any:
+    """Return a field's schema without limits, and with after validators that cannot fail."""
+    if isinstance(schema, list | tuple):
+        return type(schema)(map(_without_checks, schema))
+    if not isinstance(schema, dict) or "ref" in schema or "cls" in schema:
+        return schema  # an inner record is restored by its own rules
+    result = {
+        key: _without_checks(part) if key in _INNER_SCHEMAS else part
+        for key, part in schema.items()
+        if key not in _LIMITS
+    }
+    if result["type"] == "function-after" and not isinstance(result["function"]["function"], type):
+        function = partial(_keep_if_rejected, result["function"]["function"])
+        result["function"] = result["function"] | {"function": function}
+    return result
+
+
+def _keep_if_rejected(function: Any, value: object, *arguments: object) -> object:
+    with suppress(Exception):
+        return function(value, *arguments)
+    return value

@@ -98,7 +98,7 @@ def test_an_old_value_can_be_stored_again_but_excuses_no_other_invalid_one(name)
     log, scope = stored(CLASSES[name].replace("NOTES", "str"), "Item(number=7, notes='')")
     scope["rule"] = scope["reject"]
 
-    log.call("run", "items[1] = items[0]")
+    log.call("run", "items[1] = items[0]; items[2] = copy.deepcopy(items[0])")
     with pytest.raises(NotPlain, match="the field items"):
         log.call(
             "run", "items[0] = copy.copy(items[0]); object.__setattr__(items[0], 'number', -1)"
@@ -129,7 +129,7 @@ class Pair(NamedTuple):
     "annotation, value",
     [
         ("list[Inner]", "[Inner(Number=7)]"),
-        ("Other | Inner | None", "Inner(Number=7)"),
+        ("Inner | Other | None", "Inner(Number=7)"),
         ("dict[Judged, tuple[Judged, date]]", "{7: (7, date.max)}"),
         ("Plain", "Plain(7)"),
         ("Keys", "{'number': 7}"),
@@ -250,3 +250,45 @@ def test_a_scan_calls_no_validator():
     log.call("run", "assert [7] == [each.number for each in items.values()]")
 
     assert [] == judged
+
+
+@pytest.mark.parametrize("name", [name for name in CLASSES if name != "attrs validator"])
+def test_a_new_value_that_its_constructor_would_change_again_is_refused(name):
+    with pytest.raises(NotPlain, match="would arrive as"):
+        stored(
+            "rule = rewrite\n" + CLASSES[name].replace("NOTES", "str"), "Item(number=7, notes='')"
+        )
+
+
+def test_a_rejected_field_with_a_format_of_its_own_is_restored():
+    types = f"""{MODEL}
+    number: Annotated[
+        Judged,
+        pydantic.BeforeValidator(lambda text: int(text, 2)),
+        pydantic.PlainSerializer(lambda number: format(number, "b")),
+    ]"""
+    log, scope = stored(types, "Item(number='111')")
+
+    scope["rule"] = scope["reject"]
+
+    assert 7 == restarted(log, scope).items[0].number
+
+
+def test_a_list_that_has_become_invalid_can_be_changed():
+    types = f"{MODEL}\n numbers: Annotated[list[int], AfterValidator(lambda n: [*map(judge, n)])]"
+    log, scope = stored(types, "Item(numbers=[7, 8])")
+
+    scope["rule"] = scope["reject"]
+
+    assert [7] == log.call("run", "items[0].numbers.pop()").numbers
+
+
+def test_an_integer_in_a_computed_decimal_field_is_logged():
+    types = f"""@record\nclass Item:
+    number: Decimal = field(default=7, init=False)
+    def __post_init__(self): {HOOK}"""
+    log, scope = stored(types, "Item()")
+
+    scope["rule"] = scope["rewrite"]
+
+    assert "Item(number=Decimal('7'))" == repr(restarted(log, scope).items[0])

@@ -160,9 +160,9 @@ def draw_value_type(rng: Random, depth: int = 2, *, may_be_mutable: bool = False
 def draw_value(rng: Random, annotation: Type) -> Any:  # noqa: ANN401 - a value of any type
     """Draw a value that shares no mutable part with any other."""
     if annotation is Any:
-        return rng.choice(_UNTYPED)
+        return construct_again(rng.choice(_UNTYPED))
     if annotation in _SIMPLE:
-        return rng.choice(_SIMPLE[annotation])
+        return construct_again(rng.choice(_SIMPLE[annotation]))
     origin, arguments = origin_of(annotation), get_args(annotation)
     if is_union(annotation):
         member = rng.choice(arguments)
@@ -176,7 +176,7 @@ def draw_value(rng: Random, annotation: Type) -> Any:  # noqa: ANN401 - a value 
 
 
 def construct_again(value: Any) -> Any:  # noqa: ANN401 - a value of any type
-    """Return a deep copy of an argument, for which the constructors of its records have run."""
+    """Return a deep copy of a value, for which the constructors of its records have run."""
     cls: Type = type(value)
     if cls is Ticket:
         return Ticket(value.priority, value.note)
