@@ -5,7 +5,7 @@ There is one for each command level. The *legacy level* is the encoding of earli
 The hooks here cover the types that cattrs does not support, or would not restore exactly. For
 example, it would turn a member of a string enum into a plain string.
 
-`leto.levels` defines the levels. At `LEGACY_LEVEL`, values are converted exactly as in
+`leto.levels` defines the levels. At `FIRST_OBJECT_LEVEL`, values are converted exactly as in
 earlier releases, so that a cluster with old nodes computes the same results everywhere. Data
 written at one level can be read at all higher ones.
 """
@@ -30,16 +30,20 @@ from cattrs.preconf.json import make_converter
 from leto.levels import EXACT_EFFECTS_LEVEL, EXACT_UNIONS_LEVEL, PYDANTIC_LEVEL, TAGGED_VALUES_LEVEL
 from leto.replicated.codec import SCALARS, Convert, DecodeHook, Type, origin_of
 
-LEGACY_LEVEL: Final = 3
-CURRENT_LEVEL: Final = EXACT_EFFECTS_LEVEL
+FIRST_OBJECT_LEVEL: Final = 3
+"""The level at which the log of a replicated object starts, and that of the legacy encoding."""
+
+DEFAULT_ENCODING_LEVEL: Final = EXACT_EFFECTS_LEVEL
+"""The level of a codec that belongs to no log. It can read the data of all levels."""
+
 ENCODING_LEVELS: Final = (
-    LEGACY_LEVEL,
+    FIRST_OBJECT_LEVEL,
     TAGGED_VALUES_LEVEL,
     PYDANTIC_LEVEL,
-    CURRENT_LEVEL,
+    DEFAULT_ENCODING_LEVEL,
     EXACT_UNIONS_LEVEL,
 )
-"""The command levels that changed the encoding. `CURRENT_LEVEL` can read all of them."""
+"""The command levels that changed the encoding."""
 
 # Values of these types are encoded with `str`, and decoded by calling the type.
 _TYPES_ENCODED_AS_TEXT: Final = (
@@ -63,7 +67,7 @@ def encoding_level(level: int) -> int:
     """Return the command level that introduced the encoding which `level` uses."""
     if level >= EXACT_UNIONS_LEVEL:
         return EXACT_UNIONS_LEVEL
-    return CURRENT_LEVEL if level >= CURRENT_LEVEL else min(level, PYDANTIC_LEVEL)
+    return DEFAULT_ENCODING_LEVEL if level >= DEFAULT_ENCODING_LEVEL else min(level, PYDANTIC_LEVEL)
 
 
 # --- sequences -------------------------------------------------------------------------------

@@ -18,14 +18,14 @@ from typing import Any, Final, cast
 
 from leto.levels import PYDANTIC_LEVEL
 from leto.replicated.codec import NotPlain
-from leto.replicated.converters import LEGACY_LEVEL
+from leto.replicated.converters import FIRST_OBJECT_LEVEL
 from leto.replicated.encoding import to_bytes
 from leto.replicated.pydantic_support import is_validation_error, rebuild_validation_error
 from leto.replicated.tagged import find_class
 from leto.replicated.values import codec_of
 
 _ANY_CODEC: Final = codec_of(Any, PYDANTIC_LEVEL)
-_LEGACY_ARGS_CODEC: Final = codec_of(list[str | int | float | bool | None], LEGACY_LEVEL)
+_LEGACY_ARGS_CODEC: Final = codec_of(list[str | int | float | bool | None], FIRST_OBJECT_LEVEL)
 # Tags of encoded values. `_ENCLOSING` is a reference to an enclosing exception.
 _ERROR, _ENCLOSING, _LIST, _TUPLE, _DICT, _VALUE = (
     "error",
@@ -60,7 +60,7 @@ def encode_exception(error: Exception, level: int) -> bytes:
         state["validation"] = _encode_validation_error(error)
     response = to_bytes(legacy_fields | state)
     # Earlier releases cannot read appended bytes.
-    is_readable = level > LEGACY_LEVEL or b"\0" not in response
+    is_readable = level > FIRST_OBJECT_LEVEL or b"\0" not in response
     return response if is_readable else to_bytes(legacy_fields)
 
 

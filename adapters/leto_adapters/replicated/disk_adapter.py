@@ -32,7 +32,13 @@ from leto.raft.types import EntryId
 from leto.resp import Reply, Request
 from leto.server.log.machine_files import CopyFailed, MachineFiles
 from leto.server.program.consistency_check import ResultChecksum
-from leto.server.program.notes import FIRST_LEVEL, Notes, NotesHeader, checksum_row, stored_checksum
+from leto.server.program.notes import (
+    FIRST_DISK_LEVEL,
+    Notes,
+    NotesHeader,
+    checksum_row,
+    stored_checksum,
+)
 from leto.server.program.session_machine import CALL, CALL_HEADER, OPEN, CallCodec, SessionMachine
 from leto.server.settings import DataOrigin, InitialData
 from leto.server.wording import KEYWORD_WORDING, Wording
@@ -82,7 +88,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         comparable_part: Callable[[bytes], bytes] = bytes,
         wording: Wording = KEYWORD_WORDING,
     ) -> None:
-        super().__init__(command_level=FIRST_LEVEL)
+        super().__init__(command_level=FIRST_DISK_LEVEL)
         self.commands = commands
         self._wording = wording
         self._machine = machine
@@ -102,7 +108,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """Forget the sessions, idempotency keys, command level, log time and result checksum."""
         self._notes = Notes()
         self._sessions, self._idempotency_keys = self._notes.sessions, self._notes.idempotency_keys
-        self.command_level, self.stamp_ms, self.epoch = FIRST_LEVEL, 0, 0
+        self.command_level, self.stamp_ms, self.epoch = FIRST_DISK_LEVEL, 0, 0
         self.change_log.origin_ms = 0
         self.result_checksum.reset()
         self.result_checksum.mark_complete()  # no command was applied, so no result is missing

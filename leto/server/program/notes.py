@@ -32,10 +32,10 @@ from leto.sessions import NamedAnswers, SessionTable
 from leto.sessions.table import LiveSession
 from leto.wire import NO_CLUSTER, ClusterId
 
-FIRST_LEVEL: Final = 7
+FIRST_DISK_LEVEL: Final = 7
 """The command level at which a state machine on disk starts."""
 
-_FORMAT_BY_LEVEL: Final = {FIRST_LEVEL: 1, DISK_MACHINE_LEVEL: 2, LINEAGE_LEVEL: 3}
+_FORMAT_BY_LEVEL: Final = {FIRST_DISK_LEVEL: 1, DISK_MACHINE_LEVEL: 2, LINEAGE_LEVEL: 3}
 _LEVEL_BY_FORMAT: Final = {number: level for level, number in _FORMAT_BY_LEVEL.items()}
 _CHECKSUM_KEY: Final = b"checksum"
 _EPOCH_KEY: Final = b"epoch"
@@ -66,7 +66,7 @@ class NotesHeader:
     cluster_id: ClusterId = NO_CLUSTER
     applied: EntryId = BEFORE_LOG
     is_imported: bool = False
-    command_level: int = FIRST_LEVEL
+    command_level: int = FIRST_DISK_LEVEL
     epoch: int = 0
     origin_ms: int = 0
 

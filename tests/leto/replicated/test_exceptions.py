@@ -11,7 +11,7 @@ from django.core.exceptions import ValidationError
 from django.utils.functional import lazystr
 
 from leto.replicated import decode_response
-from leto.replicated.converters import CURRENT_LEVEL, LEGACY_LEVEL
+from leto.replicated.converters import DEFAULT_ENCODING_LEVEL, FIRST_OBJECT_LEVEL
 from leto.replicated.exceptions import encode_exception
 
 
@@ -123,7 +123,7 @@ def test_an_exception_arrives_as_it_was_raised(fail):
         fail()
     error = raised.value
 
-    again = arrived(error, CURRENT_LEVEL)
+    again = arrived(error, DEFAULT_ENCODING_LEVEL)
 
     assert type(error) is type(again)
     assert (str(error), error.args) == (str(again), again.args)
@@ -137,7 +137,7 @@ def test_what_cannot_be_replicated_is_named_by_a_note():
     error.connection = object()
     error.code = 5
 
-    again = arrived(error, CURRENT_LEVEL)
+    again = arrived(error, DEFAULT_ENCODING_LEVEL)
 
     assert ("7 are too many", 5) == (str(again), again.code)
     assert ["its attribute 'connection' could not be replicated"] == again.__notes__
@@ -146,7 +146,7 @@ def test_what_cannot_be_replicated_is_named_by_a_note():
 def test_a_lazy_text_arrives_as_a_text():  # as Django's gettext_lazy makes them
     error = ValidationError(lazystr("%(what)s is bad"), params={"what": lazystr("tea")})
 
-    again = arrived(error, CURRENT_LEVEL)
+    again = arrived(error, DEFAULT_ENCODING_LEVEL)
 
     assert ValidationError is type(again)
     assert ["tea is bad"] == again.messages
@@ -155,14 +155,14 @@ def test_a_lazy_text_arrives_as_a_text():  # as Django's gettext_lazy makes them
 def test_an_exception_keeps_its_class_if_its_text_needs_what_cannot_be_replicated():
     error = HTTPError(409, detail=range(3).__iter__())
 
-    again = arrived(error, CURRENT_LEVEL)
+    again = arrived(error, DEFAULT_ENCODING_LEVEL)
 
     assert (HTTPError, 409) == (type(again), again.status_code)
     assert f"its text was: {error}" in again.__notes__
 
 
 def test_earlier_releases_can_read_it():
-    answer = encode_exception(UnicodeDecodeError("utf-8", b"\xff", 0, 1, "why"), LEGACY_LEVEL)
+    answer = encode_exception(UnicodeDecodeError("utf-8", b"\xff", 0, 1, "why"), FIRST_OBJECT_LEVEL)
 
     assert {"raised", "module", "arguments", "text"} == json.loads(answer).keys()
 
