@@ -31,7 +31,13 @@ def split_schema_id(data: bytes) -> tuple[str, bytes]:
 
 
 def encode_call(name: str, arguments: list[object], by_name: Mapping[str, object]) -> bytes:
-    """Serialize a call whose arguments are already plain data."""
+    """Serialize a call whose arguments are already plain data, for `BytesAdapter.apply`.
+
+    Args:
+        name: The command's name, with the dotted path of a nested machine.
+        arguments: The positional arguments, as values of JSON or `bytes`.
+        by_name: The keyword arguments, in the same form.
+    """
     return to_bytes([name, arguments, dict(by_name)] if by_name else [name, arguments])
 
 
@@ -65,6 +71,9 @@ def outcome_without_own_names(response: bytes) -> bytes:
 
 def decode_response(answer: bytes) -> object:
     """Return the result in an encoded response, as plain data.
+
+    Args:
+        answer: The result of `BytesAdapter.apply`.
 
     Raises:
         Exception: The exception that the command raised; see `exceptions`.
