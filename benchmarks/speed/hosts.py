@@ -18,7 +18,7 @@ import attrs
 
 from benchmarks.support.report import parser, run, table
 from leto_sim.hosts import HostWorld
-from leto_sim.programs.report import suppress_output
+from leto_sim.programs.output import RunOutput
 from tests.support.services import SERVICES
 
 WITHIN_S = 600
@@ -73,7 +73,7 @@ class Speeds:
 def simulate(service: str, seed: int, storm_s: float) -> float:
     """Run a service once, and return the simulated seconds."""
     world = HostWorld(seed=seed)
-    with suppress_output():
+    with RunOutput(is_shown=False):
         world.run(lambda world: SERVICES[service](world, storm_s))
     return world.now_us / 1e6
 

@@ -2,7 +2,7 @@
 
 Each fake first checks whether a simulated program is calling, and calls the real function
 otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files`, `file_locks`,
-`sqlite` with `sqlite_memory`, `imports`, `machine` and `system`.  `paths` watches changes to
+`sqlite` with `sqlite_memory`, `imports`, `logs`, `machine` and `system`. `paths` watches changes to
 directories, `permissions` checks the modes of files, `unhandled` reports the exceptions that Python
 would only print, and `unsupported` rejects what cannot be simulated. `fake` has the wrappers, and
 `patching` puts them in place. `statements` makes each SQL statement a point.
@@ -24,6 +24,7 @@ from leto_sim.hosts.fakes import (
     file_locks,
     files,
     imports,
+    logs,
     machine,
     paths,
     sockets,
@@ -45,6 +46,7 @@ _MODULES = (
     file_locks,
     files,
     imports,
+    logs,
     machine,
     paths,
     sockets,

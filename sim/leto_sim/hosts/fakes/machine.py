@@ -1,6 +1,10 @@
-"""Fakes that give every host the same processors, limit of open files and time zone."""
+"""Fakes that give every host the same processors, limit of open files and time zone.
+
+No host has a terminal, so a program behaves the same with and without `pytest -s`.
+"""
 
 import errno
+import io
 import os
 import resource
 import time
@@ -9,7 +13,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from leto_sim.hosts.aborts import report_simulator_error
-from leto_sim.hosts.fakes.fake import Function, MethodPatch, call_real, fakes_of, wrappers_of
+from leto_sim.hosts.fakes.fake import Function, call_real, fake_method, fakes_of, wrappers_of
 from leto_sim.hosts.process import Process
 from leto_sim.time_zone import is_zone_set_by_test
 
@@ -97,6 +101,7 @@ FAKES: Final = [
         os,
         {
             **dict.fromkeys(("cpu_count", "process_cpu_count"), lambda _process: _PROCESSORS),
+            "isatty": lambda _process, _descriptor: False,
             "sched_getaffinity": lambda _process, _pid: set(range(_PROCESSORS)),
             "sched_setaffinity": lambda _process, _pid, _processors: None,
         },
@@ -104,4 +109,4 @@ FAKES: Final = [
     *wrappers_of(os, {"sysconf": _sysconf}),
     *wrappers_of(resource, {"getrlimit": _get_limit, "setrlimit": _set_limit}),
 ]
-METHODS: Final[list[MethodPatch]] = []
+METHODS: Final = [fake_method(io.FileIO, "isatty", lambda _process, _real, _file: False)]
