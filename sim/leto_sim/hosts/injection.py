@@ -12,7 +12,7 @@ import attrs
 
 from leto.raft.types import Micros
 from leto_sim import faults
-from leto_sim.hosts.crash_points import at_random_call
+from leto_sim.hosts.crash_points import RareCallRule, at_random_call
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.journal import HostJournal
 from leto_sim.hosts.links import HostLinks
@@ -27,6 +27,8 @@ from leto_sim.world.time import MS, SECOND
 _POINT_PROBABILITY: Final = 2 / 3
 _SEND_PROBABILITY: Final = 1 / 3  # that a waiting partition begins at a send which it affects
 _SHORT_WRITE_PROBABILITY: Final = 0.5
+_RARE_CALL_SEED_INTERVAL: Final = 4  # with every fourth seed, crashes wait for rare calls
+_RARE_CALL_TIMEOUT_US: Final = 120 * SECOND
 _SYSTEM: Final = "simulated hosts"
 
 
@@ -39,6 +41,8 @@ class Injector:
         uses_points: Whether random faults may wait for a point.
         slowed: The hosts that a fault has slowed down.
         faulty_until_us: When the last of the faults in effect will end.
+        awaits_rare_call: Whether a fault is waiting for one. Other faults might prevent that call.
+        rare_call_attempts: The number of faults that have waited for one.
     """
 
     hosts: Sequence[Host]
@@ -48,6 +52,8 @@ class Injector:
     uses_points: bool
     slowed: list[Host] = attrs.Factory(list)
     faulty_until_us: Micros = 0
+    awaits_rare_call: bool = False
+    rare_call_attempts: int = 0
     _epoch: int = 0  # `heal` increments it, which cancels all that is scheduled
 
     def schedule(self, delay_us: Micros, action: Callable[[], None]) -> None:
@@ -62,7 +68,7 @@ class Injector:
     def heal(self) -> None:
         """Cancel the faults that are waiting, undo those in effect, and restart killed programs."""
         self._epoch += 1
-        self.faulty_until_us = 0
+        self.faulty_until_us, self.awaits_rare_call = 0, False
         self.links.heal()
         while self.slowed:
             self.slowed.pop().slow_down()
@@ -77,7 +83,7 @@ class Injector:
         fault: object,
         rng: Random | None = None,
         on_begun: Callable[[bool], None] = lambda _has_effect: None,
-        wait_max_us: Micros = 0,
+        remaining_us: Micros = 0,
     ) -> None:
         """Inject a fault, and schedule the recovery from it.
 
@@ -85,7 +91,7 @@ class Injector:
             fault: A value of `leto_sim.faults`.
             rng: For a random fault, the source of its details, such as its point.
             on_begun: Called when the fault begins, with whether it has had an effect.
-            wait_max_us: How long a random pause or partition may wait for a point.
+            remaining_us: The rest of its storm, which limits a random fault's wait for a point.
 
         Raises:
             UnsupportedFault: Hosts cannot have this fault.
@@ -97,7 +103,7 @@ class Injector:
         if victims and (min(victims) < 0 or not self.hosts):  # a role, such as the leader
             raise faults.UnsupportedFault(fault, f"{_SYSTEM}, unless the victim is a host's number")
         with injecting_fault():
-            _Injection(self, fault, rng, on_begun).start(wait_max_us)
+            _Injection(self, fault, rng, on_begun).start(remaining_us)
 
 
 class _Injection(FaultInterpreter):
@@ -116,17 +122,18 @@ class _Injection(FaultInterpreter):
         self._loss_seed = rng.getrandbits(64) if rng is not None and is_crash else None
         self._process: HostProcess | None = None  # the only one that a kill or pause hits
 
-    def start(self, wait_max_us: Micros) -> None:
+    def start(self, remaining_us: Micros) -> None:
         """Begin the fault now, or let it wait for a point."""
         fault, rng, injector = self._fault, self._rng, self._injector
         if rng is None:
             self._begin(None)
             return
         is_crash = isinstance(fault, faults.Kill | faults.CutPower)
-        timeout_us = POINT_TIMEOUT_US if is_crash else min(wait_max_us, POINT_TIMEOUT_US)
+        timeout_us = POINT_TIMEOUT_US if is_crash else min(remaining_us // 2, POINT_TIMEOUT_US)
         can_wait = injector.uses_points and timeout_us and all(h.disk for h in injector.hosts)
         waits = can_wait and rng.random() < _POINT_PROBABILITY
         is_long = can_wait and injector.kernel.stalls.has_long_delays
+        seeks_rare_call = (injector.kernel.seed + 1) % _RARE_CALL_SEED_INTERVAL == 0
         hosts, is_due = injector.hosts, None
         match fault:
             case faults.CutLinks() if is_long:
@@ -137,6 +144,9 @@ class _Injection(FaultInterpreter):
                 victim = self._victim_of(fault)
                 sender = rng.choice([host for host in hosts if host is not victim])
                 is_due = partial(_is_send, sender.name, victim.address)
+            case faults.Kill() | faults.CutPower() if can_wait and seeks_rare_call:
+                self._wait_for_rare_call(self._victim_of(fault), rng, remaining_us)
+                return
             case faults.Kill() | faults.CutPower() | faults.Pause() if waits:
                 hosts, is_due = (
                     [self._victim_of(fault)],
@@ -149,6 +159,21 @@ class _Injection(FaultInterpreter):
         else:
             begin = injector.unless_healed(self._begin)
             wait_for_effect(injector.kernel, hosts, is_due, begin, timeout_us)
+
+    def _wait_for_rare_call(self, victim: Host, rng: Random, remaining_us: Micros) -> None:
+        injector = self._injector
+
+        def begin(point: Point | None) -> None:
+            injector.awaits_rare_call = False
+            self._begin(point)
+
+        attempt = injector.kernel.seed // _RARE_CALL_SEED_INTERVAL + injector.rare_call_attempts
+        injector.rare_call_attempts += 1
+        injector.awaits_rare_call = True
+        # Without a rare call, the crash still happens before the storm ends.
+        timeout_us = min(remaining_us * 7 // 8, _RARE_CALL_TIMEOUT_US)
+        rule, action = RareCallRule(rng, attempt), injector.unless_healed(begin)
+        wait_for_effect(injector.kernel, [victim], rule, action, timeout_us)
 
     def _cut_one_by_one(self, fault: faults.CutLinks, rng: Random, timeout_us: Micros) -> None:
         """Cut each link at a send of its own, so that each delivers an old message afterwards."""
