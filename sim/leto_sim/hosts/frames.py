@@ -2,11 +2,19 @@
 
 import linecache
 import os
+import site
 import sys
+import sysconfig
 from types import FrameType
 from typing import Final
 
 _INTERNAL_PACKAGES: Final = sys.stdlib_module_names | {"leto_sim"}
+_PATHS: Final = sysconfig.get_paths()
+_LIBRARY_PATHS: Final = tuple(  # a virtual environment may be inside the user's project
+    {_PATHS[name] for name in ("stdlib", "platstdlib", "purelib", "platlib")}
+    | {site.getusersitepackages()}
+)
+_SITE_DIRECTORIES: Final = {"dist-packages", "site-packages"}
 
 
 def module_of(frame: FrameType) -> str:
@@ -23,6 +31,11 @@ def package_of(frame: FrameType) -> str:
 def is_internal(frame: FrameType) -> bool:
     """Return whether `frame` belongs to the simulator or to the standard library."""
     return package_of(frame) in _INTERNAL_PACKAGES
+
+
+def is_installed(path: str) -> bool:
+    """Return whether a file belongs to the standard library or to an installed package."""
+    return path.startswith(_LIBRARY_PATHS) or not _SITE_DIRECTORIES.isdisjoint(path.split("/"))
 
 
 def system_caller() -> FrameType:

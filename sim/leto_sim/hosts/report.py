@@ -84,6 +84,7 @@ class Totals:
         shared_packages: The warning about each package with shared state.
         unsimulated: The libraries with I/O in C that programs have used.
         notices_by_topic: See `Kernel.notices`.
+        task_orders: The number of runs with each order of concurrent tasks, by host and digest.
     """
 
     runs: int = 0
@@ -101,6 +102,7 @@ class Totals:
     shared_packages: dict[str, str] = attrs.Factory(dict)
     unsimulated: frozenset[str] = frozenset()
     notices_by_topic: dict[str, str] = attrs.Factory(dict)
+    task_orders: Counter[tuple[str, int]] = attrs.Factory(Counter)
     histories: int = 0
     operations: Counter[str] = attrs.Factory(Counter)
     raft_nodes: int = 0
@@ -131,6 +133,13 @@ class Totals:
             shared_packages=_shared_packages(kernel),
             unsimulated=frozenset(kernel.unsimulated),
             notices_by_topic=kernel.notices,
+            task_orders=Counter(
+                {
+                    (process.name, process.task_order.digest): 1
+                    for process in kernel.processes
+                    if process.task_order.is_concurrent
+                }
+            ),
             histories=journal.checked_histories,
             operations=journal.checked_operations,
             raft_nodes=len(raft.nodes),
@@ -172,8 +181,20 @@ class Totals:
         yield from self.notices_by_topic.values()
         if self.histories and not self.operations["answered"]:
             yield "check_history had nothing to check, because no recorded operation has returned"
+        if self._has_fixed_task_order():
+            yield (
+                "concurrent tasks ran in the same order with every seed, so a race between them may"
+                " be missed: check_class tries a switch at each await"
+            )
         if self.runs_with_tracer:
             yield "no thread could stall, because other tools use all IDs of sys.monitoring"
+
+    def _has_fixed_task_order(self) -> bool:
+        orders_by_host = Counter(host for host, _ in self.task_orders)
+        return self.runs > 1 and any(
+            runs == self.runs and orders_by_host[host] == 1
+            for (host, _), runs in self.task_orders.items()
+        )
 
     def __str__(self) -> str:
         call_sites = f", at {pluralize(len(self.crash_points), 'call site')}" * bool(

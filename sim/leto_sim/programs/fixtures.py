@@ -45,6 +45,17 @@ class BoundTest:
                 return _await_within(stack.pop_all(), result)
             return result
 
+    @property
+    def fresh_fixture_count(self) -> int:
+        """The number of fixtures that each run sets up, including those that others request."""
+        if self.request is None:
+            return 0
+        item = self.request.node
+        return sum(
+            value is _FRESH and not _is_parameter(item._fixtureinfo.name2fixturedefs[name][-1])  # noqa: SLF001
+            for name, value in item.funcargs.items()
+        )
+
     def describe_shared_fixtures(self) -> Iterator[str]:
         """Yield a line that names the fixtures through which one run can affect the next."""
         if self.request is None:
@@ -54,7 +65,7 @@ class BoundTest:
             name
             for name, value in self._arguments.items()
             if name in active
-            and active[name].func.__name__ != "get_direct_param_fixture_func"  # `parametrize`
+            and not _is_parameter(active[name])
             and type(value) not in SCALAR_TYPES
         ]
         if shared:
@@ -130,6 +141,11 @@ def _copy_containers(value: Any) -> object:  # noqa: ANN401
 async def _await_within(stack: ExitStack, test: Awaitable[object]) -> object:
     with stack:
         return await test
+
+
+def _is_parameter(fixture: Any) -> bool:  # noqa: ANN401 - pytest 7 does not export its class
+    """Return whether pytest has defined a fixture only to pass a value of `parametrize`."""
+    return bool(fixture.func.__name__ == "get_direct_param_fixture_func")
 
 
 def _active_fixtures(request: "pytest.FixtureRequest") -> dict[str, Any]:

@@ -28,7 +28,7 @@ else:  # these load the whole Redis server
 __all__ = ["Host", "HostWorld", "Program", "RealWorld", "World", "test"]
 
 _VICTIMS: Final = get_args(Victim)
-_SEEDS: Final = 20  # with hosts, and without faults at calls
+_SEEDS: Final = 20  # at least, with hosts, and without faults at calls
 _NODES: Final = 3
 
 
@@ -58,8 +58,8 @@ def test(
     Args:
         nodes: The number of servers, by default 3. A single one behaves like a redis-server.
         seeds: The number of runs. By default there is one for each phase of each call that the
-            programs make, or 20 with `hosts` and without `kill`. Under Hypothesis's `@given`, each
-            example has one run instead of 20, with a seed of its own.
+            programs make. With `hosts` and without `kill` there are 20, and up to 100 if they are
+            short. Under Hypothesis's `@given`, each example has one run, with a seed of its own.
         kill: The victim of the faults at calls, or several: `"leader"`, `"node"` (the server that
             the program is connected to) or `"program"` (the caller). `"power"` cuts the caller's
             power, and `"pause"` suspends it for a minute. With `()` the runs differ only in their
