@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.replicated.background_thread import BackgroundThread
+from leto_adapters.replicated.sqlite.failed_syncs import SyncGuard
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -27,6 +28,7 @@ class Checkpoints:
     """The checkpoints of the store at `file`, which `writer` changes."""
 
     def __init__(self, file: Path, writer: sqlite3.Connection) -> None:
+        self.sync_guard = SyncGuard(file)
         self._file = file
         self._writer = writer
         self._thread = BackgroundThread("leto-checkpoint")
@@ -40,6 +42,7 @@ class Checkpoints:
         Raises:
             sqlite3.Error: The last checkpoint has failed.
         """
+        self.sync_guard.check()
         if self._running is None:
             if self._writer.total_changes - self._changes_at_start >= _CHANGES_PER_CHECKPOINT:
                 self._changes_at_start = self._writer.total_changes
@@ -48,7 +51,8 @@ class Checkpoints:
             finished, self._running = self._running, None
             backlog = self._writer.total_changes - self._changes_at_start
             if finished.result() == 0 and backlog <= 2 * _CHANGES_PER_CHECKPOINT:
-                self._writer.execute("pragma wal_checkpoint(passive)").fetchall()
+                with self.sync_guard.syncing():
+                    self._writer.execute("pragma wal_checkpoint(passive)").fetchall()
 
     def catch_up(self) -> Iterator[bool]:
         """Copy nearly all of the WAL. Yield True to wait for the thread, and False for a reader."""
@@ -65,14 +69,15 @@ class Checkpoints:
         [(timeout_ms,)] = self._writer.execute("pragma busy_timeout")
         self._writer.execute("pragma busy_timeout = 0")
         try:
-            [(is_busy, _, _)] = self._writer.execute("pragma wal_checkpoint(truncate)")
+            with self.sync_guard.syncing():
+                [(is_busy, _, _)] = self._writer.execute("pragma wal_checkpoint(truncate)")
         finally:
             self._writer.execute(f"pragma busy_timeout = {timeout_ms}")
         return not is_busy
 
     def _checkpoint(self) -> int:
         """Copy the WAL to the database file as far as readers allow; return the frames left."""
-        with closing(sqlite3.connect(self._file)) as connection:
+        with self.sync_guard.syncing(), closing(sqlite3.connect(self._file)) as connection:
             connection.execute("pragma fullfsync = on")  # on macOS, an ordinary sync is not durable
             [(_, frames, copied)] = connection.execute("pragma wal_checkpoint(passive)").fetchall()
         is_held_back = frames - copied > _FRAMES_FOR_WARNING

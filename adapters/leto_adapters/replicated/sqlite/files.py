@@ -1,39 +1,14 @@
-"""The durability of database files: of copies, and of what a start finds in the page cache."""
+"""Copies of database files that are durable and complete without a WAL."""
 
 import sqlite3
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from leto_adapters.runtime.directory import sync_directory, sync_file
-from leto_adapters.runtime.disk import sync_descriptor
+from leto_adapters.runtime.directory import sync_file
 
 PAGES_PER_SYNC: Final = 4096
 """A copy is synced in pieces, because one large sync would delay those of the log for seconds."""
-
-_REWRITE_CHUNK_BYTES: Final = 1 << 20
-_TEMPORARY_NAME: Final = "starting.partial"
-
-
-def rewrite_unsynced(database: Path) -> None:
-    """Write a database's WAL and its directory again, and sync them. No writer may have it open.
-
-    After a failed sync, Linux keeps the unwritten pages but marks them as clean, so no later sync
-    writes them. After a reboot, SQLite would silently drop all commits behind that hole. A WAL does
-    not record how far it was synced. It gets the same bytes, so a power failure cannot harm it.
-    """
-    wal = Path(f"{database}-wal")
-    if wal.exists():
-        with wal.open("r+b") as file:
-            while chunk := file.read(_REWRITE_CHUNK_BYTES):
-                file.seek(file.tell() - len(chunk))
-                file.write(chunk)
-            file.flush()
-            sync_descriptor(file.fileno())
-    temporary = database.with_name(_TEMPORARY_NAME)
-    temporary.touch(mode=0o600)
-    temporary.unlink()
-    sync_directory(database.parent)
 
 
 def copy_database(source: sqlite3.Connection, file: Path) -> None:

@@ -23,7 +23,8 @@ from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.replicated.sqlite.calls import COMPARE, NO_RESULT, VOTE, DecodedCall
 from leto_adapters.replicated.sqlite.comparison import Comparison, digest_database
-from leto_adapters.replicated.sqlite.files import copy_database, rewrite_unsynced
+from leto_adapters.replicated.sqlite.failed_syncs import rewrite_unsynced
+from leto_adapters.replicated.sqlite.files import copy_database
 from leto_adapters.replicated.sqlite.import_checks import check_import
 from leto_adapters.replicated.sqlite.readers import Readers, begin_reading, connect_read_only
 from leto_adapters.replicated.sqlite.versions import ANY_VERSION, OtherSqliteVersion
@@ -125,9 +126,8 @@ class SqliteMachine:
         self._writer.commit(notes, may_checkpoint=not self._frozen_states)
 
     def sync(self) -> None:
-        """Sync the WAL. SQLite itself syncs the database file before it overwrites the WAL."""
-        sync_file(Path(f"{self._path}-wal"))
-        sync_directory(self._directory)
+        """Make all commits durable."""
+        self._writer.sync_guard.sync_wal()
 
     def freeze(self) -> Callable[[Path], None]:
         """Begin a read transaction, and return the function that copies what it sees."""
@@ -145,7 +145,7 @@ class SqliteMachine:
             copy_database(frozen_connection, file)
         finally:
             try:
-                with closing(frozen_connection):
+                with closing(frozen_connection), self._writer.sync_guard.syncing():
                     frozen_connection.execute("commit")
                     # The WAL has grown meanwhile. The next commit would block the event loop on it.
                     frozen_connection.execute("pragma wal_checkpoint(passive)").fetchall()

@@ -12,7 +12,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from leto_adapters.replicated.sqlite.calls import Parameters, RowFactory
-from leto_adapters.replicated.sqlite.writer import SCHEMA_PRAGMAS
+
+SCHEMA_PRAGMAS: Final = frozenset(
+    {
+        *("table_info", "table_xinfo", "index_list", "index_info", "index_xinfo"),
+        *("foreign_key_list", "foreign_key_check", "quick_check", "integrity_check"),
+    }
+)
+"""The pragmas that only read, even with an argument."""
 
 _THREADS_MAX: Final = 32  # each starts when a query finds no idle one
 _IDLE_CONNECTIONS_MAX: Final = 8

@@ -15,28 +15,22 @@ Invariants:
 import shutil
 import sqlite3
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 from leto.replicated.encoding import to_bytes
 from leto_adapters.replicated.sqlite.calls import DecodedCall, encode_error
 from leto_adapters.replicated.sqlite.early_commits import EarlyCommits
+from leto_adapters.replicated.sqlite.failed_syncs import SyncGuard
 from leto_adapters.replicated.sqlite.functions import DeterministicFunctions
 from leto_adapters.replicated.sqlite.limits import CommandLimits
+from leto_adapters.replicated.sqlite.readers import SCHEMA_PRAGMAS
 from leto_adapters.replicated.sqlite.schema import Schema, StatementWrites
 from leto_adapters.replicated.sqlite.sql_text import RESERVED_PREFIX, not_replicable_error
 
-SCHEMA_PRAGMAS: Final = frozenset(
-    {
-        *("table_info", "table_xinfo", "index_list", "index_info", "index_xinfo"),
-        *("foreign_key_list", "foreign_key_check", "quick_check", "integrity_check"),
-    }
-)
-"""The pragmas that only read, even with an argument."""
-
 _REMEMBERED_STATEMENTS_MAX: Final = 128
-_WAL_BYTES_KEPT: Final = 16 << 20
+_WAL_BYTES_KEPT: Final = 4 << 20  # a larger WAL gets a checkpoint, and is then cut to this size
 _FREE_BYTES_MIN: Final = 1 << 20  # a disk with less is full
 _FOREIGN_KEYS_NOTE: Final = b"sqlite:foreign_keys"
 _EARLY_COMMITS_NOTE: Final = b"sqlite:early_commits"
@@ -93,6 +87,8 @@ class Writer:
 
     def __init__(self, path: Path, *, foreign_keys: bool, spills_to_disk: bool = True) -> None:
         self._path = path
+        self._wal_path = Path(f"{path}-wal")
+        self.sync_guard = SyncGuard(path)
         self._uncommitted_calls: list[tuple[DecodedCall, int]] = []  # successful ones, with times
         self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         self._functions = DeterministicFunctions(self._connection)
@@ -104,7 +100,6 @@ class Writer:
         self._may_differ_from_file = False  # the schema or the statistics in SQLite's memory
         self._rejection: str | None = None  # why the authorizer has denied the current command
         self._has_inserted_rowid_0 = False  # in the current command
-        self._checkpoints_automatically = True
         try:
             if not spills_to_disk:
                 self._run("pragma cache_spill = off")
@@ -122,6 +117,7 @@ class Writer:
         self._run("pragma journal_mode = wal")
         self._run("pragma synchronous = normal")  # a commit is atomic, but is not synced
         self._run("pragma fullfsync = on")  # on macOS, an ordinary sync is not durable
+        self._run("pragma wal_autocheckpoint = 0")  # SQLite would ignore a failed sync in it
         self._run(f"pragma journal_size_limit = {_WAL_BYTES_KEPT}")
         self._run("create temp table _leto_rowid (unused)")
         self._run(
@@ -140,7 +136,7 @@ class Writer:
     def close(self) -> None:
         """Discard an open transaction, and close the connection."""
         self._functions.close()
-        self._connection.close()
+        self.sync_guard.close_writer(self._connection.close)
 
     def _run(self, sql: str, *parameters: object) -> list[Any]:
         """Execute one of Leto's own statements, and return its rows.
@@ -166,10 +162,12 @@ class Writer:
         for key, value in notes.items():
             self._write_note(key, value)
         self._early_commits.on_notes_written()
-        if may_checkpoint != self._checkpoints_automatically:
-            self._checkpoints_automatically = may_checkpoint
-            self._run(f"pragma wal_autocheckpoint = {1000 if may_checkpoint else 0}")
         self.commit_early()
+        if may_checkpoint and self._wal_path.stat().st_size > _WAL_BYTES_KEPT:
+            # After another error, such as a full disk, the next commit tries again.
+            with suppress(sqlite3.OperationalError), self.sync_guard.syncing():
+                self._run("pragma wal_checkpoint(passive)")
+            self.sync_guard.check()
 
     def commit_early(self) -> None:
         """Commit the commands so far, even if Leto's notes do not cover them yet."""
@@ -178,6 +176,7 @@ class Writer:
         if encoded != self._stored_early_commits:
             self._write_note(_EARLY_COMMITS_NOTE, encoded)
             self._stored_early_commits = encoded
+        self.sync_guard.check()
         self._run("commit")
         self._uncommitted_calls.clear()
 
