@@ -19,7 +19,7 @@ from leto.wal.recovery import Recovered, Recovery
 from leto.wire.values import ClusterId
 from leto_sim.systems.servers.disk import SimulatedDirectory
 
-DIRTY_AND_SYNC_DIRECTORY = WriteAt("starting", 0, b""), Delete("starting"), SyncDirectory()
+DIRTY_AND_SYNC_DIRECTORY = WriteAt("wal-starting", 0, b""), Delete("wal-starting"), SyncDirectory()
 IDENTITY = Owner(NodeId(1), "id1")
 CLUSTER = ClusterId(0xC1)
 FOUNDING = SnapshotMark(configuration=EMPTY_CONFIGURATION)
