@@ -552,9 +552,16 @@ class StreamNetwork(Links[str]):
         self._scheduler.after(delay, self._on_reset_arrived, end)
 
     def _on_reset_arrived(self, sender: ConnectionEnd) -> None:
-        """Close the end that receives a reset from `sender`, unless the link loses the reset."""
-        if not self.is_blocked(sender.outgoing.link):
-            self._close_and_notify(sender.peer, "connection reset by peer")
+        """Close the end that receives a reset from `sender`, unless the link loses the reset.
+
+        As on Linux, a process that was paused still reads what has arrived before the reset.
+        """
+        end = sender.peer
+        if self.is_blocked(sender.outgoing.link):
+            return
+        if end.sockets.is_frozen and not end.is_paused and (data := b"".join(end.unread)):
+            end.sockets.deliver(world.BytesReceived(end.connection, data))
+        self._close_and_notify(end, "connection reset by peer")
 
     def _close_locally(self, end: ConnectionEnd) -> None:
         """Finish a graceful close at the end that requested it."""
