@@ -9,10 +9,16 @@
 
 from typing import Final
 
+from leto.levels import DOWNGRADE_GUARD_LEVEL
+
 DATABASE: Final = b"DATABASE"
 LEVEL: Final = b"LEVEL"
 CLOCK: Final = b"CLOCK"
 EPOCH: Final = b"EPOCH"
+
+# Servers up to 0.6 accept any number as a level, and would then replay the log with other results.
+# This text after the number makes them stop, and appears in their error message.
+_GUARD: Final = b" (this data needs Leto 0.7 or later)"
 
 
 def control_command(*args: bytes) -> tuple[bytes, ...]:
@@ -22,7 +28,12 @@ def control_command(*args: bytes) -> tuple[bytes, ...]:
 
 def level_command(level: int) -> tuple[bytes, ...]:
     """Build the log command that declares that all nodes support the command level `level`."""
-    return control_command(LEVEL, b"%d" % level)
+    return control_command(LEVEL, b"%d" % level + _GUARD * (level >= DOWNGRADE_GUARD_LEVEL))
+
+
+def parse_level(argument: bytes) -> int:
+    """Return the level in the argument of a LEVEL command."""
+    return int(argument.removesuffix(_GUARD))
 
 
 def clock_command(correction_ms: int) -> tuple[bytes, ...]:

@@ -9,7 +9,7 @@ dispatches the three that contain other requests: TRANSACTION, OUTCOME and FORWA
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from leto.control_commands import CLOCK, EPOCH, LEVEL
+from leto.control_commands import CLOCK, EPOCH, LEVEL, parse_level
 from leto.kv.requests.envelope import CHANGE_SETTINGS, CHANGE_USERS, COMPARE, EVICT, RELAYED
 from leto.kv.sharding.changes import CHANGE_SHARD_MAP
 from leto.kv.sharding.shared_state import (
@@ -24,7 +24,7 @@ from leto.kv.sharding.shared_state import (
     decode_stored_state,
 )
 from leto.kv.state import KeyValueState
-from leto.levels import EPOCHS_LEVEL
+from leto.levels import COMMAND_LEVEL, EPOCHS_LEVEL
 from leto.resp import OK, Reply, Request
 from leto.steps import Incremental, Steps
 
@@ -33,8 +33,15 @@ ControlHandler: TypeAlias = Callable[[KeyValueState, Request], Reply | Increment
 
 
 def _raise_level(state: KeyValueState, args: Request) -> Reply:
-    """Raise the cluster's command level to `args[0]`; never lower it."""
-    state.set_command_level(max(int(args[0]), state.command_level))
+    """Raise the cluster's command level to `args[0]`; never lower it.
+
+    Raises:
+        ValueError: A later release has written the log. The node must stop.
+    """
+    level = parse_level(args[0])
+    if level > COMMAND_LEVEL:
+        raise ValueError(f"command level {level} needs a later version of Leto")
+    state.set_command_level(max(level, state.command_level))
     state.track_deviations()
     return OK
 

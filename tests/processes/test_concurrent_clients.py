@@ -93,6 +93,16 @@ def test_random_reads_do_not_repeat_on_another_node(servers):
     assert len(draws) == len(set(draws))
 
 
+def test_pops_do_not_repeat_in_another_new_database(servers):
+    client, winners = servers.connect(), set()
+
+    for db_index in 1, 2, 3:
+        client.pipeline(("SELECT", db_index), ("SADD", "tickets", *range(1_000)))
+        winners.add(client("SPOP tickets 8"))
+
+    assert 3 == len(winners)
+
+
 # Blocking commands.
 
 
@@ -154,6 +164,17 @@ def test_optimistic_increments_are_never_lost(servers, read, write):
     servers.run_clients(increment)
 
     assert CLIENT_COUNT == int(servers.connect()(read))
+
+
+def test_a_watched_list_that_rename_replaces_fails_the_transaction(servers):
+    producer, worker = servers.connect(0), servers.connect(1)
+    producer.pipeline("RPUSH {q}new a", "RENAME {q}new {q}batch", "RPUSH {q}new b")
+    worker("WATCH {q}batch")
+
+    producer("RENAME {q}new {q}batch")
+    worker.pipeline("MULTI", "DEL {q}batch", "EXEC")
+
+    assert (b"b",) == worker("LRANGE {q}batch 0 -1")
 
 
 # Subscriptions.

@@ -14,7 +14,7 @@ from zlib import crc32
 import attrs
 
 from leto.archive.histories import LogCopy
-from leto.control_commands import LEVEL, control_command, epoch_command
+from leto.control_commands import LEVEL, control_command, epoch_command, parse_level
 from leto.kv.sharding import changes
 from leto.levels import EPOCHS_LEVEL, LINEAGE_LEVEL
 from leto.lineage import Branch, HistoryEnds, Lineage, history_id_of, lineage_at
@@ -75,7 +75,7 @@ def level_after(entry: Entry, command_level: int) -> int:
     if not isinstance(entry.payload, Command):
         return command_level
     requests = find_requests(entry.payload.data, control_command(LEVEL))
-    return max([command_level, *[int(request[3]) for request in requests]])
+    return max([command_level, *[parse_level(request[3]) for request in requests]])
 
 
 @attrs.frozen(kw_only=True)

@@ -40,13 +40,9 @@ def del_(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
 @command("RENAME key newkey", "write; access delete, OW update; 1.0.0", "Rename a key")
 def rename(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, new_key = arguments
-    expires_at_ms = keyspace.expires_at_ms(key)
-    value = keyspace.pop(key)
-    if value is None:
+    if keyspace.get(key) is None:
         raise CommandError(errors.NO_SUCH_KEY)
-    keyspace.put(new_key, value)
-    if expires_at_ms is not None:
-        keyspace.expire_at(new_key, expires_at_ms)
+    keyspace.rename(key, new_key)
     return OK
 
 

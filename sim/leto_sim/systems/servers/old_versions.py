@@ -9,8 +9,9 @@ from typing import Final, Protocol
 
 import attrs
 
-from leto.control_commands import DATABASE, LEVEL
+from leto.control_commands import DATABASE, LEVEL, parse_level
 from leto.kv import command_for, required_command_level, unwrap_envelope
+from leto.levels import ALL_COMMANDS_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
 from leto.raft.types import NodeId, Term
@@ -73,14 +74,14 @@ class CommandLevelChecker:
             for request in client_requests_in(entry.payload.data):
                 sets_level = request[0] == DATABASE and request[2] == LEVEL
                 required_level = (
-                    int(request[3])
+                    parse_level(request[3])
                     if sets_level
                     else required_command_level(unwrap_envelope(request))
                 )
                 self._allows_newest_level |= (
                     sets_level
                     and self._is_log_unused
-                    and required_level >= self._level_of_current_release()
+                    and required_level >= ALL_COMMANDS_LEVEL
                     and not self._has_promoted_old_node(entry.id.term)
                 )
                 self._is_log_unused &= isinstance(command_for(unwrap_envelope(request)), ErrorReply)
@@ -88,9 +89,6 @@ class CommandLevelChecker:
                     message = f"{b' '.join(request[:4])!r} at {entry.id} needs command level {required_level}"
                     message += f"; {oldest_machine.name} knows {oldest_machine.command_level}"
                     raise PropertyViolated(COMMANDS_KNOWN_TO_ALL, message)
-
-    def _level_of_current_release(self) -> int:
-        return min(each.command_level for each in self._machines if not each.runs_old_release)
 
     def _record_promotions(self, entry: Entry) -> None:
         """Remember the entry's term for each node that it makes a voter."""

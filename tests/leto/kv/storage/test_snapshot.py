@@ -77,7 +77,8 @@ def test_chunks_are_bounded_whatever_the_values(size):
 @pytest.mark.parametrize(
     "data, reason",
     [
-        (b"leto-kv\x05" + HEADER[8:], "this version of Leto cannot read a snapshot"),
+        (struct.pack(">8sQQ", b"leto-kv\x05", 7, 999), "level 999 needs a later version"),
+        (b"leto-kv\x06" + HEADER[8:], "this version of Leto cannot read a snapshot"),
         (HEADER + ENTRY + b"x", "1 bytes follow the snapshot's last entry"),
     ],
 )

@@ -24,6 +24,18 @@ def test_draws_depend_only_on_the_seed_of_the_world(new_world):
     assert first == same != other
 
 
+def test_a_cluster_that_starts_later_pops_other_members(new_world):
+    earlier, later, winners = new_world(), new_world(), set()
+    later.unix_ms += 1
+
+    for world in earlier, later:
+        client = world.client(world.founded())
+        client.execute(TICKETS)
+        winners.add(client.execute("SPOP tickets 5"))
+
+    assert 2 == len(winners)
+
+
 def test_a_seed_affects_no_later_script(world):
     client, draws = world.client(world.founded()), set()
 
