@@ -177,6 +177,22 @@ def test_a_watched_list_that_rename_replaces_fails_the_transaction(servers):
     assert (b"b",) == worker("LRANGE {q}batch 0 -1")
 
 
+@in_one_shard
+@pytest.mark.parametrize(
+    "write, read", [("RPUSH job 1", "LRANGE job 0 -1"), ("SET job 1", "GET job")]
+)
+def test_a_job_that_came_and_went_under_watch_is_not_done_twice(servers, write, read):
+    other, worker = servers.connect(0), servers.connect(1)
+    worker("WATCH job")
+    other(write)
+    assert worker(read)
+
+    other.pipeline("DEL job", "INCR done")
+    worker.pipeline("MULTI", "DEL job", "INCR done", "EXEC")
+
+    assert b"1" == worker("GET done")
+
+
 # Subscriptions.
 
 
