@@ -11,6 +11,7 @@ This module also knows where that library puts its temporary files.
 import ctypes
 import os
 import sqlite3
+import threading
 from contextlib import closing, suppress
 from functools import cache
 from importlib import import_module
@@ -20,6 +21,8 @@ from typing import Final
 EXTENSION: Final = Path(__file__).with_name("sqlite-api.so")
 
 _TEMPORARY_DIRECTORIES: Final = ("/var/tmp", "/usr/tmp", "/tmp", ".")  # noqa: S108 - SQLite's list
+_offered_directories: Final[list[Path]] = []
+_offers_lock: Final = threading.Lock()
 
 # The positions in the structure `sqlite3_api_routines`, which only ever grows at its end.
 _POSITIONS: Final = {"vfs_find": 141, "vfs_register": 142, "vfs_unregister": 143, "randomness": 148}
@@ -63,14 +66,27 @@ def has_temporary_directory() -> bool:
     )
 
 
-def ensure_temporary_directory(fallback: Path) -> None:
-    """Let all of this process's connections use `fallback`, if they have no usual place."""
-    if has_temporary_directory():
-        return
-    quoted = str(fallback.absolute()).replace("'", "''")  # a pragma takes no parameters
+def offer_temporary_directory(directory: Path) -> None:
+    """Let all of this process's connections use `directory`, if they have no usual place."""
+    if not has_temporary_directory():
+        with _offers_lock:
+            _offered_directories.append(directory)
+            _use_oldest_offer()
+
+
+def withdraw_temporary_directory(directory: Path) -> None:
+    """Undo `offer_temporary_directory`, because the directory may be deleted from now on."""
+    if directory in _offered_directories:
+        with _offers_lock:
+            _offered_directories.remove(directory)
+            _use_oldest_offer()
+
+
+def _use_oldest_offer() -> None:
+    path = str(_offered_directories[0].absolute()) if _offered_directories else ""
+    quoted = path.replace("'", "''")  # a pragma takes no parameters
     with closing(sqlite3.connect(":memory:")) as connection:
-        present = connection.execute("pragma temp_store_directory").fetchone()
-        if present is None or not os.access(present[0], os.W_OK):
+        if connection.execute("pragma temp_store_directory").fetchone() != (path,):
             connection.execute(f"pragma temp_store_directory = '{quoted}'")
 
 

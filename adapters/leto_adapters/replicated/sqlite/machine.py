@@ -30,7 +30,7 @@ from leto_adapters.replicated.sqlite.readers import Readers, begin_reading, conn
 from leto_adapters.replicated.sqlite.versions import ANY_VERSION, OtherSqliteVersion
 from leto_adapters.replicated.sqlite.writer import Writer
 from leto_adapters.runtime.directory import sync_directory, sync_file
-from leto_adapters.sqlite_api import ensure_temporary_directory
+from leto_adapters.sqlite_api import offer_temporary_directory, withdraw_temporary_directory
 
 _DATABASE_NAME: Final = re.compile(r"database-(\d+)\.db")
 _INCOMING_NAME: Final = "incoming.partial"
@@ -73,7 +73,6 @@ class SqliteMachine:
     def open(self, directory: Path) -> Mapping[bytes, bytes]:
         """Open or create the database, and return its notes."""
         self._directory = directory
-        ensure_temporary_directory(directory)
         name_matches = (_DATABASE_NAME.fullmatch(file.name) for file in directory.iterdir())
         self._file_number = max(
             (int(name_match[1]) for name_match in name_matches if name_match), default=1
@@ -82,6 +81,7 @@ class SqliteMachine:
         self._delete_leftovers()
         self._writer = Writer(self._path, foreign_keys=self._foreign_keys)
         self.readers = Readers(self._path, foreign_keys=self.enforces_foreign_keys)
+        offer_temporary_directory(directory)
         self._warn_if_foreign_keys_ignored()
         return self._writer.read_notes()
 
@@ -182,6 +182,7 @@ class SqliteMachine:
         self.comparison = None
         self.readers.close()
         self._writer.close()
+        withdraw_temporary_directory(self._directory)
 
     def _delete_leftovers(self) -> None:
         """Delete older databases and unfinished copies, once the current name is durable."""
