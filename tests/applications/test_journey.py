@@ -16,12 +16,14 @@ from leto_adapters.processes import wait_until
 from tests.support.installations import (
     TIMEOUT_S,
     TODAY,
+    Pod,
     await_health,
     install,
     make_leader,
     network,
     unpack_previous_release,
 )
+from tests.support.name_server import CACHE_S
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(2400)]
 
@@ -132,6 +134,8 @@ def recover(here, command):
                 machine = here if host == "this host" else here.network.machines[host]
                 for line in lines.splitlines():
                     machine.run(line.strip())
+            if isinstance(here, Pod) and "systemctl start" in steps:
+                time.sleep(CACHE_S)  # without --wait, the command would ask for the starts again
     raise AssertionError("the recovery does not end")
 
 

@@ -28,7 +28,12 @@ with connect("/var/lib/leto/it's", isolation_level=None) as db:
     "Sqlite": """
 from leto_adapters.replicated import replicate_blocking
 from leto_adapters.replicated.sqlite import Sqlite
+import contextlib, shutil
+other = contextlib.ExitStack()  # the first of the process, which is gone before the statements
+other.callback(shutil.rmtree, "/var/lib/leto/b")
+other.enter_context(replicate_blocking(Sqlite(), name="b", directory="/var/lib/leto/b", address="127.0.0.1:7002"))
 with replicate_blocking(Sqlite(), name="a", directory="/var/lib/leto/it's", address="127.0.0.1:7001") as db:
+    other.close()
     query = db.query
 """,
 }
@@ -44,6 +49,17 @@ def test_large_statements_need_only_the_data_directory(network, kind):
 
     assert "3000" in output.split()
     assert [] == list(pod.path("/var/lib/leto").rglob("temporary-*"))
+
+
+@pytest.mark.root
+def test_a_database_that_cannot_bind_its_name_is_shown_its_own_option(network):
+    pod = network.add_machine("web", 1, is_pod=True)
+
+    output = pod.run(
+        f"env LETO_SECRET=s leto database /var/lib/leto --address {pod.host}:7001", exit_codes=(1,)
+    )
+
+    assert "put the name into --advertise" in output
 
 
 @pytest.fixture
@@ -82,6 +98,20 @@ def test_commands_say_first_that_a_name_does_not_resolve(pods, network):
 
         assert output.index("not resolve") < output.index("recover")
         assert "gone for good" in output
+
+
+@pytest.mark.thorough
+def test_no_command_recommends_a_recovery_if_the_leaders_name_leads_elsewhere(pods, network):
+    first, leader = pods
+    make_leader(leader)
+    (network.records / leader.host).write_text(network.add_machine("other", 9).host)
+    first.run("sh -c 'while leto status; do sleep 4; done'")
+
+    for command in ("status", "upgrade", "remove leto1", "recover --dry-run"):
+        output = first.run(f"leto {command}", exit_codes=(1,))
+
+        assert "DNS may be outdated" in output
+        assert "recover" not in output.lower()
 
 
 @pytest.mark.thorough

@@ -5,6 +5,7 @@ import socket
 import ssl
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
@@ -12,8 +13,6 @@ from leto.server.addresses import Address, parse_partial_address
 from leto.server.settings import CLIENT_PORT
 
 _LOOPBACK_HOST: Final = "127.0.0.1"
-# That host as a subject alternative name in DER: the tag of iPAddress, a length, and the address.
-_LOOPBACK_ALT_NAME: Final = b"\x87\x04" + socket.inet_aton(_LOOPBACK_HOST)
 _PEM_CERTIFICATE: Final = re.compile("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
@@ -23,11 +22,13 @@ def addresses_from_settings(settings: Mapping[str, str]) -> list[Address]:
     join_addresses = _parse_specific(settings["join"].split(","))
     if local.has_specific_host:
         host = local.host
-    elif not _excludes_loopback(settings["tls-cert"]):
+    elif not _excludes(settings["tls-cert"], _LOOPBACK_HOST):
         host = _LOOPBACK_HOST
     else:
         configured = _parse_specific([settings["advertise"], settings["raftbind"]])
         host = _find_own_host([*join_addresses, *configured])
+        if configured and configured[0].is_hostname and _excludes(settings["tls-cert"], host):
+            host = configured[0].host  # DNS does not lead that name to this machine yet
     return [Address(host, local.port), *join_addresses]
 
 
@@ -36,12 +37,14 @@ def _parse_specific(texts: Sequence[str]) -> list[Address]:
     return [address for address in addresses if address and address.has_specific_host]
 
 
-def _excludes_loopback(certificate_path: str) -> bool:
-    """Return whether the node has a certificate that clients do not accept at 127.0.0.1."""
+def _excludes(certificate_path: str, host: str) -> bool:
+    """Return whether `host` is an IP address that the node's certificate lacks."""
     with suppress(OSError, ValueError):
+        packed = ip_address(host).packed
+        alt_name = bytes([0x87, len(packed)]) + packed  # in DER, with the tag of iPAddress
         text = Path(certificate_path).read_text("latin-1") if certificate_path else ""
         if certificate := _PEM_CERTIFICATE.search(text):
-            return _LOOPBACK_ALT_NAME not in ssl.PEM_cert_to_DER_cert(certificate[0])
+            return alt_name not in ssl.PEM_cert_to_DER_cert(certificate[0])
     return False
 
 

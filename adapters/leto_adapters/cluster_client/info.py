@@ -57,3 +57,9 @@ def list_other_shards(info: NodeInfo) -> Sequence[Shard]:
 def own_slots(info: NodeInfo) -> str:
     """Return the slots of a node's shard as `first-last`; empty if it owns none."""
     return info.fields.get("slots", ALL_SLOTS)
+
+
+def advise_on_dns(seen_at: str) -> str:
+    """Return the end of an error about a member that its peers see at this address, if at any."""
+    address = parse_address(seen_at)
+    return f"; its peers see it at {address.host}, so DNS may be outdated" if address else ""

@@ -27,6 +27,7 @@ from leto_adapters.cluster_client.connection import (
 from leto_adapters.cluster_client.info import (
     ALL_SLOTS,
     Shard,
+    advise_on_dns,
     list_other_shards,
     own_slots,
     parse_slot_range,
@@ -70,7 +71,7 @@ class LeaderFinder:
         self._addresses = list(addresses)
         self._credentials = credentials
         self._errors: dict[Address, Unreachable] = {}  # those of the last search
-        self._leader_error: Unreachable | None = None  # of a leader that its follower has named
+        self._leader_error = ""  # why a leader that its follower has named was not reached
         connect(addresses, credentials).close()  # fail at once on a wrong address
 
     @property
@@ -89,7 +90,7 @@ class LeaderFinder:
         Raises:
             RetryLater: No node responds.
         """
-        self._errors, self._leader_error = {}, None
+        self._errors, self._leader_error = {}, ""
         info = self._fetch_info(self._addresses)
         other_shards = list_other_shards(info)
         other_shard_addresses = [list(shard.nodes.values()) for shard in other_shards]
@@ -163,14 +164,23 @@ class LeaderFinder:
         """Return the leader that a node's INFO names, once that node confirms that it leads."""
         address = parse_address(info.leader_address)
         if address is not None and not info.is_leader:
-            try:
-                info = self._fetch_info([address])
-            except RetryLater:
-                self._leader_error = self._errors[address]
-                raise
+            info = self._fetch_leader_info(address, info)
         if address is None or not info.is_leader:
             raise RetryLater("waiting for a leader")
         return Leader(address, self._credentials, info)
+
+    def _fetch_leader_info(self, address: Address, follower_info: NodeInfo) -> NodeInfo:
+        """Return the INFO at the address of a follower's leader; note why if that is not there."""
+        listed = follower_info.member_named(follower_info.leader_name)
+        advice = advise_on_dns(listed.seen_at) if listed else ""
+        try:
+            info = self._fetch_info([address])
+        except RetryLater:
+            self._leader_error = f"{self._errors[address]}{advice}"
+            raise
+        if info.name != follower_info.leader_name:
+            self._leader_error = f"{address} is another node, {info.name}{advice}"
+        return info
 
 
 class NoSuchMember(Failed):
