@@ -286,3 +286,21 @@ def test_a_session_outlives_a_restart_right_after_a_snapshot(world):
     world.run_until(lambda: machine.raft.is_ready)
 
     assert 1 == world.client(machine).execute(f"SESSION PERFORM {session} 1 1 INCR a")
+
+
+def test_ttl_in_a_pipeline_and_time_follow_a_clock_that_was_put_back(world):
+    machine = world.machine()
+    machine.clock_ahead_ms = HOUR_MS
+    machine.start()
+    client = world.client(world.leader())
+    client.execute("SET a 1")
+    client.execute("TIME")
+    machine.clock_ahead_ms = 0
+    world.run(1_000)
+
+    client.send("SET lease x EX 600", "TTL lease", "INCR a", "TIME")
+    world.run(10)
+
+    _, ttl, _, (seconds, _) = client.received()
+    assert 600 == ttl
+    assert abs(int(seconds) - world.unix_ms // 1000) <= 1
