@@ -56,6 +56,7 @@ CONSTANTS: Final[Mapping[str, str]] = {
     "DUMP_EXPANSION_FACTOR_MAX": "leto.server.keys.large_writes:_EXPANSION_FACTOR_MAX",
     "NEW_KEY_BYTES_MAX": "leto.server.keys.large_writes:_NEW_KEY_BYTES_MAX",
     "OVERDRAFT_BYTES_MIN": "leto.server.keys.memory_limit:_OVERDRAFT_BYTES_MIN",
+    "FAIRNESS_KEYS_MAX": "leto.server.keys.pop_fairness:_KEYS_MAX",
     "USAGE_REPORT_BYTES_MAX": "leto.server.keys.read_reports:_REPORT_BYTES_MAX",
     "MEASURED_ARGS_MAX": "leto.server.keys.request_names:_MEASURED_ARGS_MAX",
     "CHANGED_KEYS_PER_STEP": "leto.server.keys.usage_tracker:_CHANGED_KEYS_PER_STEP",

@@ -35,12 +35,13 @@ _FEATURES: Final[Mapping[str, Sequence[str]]] = {
     "pauses": (
         "CLIENT PAUSE ( count | count | -1 | x ) ( WRITE | ALL | x | )",
         "CLIENT ( UNPAUSE | UNBLOCK ( 9999999 | x ) ( TIMEOUT | ERROR | x | ) )",
-        "SET string value",
+        "CLIENT PAUSE count WRITE ; MULTI ; SELECT 2 ; SET string value ; EXEC",
         "GET",
     ),
     "monitoring": (
         "MONITOR ; PING ; CONFIG GET hz ; MONITOR ; RESET",
         "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len count",
+        "CONFIG SET latency-monitor-threshold 1 latency-tracking yes ; INCR number",
         "SLOWLOG GET ( count )+",
         "LATENCY ( HISTOGRAM | RESET ( command | x | ) )",
         "CLIENT NO-TOUCH ON ; EXISTS ( ( ( ( key key )+ )+ )+ )+",
@@ -48,7 +49,8 @@ _FEATURES: Final[Mapping[str, Sequence[str]]] = {
     ),
     "settings": (
         "MULTI ; CONFIG SET ( hz count | notify-keyspace-events events | x x ) ; INCR number ; EXEC",
-        "RAFT OVERRIDE CONFIG SET ( hz 5 | hz x | loglevel notice ) ; RAFT OVERRIDE RESET",
+        "RAFT OVERRIDE CONFIG SET ( hz 5 | hz x | slowlog-max-len 9 ) ; RAFT OVERRIDE RESET",
+        "RAFT OVERRIDE ACL SETUSER default on ; RAFT OVERRIDE RESET",
         "RAFT OVERRIDE ( GET key | NOSUCH | )",
     ),
     "dumps": (
@@ -57,6 +59,11 @@ _FEATURES: Final[Mapping[str, Sequence[str]]] = {
         "SELECT ( 0 | 2 )",
         "RESTORE key 0 dump REPLACE ; RESTORE key ms dump",
         "MULTI ; DEL key ; RESTORE key 0 dump REPLACE ; EXEC",
+    ),
+    "functions": (
+        "FUNCTION LOAD REPLACE library",
+        "FCALL look 1 string",
+        "FCALL put 1 string value",
     ),
     "blocking": (
         "XADD stream * field value",
