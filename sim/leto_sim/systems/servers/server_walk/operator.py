@@ -185,8 +185,8 @@ class RecklessOperator(ServerOperator):
 
     def _rejoin_empty(self, machine: ServerMachine) -> None:
         """Wipe a stopped machine, and let it join through all the others of its shard."""
-        if self.is_removing(machine):
-            return  # that removal would wipe it once more, after it has joined
+        if super().is_removing(machine):
+            return  # the careful operator's removal would wipe it once more, after it has joined
         cluster = self._cluster
         join_addresses = [
             peer_machine.client_address
