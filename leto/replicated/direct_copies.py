@@ -12,7 +12,7 @@ Invariants:
 import dataclasses
 import typing
 from itertools import repeat
-from operator import call, is_not
+from operator import call
 from types import NoneType
 from typing import Any, Final, get_args
 
@@ -130,10 +130,13 @@ def _record_copier(cls: Type, enclosing: tuple[Type, ...]) -> Convert:
     def copy_record(value: Any) -> object:
         if type(value) is not cls:
             raise _NeedsRoundTrip
-        parts = {name: copy_field(getattr(value, name)) for name, copy_field in fields}
+        parts = {}
+        for name, copy_field in fields:  # loops are faster than a comprehension and `any`
+            parts[name] = copy_field(getattr(value, name))
         record = cls(**parts)
-        if any(map(is_not, map(record.__getattribute__, parts), parts.values())):
-            raise _NeedsRoundTrip  # a descriptor has replaced one
+        for name, part in parts.items():
+            if getattr(record, name) is not part:
+                raise _NeedsRoundTrip  # a descriptor has replaced it
         return record
 
     return copy_record
