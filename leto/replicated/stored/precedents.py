@@ -14,7 +14,7 @@ from typing import Any, Final
 from leto.replicated.codec import NotPlain
 from leto.replicated.stored.codecs import stored_codec
 from leto.replicated.stored.rejections import Rejections, collect_rejections
-from leto.replicated.stored.structure import column_of, copy_fields, field_names, find_records
+from leto.replicated.stored.structure import column_of, field_names, find_records
 
 _UNRELATED_VALUES_MAX: Final = 100
 
@@ -24,7 +24,8 @@ class Precedents:
 
     Args:
         used: Yields the stored values that the command has copied, replaced or removed.
-        stored: Yields all fields of the machine. Reading an immutable value leaves no trace.
+        stored: Yields all fields of the machine. A command may read an immutable value, or move a
+            whole collection, without using a value in that sense.
     """
 
     def __init__(
@@ -58,8 +59,7 @@ class Precedents:
         for cls in classes:
             yield from find_records(unrelated, cls)
         for record in records:
-            if copy_fields(record) is record:  # otherwise its origin was copied
-                yield from self._stored.find_related(record)
+            yield from self._stored.find_related(record)
 
 
 class _RecordIndex:

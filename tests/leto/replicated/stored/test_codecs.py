@@ -292,3 +292,17 @@ def test_an_integer_in_a_computed_decimal_field_is_logged():
     scope["rule"] = scope["rewrite"]
 
     assert "Item(number=Decimal('7'))" == repr(restarted(log, scope).items[0])
+
+
+def test_a_whole_collection_of_old_values_can_be_moved():
+    types = CLASSES["dataclass"].replace("NOTES", "list[str]")
+    scope = load(
+        PRELUDE + types + APP.replace("dict[int, Item]", "dict[int, dict[int, dict[int, Item]]]")
+    )
+    log = EffectsLog(scope["App"](), scope["App"]())
+    log.call("run", "items[1] = {1: {1: Item(7, [])}}")
+    scope["rule"] = scope["reject"]
+
+    log.call("run", "items[2] = items.pop(1)")
+
+    assert 7 == log.nodes[1].machine.items[2][1][1].number
