@@ -47,6 +47,11 @@ def find_updates(code: CodeType) -> Collection[int]:
     return offsets
 
 
+@lru_cache(maxsize=8_192)
+def _line_at(code: CodeType, offset: int) -> int | None:
+    return next((line for start, end, line in code.co_lines() if start <= offset < end), None)
+
+
 class LineTracer:
     """A tracer that reports only selected lines, so that the others cost little.
 
@@ -90,7 +95,8 @@ class LineTracer:
             for code in self._codes:
                 if self._selected[id(code)].offsets:
                     _MONITORING.set_local_events(self._tool_id, code, 0)
-            for event in (_MONITORING.events.LINE, _MONITORING.events.INSTRUCTION):
+            events = _MONITORING.events
+            for event in (events.LINE, events.JUMP, events.INSTRUCTION):
                 _MONITORING.register_callback(self._tool_id, event, None)
             _MONITORING.free_tool_id(self._tool_id)
         self._selected.clear()
@@ -124,12 +130,23 @@ class LineTracer:
         _MONITORING.register_callback(
             self._tool_id, _MONITORING.events.INSTRUCTION, self._on_instruction_event
         )
+        _MONITORING.register_callback(self._tool_id, _MONITORING.events.JUMP, self._on_jump_event)
         _MONITORING.restart_events()  # the previous seed has switched other lines off
-        _MONITORING.set_events(self._tool_id, _MONITORING.events.LINE)
+        _MONITORING.set_events(self._tool_id, _MONITORING.events.LINE | _MONITORING.events.JUMP)
 
     def _on_line_event(self, _code: CodeType, line: int) -> object:
         frame = sys._getframe(1)  # noqa: SLF001 - documented
         if line not in self._selected_in(frame).lines:
+            return _MONITORING.DISABLE
+        with TRACING:
+            self._on_line(frame)
+        return None
+
+    def _on_jump_event(self, code: CodeType, source: int, target: int) -> object:
+        """Report each round of a loop within one line, such as a comprehension, like `settrace`."""
+        frame = sys._getframe(1)  # noqa: SLF001 - documented
+        is_selected = target < source and frame.f_lineno in self._selected_in(frame).lines
+        if not is_selected or _line_at(code, target) != frame.f_lineno:
             return _MONITORING.DISABLE
         with TRACING:
             self._on_line(frame)
