@@ -12,7 +12,7 @@ import attrs
 
 from leto.raft.types import Micros
 from leto_sim import faults
-from leto_sim.hosts.crash_points import RareCallRule, at_random_call
+from leto_sim.hosts.crash_points import RareCallRule, after_calls, at_random_call
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.journal import HostJournal
 from leto_sim.hosts.links import HostLinks
@@ -105,6 +105,17 @@ class Injector:
         with injecting_fault():
             _Injection(self, fault, rng, on_begun).start(remaining_us)
 
+    def inject_after_calls(
+        self,
+        crash: faults.Kill | faults.CutPower,
+        rng: Random,
+        on_begun: Callable[[bool], None],
+        call_count: int,
+    ) -> None:
+        """Inject a random crash like `inject`, but after this many effects of its victim."""
+        with injecting_fault():
+            _Injection(self, crash, rng, on_begun).start_after_calls(crash, call_count)
+
 
 class _Injection(FaultInterpreter):
     """One fault, from its wait for a point to its end."""
@@ -159,6 +170,10 @@ class _Injection(FaultInterpreter):
         else:
             begin = injector.unless_healed(self._begin)
             wait_for_effect(injector.kernel, hosts, is_due, begin, timeout_us)
+
+    def start_after_calls(self, crash: faults.OnNode, call_count: int) -> None:
+        victims, begin = [self._victim_of(crash)], self._injector.unless_healed(self._begin)
+        wait_for_effect(self._injector.kernel, victims, after_calls(call_count), begin)
 
     def _wait_for_rare_call(self, victim: Host, rng: Random, remaining_us: Micros) -> None:
         injector = self._injector

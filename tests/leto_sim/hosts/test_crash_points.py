@@ -97,6 +97,36 @@ def test_a_rare_call_site_is_preferred():
     assert count_crashes(20) > 2 * count_crashes(1)
 
 
+def create_data_once():
+    if not Path("data").exists():
+        Path("data").mkdir()
+        Path("data/id").touch()
+    assert Path("data/id").exists(), "half done"
+    time.sleep(10)
+
+
+def keep_a_backup_now_and_then():
+    assert Path("state").exists() or not Path("backup").exists(), "half done"
+    for number in range(1, 100):
+        Path("new").write_text(str(number))
+        if number % 20 == 0:
+            Path("state").replace("backup")
+        Path("new").replace("state")
+        time.sleep(0.1)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("main", [create_data_once, keep_a_backup_now_and_then])
+def test_a_storm_kills_a_program_just_after_a_rare_call(main):
+    def test(w):
+        w.hosts[0].start(main)
+        w.storm(5, faults=["kill"], every_s=1)
+        time.sleep(6)
+
+    with pytest.raises(AssertionError, match="half done"):
+        world.test(hosts=1)(test)()
+
+
 def states_after_each_crash(save, seed=0, **options):
     def test(w):
         host = w.hosts[0]
