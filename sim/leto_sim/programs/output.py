@@ -11,9 +11,11 @@ import os
 import sys
 from collections.abc import Generator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
 from typing import Any, Self, TextIO
 
 from leto_sim.hosts.fakes.logs import pytest_handlers
+from leto_sim.hosts.isolation.marshalling import SCALAR_TYPES
 
 
 class RunOutput(ExitStack):
@@ -29,6 +31,9 @@ class RunOutput(ExitStack):
 
     def __enter__(self) -> Self:
         self.callback(self.release_records)
+        for handler in self._earlier_records:
+            vars(handler)["emit"] = partial(_capture, handler)
+            self.callback(vars(handler).pop, "emit", None)
         for name in ("stdout", "stderr"):
             self.callback(setattr, sys, name, getattr(sys, name))  # a program may replace it
         if not self._is_shown:
@@ -41,7 +46,7 @@ class RunOutput(ExitStack):
     def release_records(self) -> None:
         """Drop the log records that pytest has kept of this run, but not their text.
 
-        Records refer to the programs' objects, which the clean-up of the run must finalize.
+        Their `extra` fields may refer to objects that the clean-up of the run must finalize.
         """
         for handler, records in self._earlier_records.items():
             handler.records[:] = records
@@ -54,6 +59,25 @@ class RunOutput(ExitStack):
         elif isinstance(handler, logging.StreamHandler):  # that of `log_cli` or `log_file`
             self.callback(setattr, handler, "stream", handler.stream)
             handler.stream = _DiscardedLog()
+
+
+def _capture(handler: Any, record: logging.LogRecord) -> None:  # noqa: ANN401
+    """Capture a record for pytest, without an effect on the program.
+
+    pytest would raise an error of formatting, and would keep the arguments and the traceback alive.
+    """
+    try:
+        text = handler.format(record)
+    except Exception:  # noqa: BLE001 - as in every handler of the standard library
+        logging.Handler.handleError(handler, record)
+        return
+    kept = object.__new__(type(record))  # a thread could stall within `copy`
+    vars(kept).update(vars(record), exc_info=None)
+    values = record.args if isinstance(record.args, tuple) else [record.args]
+    if any(type(value) not in SCALAR_TYPES for value in (record.msg, *values)):
+        kept.msg, kept.args = record.message, ()
+    handler.records.append(kept)
+    handler.stream.write(f"{text}\n")
 
 
 class _DiscardedLog(io.StringIO):

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+import warnings
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,9 +16,12 @@ import pytest
 from leto_sim import ClassBroken, check_class
 from leto_sim.programs import world
 
+pytestmark = pytest.mark.extended
+
 
 def add_a_handler():
-    logging.getLogger("audit").addHandler(logging.FileHandler("audit.log"))
+    if not logging.getLogger("audit").hasHandlers():
+        logging.getLogger("audit").addHandler(logging.FileHandler("audit.log"))
 
 
 def add_a_buffer():
@@ -72,7 +76,6 @@ class Shipper(logging.Handler):
         self.pending.clear()
 
 
-@pytest.mark.extended
 def test_a_race_in_a_handler_is_found():
     with pytest.raises(ClassBroken, match="in ship"):
         check_class(Shipper, ["ship", "warn"], lambda shipper: shipper.sent + shipper.pending)
@@ -108,7 +111,6 @@ def test_only_the_reported_run_is_shown(caplog, capfd):
     assert ["log 2"] == [line[-5:] for line in caplog.text.splitlines()]
 
 
-@pytest.mark.extended
 def test_only_the_reported_run_is_shown_without_pytest():
     code = "from tests.leto_sim.programs.test_output import *\n"
     code += "world.test(hosts=1)(fail_in_the_third_run)()"
@@ -125,7 +127,7 @@ def test_a_log_record_does_not_keep_an_object_beyond_the_clean_up():
     def test(_):
         argument = threading.Event()
         weakref.finalize(argument, lambda: finalizing_threads.append(threading.enumerate()))
-        logging.getLogger("speaker").warning("%s", argument)
+        logging.getLogger("speaker").warning("text", extra={"event": argument})
 
     world.test(hosts=1, seeds=1)(test)()
 
@@ -143,7 +145,7 @@ def test_threads_have_the_names_that_they_have_in_a_new_process(w):
 
 def test_the_first_import_of_a_package_does_not_change_later_random_numbers(tmp_path, monkeypatch):
     (installed := tmp_path / "site-packages").mkdir()
-    (installed / "drawing.py").write_text("import os, random\nos.urandom(8), random.random()")
+    (installed / "drawing.py").write_text("import os, random\nOWN = random.random(), os.urandom(8)")
     monkeypatch.syspath_prepend(installed)
 
     def main():
@@ -152,3 +154,29 @@ def test_the_first_import_of_a_package_does_not_change_later_random_numbers(tmp_
     first, second = (world.HostWorld(1).run(lambda w: w.hosts[0].run(main)) for _ in range(2))
 
     assert first == second
+    assert set(first).isdisjoint(sys.modules["drawing"].OWN)
+
+
+@world.test(hosts=1, seeds=1)
+def test_capturing_a_record_neither_raises_nor_keeps_its_arguments(w):
+    def main():
+        log, argument = logging.getLogger("speaker"), threading.Event()
+        log.warning("%d", "no number")
+        log.warning("%s", argument)
+        reference = weakref.ref(argument)
+        del argument
+        assert reference() is None
+
+    w.hosts[0].run(main)
+
+
+@pytest.mark.filterwarnings("always")
+@world.test(hosts=1, seeds=2)
+def test_each_run_can_send_its_warnings_to_the_log(w, caplog):
+    def main():
+        logging.captureWarnings(capture=True)
+        warnings.warn("outdated", stacklevel=1)
+
+    w.hosts[0].run(main)
+
+    assert "outdated" in caplog.text

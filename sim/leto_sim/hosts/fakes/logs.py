@@ -20,12 +20,12 @@ def pytest_handlers() -> list[logging.Handler]:
     return [one for one in logging.root.handlers if type(one).__module__ == "_pytest.logging"]
 
 
-def _basic_config(process: Process, real: Function, **options: Any) -> None:
-    """Implement `basicConfig`, which would do nothing because pytest has added handlers."""
+def _ignore_pytest(process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
+    """Implement `basicConfig` and `hasHandlers`, to which logging would seem to be set up."""
     capturing = [] if process.modules is None else pytest_handlers()
     logging.root.handlers[:] = [one for one in logging.root.handlers if one not in capturing]
     try:
-        real(**options)
+        return real(*arguments, **options)
     finally:
         logging.root.handlers.extend(capturing)
 
@@ -57,9 +57,12 @@ def _shut_down(process: Process, real: Function, *_arguments: Any, **_options: A
 
 
 FAKES: Final = [
-    *wrappers_of(logging, {"basicConfig": _basic_config}),
+    *wrappers_of(logging, {"basicConfig": _ignore_pytest}),
     *wrappers_of(logging.config, {"_handle_existing_loggers": _disable_existing}),
     *fakes_of(logging, {"_addHandlerRef": _register_handler}, needs_disk=True),
     *wrappers_of(logging, {"shutdown": _shut_down}, needs_disk=True),
 ]
-METHODS: Final = [fake_method(logging.Manager, "getLogger", _get_logger)]
+METHODS: Final = [
+    fake_method(logging.Manager, "getLogger", _get_logger),
+    fake_method(logging.Logger, "hasHandlers", _ignore_pytest),
+]
