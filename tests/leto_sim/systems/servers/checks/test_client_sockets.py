@@ -39,6 +39,17 @@ def test_a_client_is_answered_in_time(sockets):
         sockets.after_turn(TOO_LATE_US + 2 * SECOND)
 
 
+def test_only_the_time_in_which_a_server_runs_counts(sockets):
+    sockets.on_event(BytesReceived(ONE, b"PING\r\n"), 0)
+
+    sockets.on_resume(TOO_LATE_US)
+    for seconds in range(6):
+        sockets.after_turn(TOO_LATE_US + seconds * SECOND)
+
+    with pytest.raises(PropertyViolated, match="for 6 s"):
+        sockets.after_turn(2 * TOO_LATE_US)
+
+
 def test_a_server_that_has_slept_may_answer_in_its_second_turn(sockets):
     sockets.on_event(BytesReceived(ONE, b"PING\r\n"), 0)
 
