@@ -40,6 +40,7 @@ def start_cluster(network, count):
 
 def start_python(machine, *arguments):
     command = shlex.join([sys.executable, str(HERE / "dead_machine_clients.py"), *arguments])
+    command = f"unshare --pid --fork --kill-child {command}"  # RQ's jobs leave the process group
     machine.spawn(command, f"{'-'.join(arguments)}.log", C_FORCE_ROOT="1", PYTHONPATH=TODAY)
 
 
