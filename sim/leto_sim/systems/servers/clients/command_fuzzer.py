@@ -38,7 +38,7 @@ _CALL_WITH_TOKEN_SCRIPT: Final = (
 )
 _NONDETERMINISTIC: Final = frozenset(
     ["spop", "srandmember", "hrandfield", "zrandmember", "randomkey", "eval", "fcall"]
-)
+) | {"time", "publish", "spublish"}  # these use the clock or the subscribers of the leader
 _HALF: Final = 0.5
 _CONTEXT_CHOICES: Final = (_ALONE, _ALONE, _ALONE, _IN_MULTI, _IN_MULTI, _IN_A_SCRIPT, _IN_A_SCRIPT)
 _TRANSACTION: Final = frozenset({"multi", "exec", "discard"})
