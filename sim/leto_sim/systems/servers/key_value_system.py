@@ -116,9 +116,12 @@ class KeyValueSystem(ServerSystem):
 
         def is_repaired() -> bool:
             self.run_for(_POLL_INTERVAL_US)
-            values = list(self._execute_everywhere((b"HGET", CORRUPTED_KEY, b"field")).values())
-            # A snapshot may have spread the wrong value. In a tie, no node is repaired.
-            return len(set(values)) == 1 or 2 * values.count(b"wrong") == len(values)
+            values = self._execute_everywhere((b"HGET", CORRUPTED_KEY, b"field"))
+            committed = self.checkers.configurations.last_committed()
+            assert committed is not None, "the cluster has formed"
+            votes = [values.get(member.name) for member in committed.members if member.is_voter]
+            # A snapshot may have spread the wrong value. In a tie of voters, no node is repaired.
+            return len(set(values.values())) == 1 or 2 * votes.count(b"wrong") == len(votes)
 
         self.command((b"RAFT", b"COMPARE"), None, lambda _: None)
         self.run_until(
