@@ -3,14 +3,14 @@
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from leto.machine import StateMachine
 from leto.raft import Config
 from leto.raft.actions import Readable
 from leto.raft.events import ReadPolicy
 from leto.raft.types import Index, Micros
-from leto.server.program import NotDone, NotLeader, Unknown
+from leto.server.program import NotDone, NotLeader, ObjectMachine, Unknown
 from leto.server.program.checksum_exchange import VOTE_TIMEOUT_US
 from leto.server.world import ClockTicked
 from leto_sim.faults import LEADER, CorruptResults
@@ -159,7 +159,13 @@ class MachineSystem(ServerSystem):
             return False
         first_event = self.journal.events
         self.run_for(self.scenario.config.election_timeout_max_us)
-        return all(event <= first_event for event in self.journal.restored_at_event.values())
+        restored_at_event = self.journal.restored_at_event
+        return all(event <= first_event for event in restored_at_event.values()) and all(
+            # After a restore, a node's checksum is incomplete until the next check.
+            cast("ObjectMachine", node.server.status.machine).result_checksum.has_seen_check
+            for machine in self.cluster.machines
+            if machine.name in restored_at_event and (node := machine.incarnation)
+        )
 
     # --- Requests from a user's test, made through a node's embedded server ---
 
