@@ -45,6 +45,7 @@ def check(model, *operations):
     return list(w.totals().notices())
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("model", [Counter, CounterModel])
 def test_only_an_operation_without_an_answer_may_or_may_not_take_effect(model):
     assert [] == check(model, (1, TimeoutError), (2, 2), (4, 7), (1, 1, "another key"))

@@ -16,6 +16,7 @@ def drawn(draw, seeds=40, stage=STAGE):
     return [each for seed in range(seeds) for each in draw(stream(seed, "plan"), stage)]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("draw,faults", [(draw_plan, f.Fault), (draw_server_plan, f.ServerFault)])
 def test_every_kind_of_fault_strikes_in_some_seed(draw, faults):
     missing = set(get_args(faults)) - {type(planned.fault) for planned in drawn(draw)}

@@ -1,5 +1,7 @@
 """A node without -maxmemory refuses writes before the system ends its process."""
 
+import pytest
+
 from leto.resp import OK, encode_requests
 from leto.server import Limits, WriteMode
 from leto.server.log import errors
@@ -31,6 +33,7 @@ def fill(client, count=80):
         assert OK == client.execute(b"SET key%d " % number + b"x" * MIB)
 
 
+@pytest.mark.extended
 def test_the_limit_follows_from_the_memory_that_is_left(world):
     machine = world.founded(limits=Limits(derives_memory_max=True))
     client = world.client(machine)
@@ -125,6 +128,7 @@ def send_burst(world, machine, prefix):
     return clients
 
 
+@pytest.mark.extended
 def test_writes_wait_for_eviction_instead_of_failing(world):
     leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
     producer, store = world.client(follower), leader.node.status.store
