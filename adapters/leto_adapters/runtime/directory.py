@@ -19,7 +19,9 @@ from leto.server.world import FileFound
 from leto_adapters.runtime.disk import sync_descriptor
 
 LOCK_FILE = "LOCK"
-_PERMANENT_ERRNOS: Final = frozenset({errno.EACCES, errno.EEXIST, errno.ENOTDIR, errno.EPERM})
+_PERMANENT_ERRNOS: Final = frozenset(
+    {errno.EACCES, errno.EEXIST, errno.ELOOP, errno.ENOTDIR, errno.EPERM}
+)
 
 
 class DirectoryUnusable(Exception):
@@ -67,7 +69,7 @@ class DataDirectory:
         self._is_closed = False
         self._remedy = f"choose another {wording.option('directory')}"
         try:
-            create_durably(path.resolve())
+            create_durably(Path(os.path.realpath(path)))  # `resolve` may raise RuntimeError
             self.descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
             self._lock = os.open(LOCK_FILE, flags, 0o600, dir_fd=self.descriptor)
