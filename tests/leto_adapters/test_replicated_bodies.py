@@ -1,4 +1,4 @@
-"""A body has one context and one view of the object, and no other code sees its draft."""
+"""A body has one context and one view of the object, and other code sees the committed fields."""
 
 import asyncio
 import decimal
@@ -40,6 +40,16 @@ class App(Machine, effects=True):
         asyncio.get_running_loop().call_soon(lambda: seen.put_nowait(look()))
         with ThreadPoolExecutor() as pool:
             return pool.submit(contextvars.copy_context().run, look).result()
+    @command
+    def sell_in_thread(self) -> bool:
+        def sell():
+            if not self.stock:
+                return False
+            self.stock -= 1
+            self.mails.append("sold")
+            return True
+        with ThreadPoolExecutor() as pool:
+            return pool.submit(sell).result()
 app = App()
 """
 
@@ -80,15 +90,23 @@ def test_each_body_starts_from_the_context_of_the_nodes_start(run, digits, amoun
     assert ([f"start {amount}"] * 3, 3) == run(pay, digits)
 
 
-def test_threads_and_callbacks_that_a_body_starts_see_only_committed_data(run, caplog):
+def test_other_code_sees_a_draft_only_through_self_while_a_body_runs(run, caplog):
     async def sell_out(app, scope):
         seen = await app.sell_out(), await scope["seen"].get()
         async with asyncio.timeout(30):
-            while "a command's thread has read older data" not in caplog.text:  # noqa: ASYNC110
+            while "another thread has used self" not in caplog.text:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
         return seen
 
     in_thread, in_callback = run(sell_out)
 
-    assert (3, 3) == in_thread
+    assert (0, 3) == in_thread
     assert in_callback in [(3, 3), (0, 0)]  # a fast disk may have committed the call
+
+
+def test_a_body_can_do_its_work_in_a_thread_for_which_it_waits(run):
+    async def sell(app, _):
+        sales = await asyncio.gather(*[app.sell_in_thread() for _ in range(20)])
+        return sum(sales), app.stock, len(app.mails)
+
+    assert (3, 0, 3) == run(sell)
