@@ -45,9 +45,10 @@ class RealIoCheck:
     def __init__(self):
         self.events = set()
         self.earlier_threads = set()
+        watched = AUDIT_EVENTS  # the hook outlives this module's globals when Python exits
 
         def audit(event, arguments):  # a plain function, because it runs even for each `id`
-            if event in AUDIT_EVENTS:
+            if event in watched:
                 self.record(event, arguments)
 
         sys.addaudithook(audit)
