@@ -16,6 +16,7 @@ Reading order:
   `cluster_config` replicates CONFIG SET. `overrides` limits such changes to one shard.
 - `eviction` evicts keys when memory runs short, which `victims` chooses by the statistics of
   `usage_tracker` and `read_reports`. `lazy_free` frees deleted values and expired keys.
-- `consistency_check` compares the data of all nodes, and `memory_limit` derives `maxmemory`.
-  `keyspace_info` and `keyspace_stats` provide INFO's fields about keys.
+- `consistency_check` compares the data of the nodes that `check_participants` tracks.
+- `memory_limit` derives `maxmemory`. `keyspace_info` and `keyspace_stats` provide INFO's fields
+  about keys.
 """

@@ -70,6 +70,9 @@ class RaftDriver:
         on_applied: Called when all entries of one `Apply` action have been applied.
         on_role_change: Called when the role, term or leader has changed.
         on_fail_stop: Called with the reason when the core has stopped permanently.
+
+    Attributes:
+        on_snapshot_chunk: Called whenever this leader reads a part of a snapshot for a follower.
     """
 
     def __init__(
@@ -94,6 +97,7 @@ class RaftDriver:
         self._log_clock = log.log_clock
         self._send = send
         self._on_applied = on_applied
+        self.on_snapshot_chunk: Callable[[], None] = lambda: None
         machine_files = as_machine_files(log.machine)
         if machine_files is not None:
             # The machine has already applied this term, and may get no further entry of it.
@@ -279,6 +283,7 @@ class RaftDriver:
                 self._storage.restore_snapshot(action)
             case ReadSnapshotChunk():
                 self._storage.read_chunk(action)
+                self.on_snapshot_chunk()
             case ReadEntries():
                 self._storage.read_entries(action)
             case Compact():

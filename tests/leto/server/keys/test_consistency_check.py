@@ -1,5 +1,6 @@
 """Nodes compare their data, and a node that has diverged restores the data of the others."""
 
+import attrs
 import pytest
 
 from leto.raft.actions import RoleName
@@ -42,6 +43,61 @@ def test_a_check_does_not_wait_for_a_node_that_has_left(world, cluster):
     world.run(2_000)
 
     assert [Simple("Equal: 2 of 2 nodes")] == operator.received()
+
+
+def test_a_check_does_not_wait_for_a_node_that_crashes(world, cluster):
+    operator = world.client(cluster[0])
+    cluster[2].holds_disk = True
+    operator.send("RAFT COMPARE")
+
+    cluster[2].kill()
+    world.run(2_000)
+
+    assert [Simple("Equal: 2 of 3 nodes")] == operator.received()
+
+
+def test_a_node_that_has_missed_a_check_is_compared_when_it_is_back(world, cluster):
+    leader, _, odd = cluster
+    content_of(odd).keyspace(0).put(b"a", b"changed")
+    odd.cut_off()
+    assert Simple("Equal: 2 of 3 nodes") == world.client(leader).execute("RAFT COMPARE")
+    world.run(3_000)
+
+    odd.unreachable = False
+
+    world.run_until(lambda: content_of(odd).keyspace(0).get(b"a") == b"2")
+
+
+def test_a_node_that_skips_a_check_with_a_snapshot_is_compared_afterwards(world):
+    raft = attrs.evolve(world.quick, trailing_entries=0, trailing_bytes=0)
+    leader, odd, behind = world.cluster(raft=raft)
+    client = world.client(leader)
+    client.execute("SET a right")
+    world.run(100)
+    content_of(odd).keyspace(0).put(b"a", b"wrong")
+    behind.loses_all = True
+    world.client(leader).send("RAFT COMPARE")
+    for command in ("SET b 1", "SNAPSHOT") * 3:
+        client.execute(command)
+
+    behind.loses_all = False
+
+    world.run_until(lambda: content_of(odd).keyspace(0).get(b"a") == b"right")
+
+
+def test_a_repair_continues_after_its_node_has_lost_its_links(world, cluster):
+    odd = followers(cluster)[0]
+    content_of(odd).keyspace(0).put(b"a", b"changed")
+    world.client(cluster[0]).execute("RAFT COMPARE")
+    world.run_until(lambda: not odd.log.admission.is_state_usable)
+    world.step_until(lambda: odd.log.applier.is_paused)
+
+    odd.cut_off()
+    world.run(3_000)
+    odd.unreachable = False
+    world.run(10_000)
+
+    assert b"2" == world.client(odd).execute("GET a")
 
 
 @pytest.mark.parametrize("number", [0, 1, 2])
