@@ -161,6 +161,27 @@ def test_a_leader_that_has_dialled_nobody_records_its_new_host(world, pods):
     assert behind.members[moved.name].address.startswith("10.0.1.1:")
 
 
+def test_a_leader_records_its_new_host_after_its_predecessor_has_failed_to(world, pods):
+    former, moved, other = sorted(pods, key=lambda machine: machine.raft.node_id)
+    commands = f"RAFT PRIORITY {other.name} 0", f"RAFT TRANSFER {former.name}"
+    world.client(world.leader()).send("AUTH p", *commands)
+    world.run(1_000)
+    moved_id = moved.raft.node_id
+    moved.kill()
+    moved.host = "10.0.1.1"
+    moved.settings = attrs.evolve(moved.settings, join=None)
+    moved.start()
+    world.step_until(lambda: "10.0.1.1" in former.raft.configuration.member(moved_id).address)
+    world.queue.clear()  # so only the former leader has the entry with the new address
+    former.kill()
+    assert moved is world.leader()
+
+    former.start()  # it dials the new address, and only then loses that entry
+    world.run(15_000)
+
+    assert former.members[moved.name].address.startswith("10.0.1.1:")
+
+
 @pytest.mark.parametrize("hosts", [(11, 12, 13), (2, 3, 1)])
 def test_members_whose_machines_all_get_other_addresses_find_each_other(world, pods, hosts):
     for machine, number in zip(pods, hosts, strict=True):
