@@ -103,7 +103,8 @@ def script_call(
         """Compare each command's reply with the model's, unless the script may fail and has."""
         if not (may_fail and isinstance(reply, ErrorReply)):
             for command, item in zip(commands, _require_array(reply, len(commands)), strict=True):
-                if not any(
+                # As in Redis, the syntax is checked before the ACL rules and the free memory.
+                if command.has_malformed_subcommand or not any(
                     restriction.check_rejection(command, item) for restriction in restrictions
                 ):
                     model.check(command, item, is_from_lua=True)

@@ -52,6 +52,12 @@ class ClientCommand:
         return self.definition.kind_of(self.request) is Kind.READ
 
     @property
+    def has_malformed_subcommand(self) -> bool:
+        """True if the subcommand is unknown or has a wrong number of arguments."""
+        subcommand = self.definition.subcommand_of(self.request)
+        return bool(subcommand.subcommands) or not subcommand.accepts_arg_count(len(self.request))
+
+    @property
     def may_add_data(self) -> bool:
         """True if Redis rejects the command while memory is full."""
         return "denyoom" in self.definition.subcommand_of(self.request).flags
