@@ -2,8 +2,9 @@
 
 import pytest
 
-from leto.resp import encode_request
+from leto.resp import RESP2, encode_reply, encode_request
 from leto.server import Limits
+from leto.server.log.errors import DISK_FULL, LOCAL_DISK_FULL
 from leto.server.world import (
     BytesReceived,
     ConnectionAccepted,
@@ -83,6 +84,18 @@ def test_a_full_disk_refuses_writes_and_no_reads(sockets):
 
     with pytest.raises(PropertyViolated, match="reads succeed"):
         sockets.on_transmit(refusal, 0)
+
+
+@pytest.mark.parametrize(
+    "command, error",
+    [(b"XREAD STREAMS s 0", LOCAL_DISK_FULL), (b"XREAD BLOCK 9 STREAMS s 0", DISK_FULL)],
+)
+def test_only_a_full_follower_may_reject_a_read_and_only_one_that_blocks(sockets, command, error):
+    sockets.on_event(BytesReceived(ONE, b"XREAD BLOCK 9 STREAMS s 0\r\n%b\r\n" % command), 0)
+    sockets.on_transmit(Transmit(ONE, encode_reply(LOCAL_DISK_FULL, RESP2)), 0)
+
+    with pytest.raises(PropertyViolated, match="reads succeed"):
+        sockets.on_transmit(Transmit(ONE, encode_reply(error, RESP2)), 0)
 
 
 def test_a_client_that_does_not_read_is_owed_nothing(sockets):
