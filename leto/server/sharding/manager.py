@@ -222,7 +222,10 @@ class ShardManager:
         self._replaced_shard_notifier.on_shard_map_change()
         if self._splitter is not None:
             self._splitter.schedule_poll()
-        if shard_map is not None and shard_map.own_slots != self._own_slots:
+        if shard_map is None:
+            # A moving node has no map yet, but its state machine already hides a part of the keys.
+            self.router.on_own_slots_change()
+        elif shard_map.own_slots != self._own_slots:
             self._own_slots = shard_map.own_slots
             self.router.on_own_slots_change()
             if slots := shard_map.own_slots:

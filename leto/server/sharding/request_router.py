@@ -27,7 +27,7 @@ from leto.kv import (
 from leto.kv.acl import DEFAULT_USER
 from leto.kv.errors import too_many_arguments, wrong_arity
 from leto.kv.sharding.shard_map import CROSS_SLOT, is_moved
-from leto.kv.sharding.slots import slot_of_request
+from leto.kv.sharding.slots import SLOT_COUNT, slot_of_request
 from leto.resp import ErrorReply, Request
 from leto.server.admin.parameters import CROSS_SHARD_COMMANDS, INDEPENDENT_SHARDS
 from leto.server.clients.client_modes import ClientMode
@@ -92,6 +92,10 @@ def _changes_shared_state(command: Request) -> bool:
     return command[0] in (CHANGE_USERS, CHANGE_SETTINGS) or _is_shared_change(command)
 
 
+def _needs_all_shards(command: Request) -> bool:
+    return concerns_all_keys(command) or command_name_of(command) == "swapdb"
+
+
 def _fail_matching_requests(client: ClientConnection, matches: Callable[[Request], bool]) -> None:
     """Fail those pending reads and writes of a client that contain a matching command."""
     for pending in list(client.pending):
@@ -118,6 +122,13 @@ def _one_shard_error(command_name: str, request: Request) -> ErrorReply | None:
             return None
 
 
+def _transaction_error(command_name: str) -> ErrorReply:
+    return ErrorReply(
+        f"ERR {command_name.upper()} concerns all shards, so it cannot be part of a transaction:"
+        " send it on its own"
+    )
+
+
 class ShardRouter:
     """The routing of the requests whose commands are in `checked_commands`."""
 
@@ -129,7 +140,7 @@ class ShardRouter:
         shared_changes: SharedChanges,
         clients: Iterable[ClientConnection],
     ) -> None:
-        self.checked_commands = redirector.checked_commands
+        self.checked_commands = redirector.checked_commands | WHOLE_CLUSTER_COMMANDS
         self._clients = clients
         self._machine = machine
         self._redirector = redirector
@@ -146,7 +157,7 @@ class ShardRouter:
         self._redirector.update_checked_commands()
         shard_map = self._gossip.shard_map or self._machine.shard_map  # the latter while moving
         self._has_several_shards = shard_map is not None and len(shard_map.shards) > 1
-        keyless = _KEYLESS_COMMANDS if self._has_several_shards else frozenset[str]()
+        keyless = _KEYLESS_COMMANDS if self._has_several_shards else WHOLE_CLUSTER_COMMANDS
         self.checked_commands = self._redirector.checked_commands | keyless
 
     def can_skip_routing(
@@ -159,6 +170,8 @@ class ShardRouter:
             or self._proxy.is_rerouting(client)
         ):
             return False
+        if command_name in WHOLE_CLUSTER_COMMANDS:
+            return not self._inbound.is_from_proxy(client)
         return self._redirector.are_served_here(command_name, requests)
 
     def route(
@@ -169,6 +182,8 @@ class ShardRouter:
         Inside MULTI, a command for another shard is queued, because EXEC is routed as a whole.
         """
         inner_request = unwrap_envelope(request)
+        if command.name in WHOLE_CLUSTER_COMMANDS and self._expects_other_slots(client):
+            return errors.SLOTS_CHANGED
         if (
             self._has_several_shards
             and command.name in _KEYLESS_COMMANDS
@@ -200,6 +215,23 @@ class ShardRouter:
         if outcome is Destination.ONE_SHARD and has_local_commands:
             return rejection and self._cannot_proxy_error(rejection, _LOCAL_COMMANDS_OBSTACLE)
         return outcome
+
+    def check_queued_commands(
+        self, client: ClientConnection, commands: Iterable[Request]
+    ) -> ErrorReply | None:
+        """Return the error if a command of a transaction needs all shards, or else None.
+
+        `route` has accepted such a command if it was queued before the cluster split.
+        """
+        if not (self._has_several_shards and self._expects_all_shards(client)):
+            return None
+        for command in map(unwrap_envelope, commands):
+            command_name = command_name_of(command)
+            if command_name in WHOLE_CLUSTER_COMMANDS:
+                return _transaction_error(command_name)
+            if error := _one_shard_error(command_name, command):
+                return error
+        return None
 
     def _route_keys(
         self,
@@ -274,19 +306,12 @@ class ShardRouter:
         """
         if command_name in SHARED_SUBCOMMANDS:
             return self._route_shared_change(client, request)
-        if command_name in WHOLE_CLUSTER_COMMANDS and self._inbound.has_outdated_slots(
-            client, self._own_slots
-        ):
-            return errors.SLOTS_CHANGED
         if not self._expects_all_shards(client):
             return None
         if command_name in _ONE_SHARD_COMMANDS:
             return _one_shard_error(command_name, request)
         if client.transaction is not None:
-            return ErrorReply(
-                f"ERR {command_name.upper()} concerns all shards, so it cannot be part of a"
-                " transaction: send it on its own"
-            )
+            return _transaction_error(command_name)
         obstacle = self._proxy.reason_not_to_proxy(client)
         return (
             self._cannot_proxy_error(CROSS_SLOT, obstacle)
@@ -294,10 +319,17 @@ class ShardRouter:
             else Destination.SEVERAL_SHARDS
         )
 
-    @property
-    def _own_slots(self) -> range:
-        shard_map = self._gossip.shard_map
-        return range(0) if shard_map is None else shard_map.own_slots
+    def _expects_other_slots(self, client: ClientConnection) -> bool:
+        """Return whether a client is a proxy that takes this node's data for that of other slots.
+
+        Either of them may have missed a split. A stale read would not wait until it is applied.
+        """
+        applied_map, known_map = self._machine.shard_map, self._gossip.shard_map
+        applied_slots = range(SLOT_COUNT) if applied_map is None else applied_map.own_slots
+        if self._inbound.has_outdated_slots(client, applied_slots):
+            return True
+        known_slots = range(0) if known_map is None else known_map.own_slots
+        return self._has_several_shards and self._inbound.has_outdated_slots(client, known_slots)
 
     def _expects_all_shards(self, client: ClientConnection) -> bool:
         """Return whether a client expects commands such as KEYS to cover all shards."""
@@ -363,7 +395,7 @@ class ShardRouter:
         for client in list(self._clients) if self._has_several_shards else ():
             expects_all_shards = self._expects_all_shards(client)
             if expects_all_shards or client.client_mode is ClientMode.SHARD:
-                _fail_matching_requests(client, concerns_all_keys)
+                _fail_matching_requests(client, _needs_all_shards)
             if self._shared_changes.must_reach_all_shards(client):
                 _fail_matching_requests(client, _changes_shared_state)
             if expects_all_shards and (
