@@ -194,8 +194,10 @@ class OwnMembership:
         self._exit_timer.set_in(_EXIT_DELAY_US)
 
     def _exit_unless_catching_up(self) -> None:
-        """Exit as removed, unless this node still receives entries that may admit it again."""
-        if self._status.lag and self._status.last_applied > self._applied_before_delay:
+        """Exit as removed, unless this node has or still receives entries that may admit it."""
+        status = self._status
+        is_catching_up = status.lag and status.last_applied > self._applied_before_delay
+        if is_catching_up or self._is_member_of(status.configuration):
             self._schedule_exit()
         else:
             self._exit_as_removed("this node was removed from the cluster")

@@ -148,7 +148,8 @@ class RecklessOperator(ServerOperator):
     def _watch_removal(self, machine: ServerMachine) -> None:
         """Replace a removed server that cannot learn of its removal, now or at a later check.
 
-        A node accepts a removal notice only from a leader that is in its own configuration.
+        A node accepts a removal notice only from a leader that is in its own configuration. One
+        that the leader is admitting again is not removed, even if that is not committed yet.
         """
         cluster, leader = self._cluster, leader_among(self._cluster.shard_mates(machine))
         if leader is not None and leader.status.is_ready and machine.has_started:
@@ -156,6 +157,7 @@ class RecklessOperator(ServerOperator):
             if (
                 status.was_admitted
                 and leader.status.committed_configuration.member(status.node_id) is None
+                and leader.status.configuration.member(status.node_id) is None
                 and status.configuration.member(leader.status.node_id) is None
             ):
                 cluster.journal.count_exemption(Exemption.REMOVAL_NOT_NOTICED)

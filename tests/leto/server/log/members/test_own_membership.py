@@ -43,6 +43,22 @@ def test_a_removed_node_that_is_admitted_again_before_its_end_stays(world):
     assert not removed.has_ended
 
 
+def test_a_removed_node_stays_while_its_new_admission_is_uncommitted(world):
+    machines = world.cluster()
+    client, removed = world.client(machines[0]), machines[2]
+    assert OK == client.execute("LEAVE id3")
+    world.run_until(lambda: removed.raft.committed_configuration.named("id3") is None)
+    machines[1].holds_disk = True
+
+    client.send("JOIN 127.0.0.1:35379 id3")
+    world.run(2_000)
+    machines[1].release_disk()
+    world.run(2_000)
+
+    assert not removed.has_ended
+    assert removed.raft.committed_configuration.named("id3") is not None
+
+
 def lose_an_admission(world, *, join):
     """id4, which holds the entry that admitted it; the other holders have lost it."""
     machines = world.cluster()
