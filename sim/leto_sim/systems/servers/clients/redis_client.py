@@ -148,7 +148,7 @@ class RedisClient:
     ) -> None:
         """Create a client that first connects to a random one of `addresses`."""
         self._addresses = addresses
-        self.former_addresses: Sequence[str] = ()  # of nodes that have moved to another host
+        self.member_addresses = addresses  # where a redirect may lead
         self._source = source
         self._on_connected: Callable[[str], None] = getattr(source, "connected", lambda _: None)
         self._on_push: Callable[[Reply], None] = getattr(source, "on_push", lambda _: None)
@@ -358,7 +358,7 @@ class RedisClient:
 
     def _follow_redirect(self, address: str) -> None:
         """Check a redirect's address, and reconnect there once no replies are outstanding."""
-        if address not in self._addresses and address not in self.former_addresses:
+        if address not in self.member_addresses:
             message = f"a client is redirected to {address!r}, which is not a member's address"
             raise PropertyViolated(REDIRECTED_TO_MEMBER, message)
         if address != self._target_address and not self._outstanding:

@@ -5,6 +5,7 @@ from random import Random
 import attrs
 import pytest
 
+from leto.resp import OK
 from leto.server.clients.outages import OutageMonitor
 from leto_sim import faults
 from leto_sim.levels import level_named
@@ -48,6 +49,14 @@ def test_the_cluster_records_the_new_host_of_a_node_without_being_told():
     addresses = [member.address for member in walk._cluster.leader.status.configuration.members]
     assert machine.peer_address in addresses
     assert old_address not in addresses
+
+
+def test_a_client_may_be_redirected_to_a_member_that_it_was_not_given():
+    walk = started_walk()
+    cluster = walk._cluster
+    follower = next(each for each in cluster.machines if each.incarnation is not cluster.leader)
+
+    assert OK == walk.system.execute((b"SET", b"key", b"value"), [follower.client_address])
 
 
 def test_the_members_report_a_stray_cluster():
