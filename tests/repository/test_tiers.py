@@ -1,4 +1,4 @@
-"""What `make test` selects, and what it rejects."""
+"""`make test` skips extended tests, and fails an unmarked test that uses a socket or a process."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a leader has decided by itself does not enter the log in a later term."""
+"""A leader's own command, such as an eviction, is logged only in the term that created it."""
 
 import pytest
 
