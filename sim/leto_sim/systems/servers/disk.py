@@ -9,6 +9,7 @@ A failed sync behaves as on Linux: it can mark data as clean without writing it.
 that data, but no later sync makes it durable unless it is written again.
 """
 
+import pickle
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -137,6 +138,12 @@ class SimulatedDirectory:
         # Directory changes since the last sync: a name and its new file, or None for a deletion.
         self._unsynced: list[tuple[str, SimulatedFile | None]] = []
         self._is_dirty = False  # a failed sync clears this, and any change sets it again
+
+    def copy(self) -> "SimulatedDirectory":
+        """Return an independent copy, with the same unsynced changes."""
+        # This is many times as fast as `deepcopy`.
+        copied: SimulatedDirectory = pickle.loads(pickle.dumps(self))  # noqa: S301 - its own bytes
+        return copied
 
     def listing(self) -> tuple[world.FileFound, ...]:
         """Return the name and size of each file, sorted by name."""

@@ -2,6 +2,5 @@
 
 - `model`: what the log should hold, as plain values.
 - `driver`: the real log on a simulated disk, and its comparison with the model after a crash.
-- `damage`: bit rot and lost files.
 - `walk`: the actions.
 """

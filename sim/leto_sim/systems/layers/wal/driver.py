@@ -6,7 +6,7 @@ corruption, and may lose only the frames whose damage looks like a torn write (`
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Final
 from zlib import crc32
@@ -17,13 +17,13 @@ from leto.raft.actions import Write
 from leto.raft.configuration import Configuration
 from leto.raft.entries import SnapshotMark, SnapshotPart
 from leto.raft.types import NodeId
+from leto.server.world import FileFound
 from leto.wal import (
     Corrupt,
     DiskOperation,
     Owner,
     Position,
     Recovered,
-    Recovery,
     SnapshotReader,
     SyncDirectory,
     SyncFile,
@@ -35,10 +35,10 @@ from leto.wal import (
 from leto.wire import ClusterId
 from leto_sim.checkers.requests import ACKNOWLEDGED_SURVIVES
 from leto_sim.reports.trace import Journal
-from leto_sim.systems.layers.wal.damage import Damage
 from leto_sim.systems.layers.wal.model import StoredState, content_of
 from leto_sim.systems.servers.damage import NO_DAMAGE_RESTORED
 from leto_sim.systems.servers.disk import SimulatedDirectory
+from leto_sim.systems.servers.file_damage import Damage, recover_log
 from leto_sim.world.result import PropertyViolated
 
 RECOVERS: Final = "a node can start after any crash"
@@ -246,22 +246,20 @@ class LogDriver:
         return restored.part
 
     def recover(
-        self, directory: SimulatedDirectory, damage: Damage | None = None
+        self,
+        directory: SimulatedDirectory,
+        damage: Damage | None = None,
+        listing: Sequence[FileFound] = (),
     ) -> Recovered | None:
         """Run recovery on a directory, and fail the test if the result is not allowed.
 
         Return the recovered state, or None if recovery reported the injected `damage` as
-        corruption.
+        corruption. `listing` replaces the directory's current one.
         """
-        recovery = Recovery(
-            ((file.name, file.size_bytes) for file in directory.listing()),
-            chunk_bytes=self.sizes.chunk_bytes,
-            piece_bytes=self.sizes.read_bytes,
+        sizes = self.sizes
+        outcome = recover_log(
+            directory, listing, chunk_bytes=sizes.chunk_bytes, read_bytes=sizes.read_bytes
         )
-        while recovery.step is not None:
-            recovery.feed(directory.perform(recovery.step) or b"")
-        outcome = recovery.outcome
-        assert outcome is not None, "nothing is left to read"
         if isinstance(outcome, Recovered) and outcome.head and outcome.head.snapshot:
             outcome = self._load_snapshot(directory, outcome.head.snapshot) or outcome
         if isinstance(outcome, Corrupt):

@@ -5,7 +5,6 @@ point of a rollover, a compaction or a recovery. Some actions crash or damage a 
 directory, so that one walk checks many moments without ever restarting.
 """
 
-from copy import deepcopy
 from itertools import takewhile
 from random import Random
 from typing import Final
@@ -22,11 +21,17 @@ from leto.wire import ClusterId
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.runs.walk import Walk, action
 from leto_sim.runs.walk_scenario import Step, WalkScenario
-from leto_sim.systems.layers.wal.damage import damage_a_file, flip_bit
 from leto_sim.systems.layers.wal.driver import READS_WHAT_WAS_WRITTEN, LogDriver, Sizes
 from leto_sim.systems.layers.wal.model import StoredState, content_of
 from leto_sim.systems.servers.damage import NO_DAMAGE_RESTORED
 from leto_sim.systems.servers.disk import SimulatedDirectory
+from leto_sim.systems.servers.file_damage import (
+    append_wrong_record,
+    damage_a_file,
+    delete_all_segments,
+    flip_bit,
+    misdirect_frame,
+)
 from leto_sim.world.result import PropertyViolated
 
 SPACE_IS_FREED: Final = "compaction deletes obsolete files"
@@ -291,7 +296,7 @@ class WalWalk(Walk):
 
         self._driver.write(write, on_recorded)
 
-    @action(share=0.5, weight=5)
+    @action(share=0.7, weight=5)
     def receive_chunk(self, rng: Random) -> None:
         """Store the next chunk of a leader's snapshot. With the last one, install the snapshot.
 
@@ -367,7 +372,7 @@ class WalWalk(Walk):
                 lambda: driver.log.operations_for_compaction(compact, has_space=has_space)
             )
 
-    @action(share=0.3)
+    @action(share=0.5, weight=3)
     def send_snapshot(self, rng: Random) -> None:
         """Read snapshot chunks as for a follower, maybe damaging one, which must be detected."""
         driver, mark = self._driver, self._driver.possible_states[0].snapshot
@@ -393,7 +398,7 @@ class WalWalk(Walk):
 
     # --- Faults ---
 
-    @action(share=0.3)
+    @action(share=0.5, weight=2)
     def fill_or_free_disk(self, _rng: Random) -> None:
         """Toggle whether the disk has free space."""
         self._driver.has_space = not self._driver.has_space
@@ -429,13 +434,25 @@ class WalWalk(Walk):
     @action(share=0.7, weight=4)
     def crash_a_copy(self, rng: Random) -> None:
         """Simulate a crash on a copy of the directory, and check what recovery returns."""
-        self._driver.recover(self._crash(deepcopy(self._driver.directory), rng))
+        self._driver.recover(self._crash(self._driver.directory.copy(), rng))
 
-    @action(share=0.5, weight=4)
+    @action(share=0.7, weight=6)
     def damage_a_copy(self, rng: Random) -> None:
         """Crash a copy of the directory, damage one of its files, and check the recovery."""
-        directory = self._crash(deepcopy(self._driver.directory), rng)
-        if damage := damage_a_file(directory, rng):
+        directory = self._crash(self._driver.directory.copy(), rng)
+        listing = directory.listing()
+        (inflict,) = rng.choices((damage_a_file, misdirect_frame, delete_all_segments), (12, 4, 1))
+        if damage := inflict(directory, rng):
+            self.journal.log_event(damage.description)
+            self._driver.recover(directory, damage, listing if damage.is_unlisted else ())
+
+    @action(share=0.5, weight=3)
+    def mislead_a_copy(self, rng: Random) -> None:
+        """Crash a copy of the directory, append a wrong record, and check the recovery."""
+        directory = self._crash(self._driver.directory.copy(), rng)
+        log = self._driver.recover(directory)
+        if log is not None and log.head is not None:
+            damage = append_wrong_record(directory, log, rng)
             self.journal.log_event(damage.description)
             self._driver.recover(directory, damage)
 
