@@ -1,9 +1,10 @@
-"""Simulation of a node from an earlier release, which advertises an old command level.
+"""Simulation of a node from an earlier release, which advertises an old level and wire version.
 
 The log must not get a command that some member does not know: that member would skip it, and its
 data would diverge.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
@@ -21,14 +22,18 @@ from leto_sim.systems.servers.checks.key_comparison import client_requests_in
 from leto_sim.world.result import PropertyViolated
 
 COMMANDS_KNOWN_TO_ALL: Final = "the log contains only commands that every member supports"
+_FIRST_LEVELS_OF_WIRE_MINORS: Final = (2, 4, 7, 8, 9)  # from the wire version 1.1 on
 
 
 def rewrite_hello_level(level: int, data: bytes) -> bytes:
-    """Return outgoing peer data with the command level of a leading `Hello` set to `level`."""
+    """Return outgoing peer data in which a leading `Hello` is that of a release with `level`."""
     hello = next(map(decode, FrameReader().feed(data)), None)
     if not isinstance(hello, Hello):
         return data
-    return encode(attrs.evolve(hello, command_level=level)) + data[len(encode(hello)) :]
+    minor = bisect_right(_FIRST_LEVELS_OF_WIRE_MINORS, level)
+    return (
+        encode(attrs.evolve(hello, command_level=level, minor=minor)) + data[len(encode(hello)) :]
+    )
 
 
 class VersionedMachine(Protocol):

@@ -15,7 +15,7 @@ from leto_sim.systems.servers.cluster import ServerCluster
 from leto_sim.workloads.redis_grammar import RequestGenerator, parse_syntax
 
 # In the notation of `requests.txt`. A semicolon separates commands that are sent together.
-_FEATURES: Final[Mapping[str, Sequence[str]]] = {
+FEATURES: Final[Mapping[str, Sequence[str]]] = {
     "users": (
         "ACL SETUSER user ( rule )+ ( | | x )",
         "ACL ( DELUSER ( user | default ) | GETUSER user | USERS | SAVE )",
@@ -26,29 +26,34 @@ _FEATURES: Final[Mapping[str, Sequence[str]]] = {
     ),
     "tracking": (
         "CLIENT TRACKING ( ON | ON | OFF | x ) ( OPTIN | OPTOUT | BCAST | ) ( OPTIN | NOLOOP | x | | )",
+        "CLIENT TRACKING OFF ; CLIENT TRACKING ON ( BCAST | OPTOUT ) OPTIN",
+        "CLIENT TRACKING OFF ; CLIENT TRACKING ON OPTIN ; CLIENT TRACKING ON OPTOUT",
         "CLIENT TRACKING ON ( BCAST | BCAST | ) ( PREFIX ( s | st | h ) )+",
         "CLIENT ID ; CLIENT TRACKING ON ( REDIRECT ( client | client | 9999999 | x ) )+",
-        "CLIENT CACHING ( YES | NO | x ) ; GET string",
-        "CLIENT ( TRACKINGINFO | GETREDIR | CACHING )",
+        "CLIENT CACHING ( YES | NO | x ) ; GET string ; GET string",
+        "CLIENT ( TRACKINGINFO | CACHING ) ; CLIENT GETREDIR",
         "GET string ; SET string value",
     ),
     "pauses": (
         "CLIENT PAUSE ( count | count | -1 | x ) ( WRITE | ALL | x | )",
         "CLIENT ( UNPAUSE | UNBLOCK ( 9999999 | x ) ( TIMEOUT | ERROR | x | ) )",
-        "CLIENT PAUSE count WRITE ; MULTI ; SELECT 2 ; SET string value ; EXEC",
+        "CLIENT UNBLOCK x",
+        "CLIENT PAUSE ms WRITE ; MULTI ; SELECT 2 ; SET string value ; EXEC",
+        "MULTI ; CLIENT PAUSE count ; CLIENT PAUSE count ; EXEC ; PING",
         "GET",
     ),
     "monitoring": (
         "MONITOR ; PING ; CONFIG GET hz ; MONITOR ; RESET",
         "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len count",
-        "CONFIG SET latency-monitor-threshold 1 latency-tracking yes ; INCR number",
+        "CONFIG SET latency-monitor-threshold 1 ; INCR number ; PING",
         "SLOWLOG GET ( count )+",
-        "LATENCY ( HISTOGRAM | RESET ( command | x | ) )",
+        "INCR number ; LATENCY HISTOGRAM ; LATENCY RESET ( command | x | )",
         "CLIENT NO-TOUCH ON ; EXISTS ( ( ( ( key key )+ )+ )+ )+",
         "MULTI ; INCR number ; GET string ; EXEC",
     ),
     "settings": (
         "MULTI ; CONFIG SET ( hz count | notify-keyspace-events events | x x ) ; INCR number ; EXEC",
+        f"MULTI ; SET string {'x' * 300} ; SET string {'x' * 300} ; EXEC",
         "RAFT OVERRIDE CONFIG SET ( hz 5 | hz x | slowlog-max-len 9 ) ; RAFT OVERRIDE RESET",
         "RAFT OVERRIDE ACL SETUSER default on ; RAFT OVERRIDE RESET",
         "RAFT OVERRIDE ( GET key | NOSUCH | )",
@@ -59,6 +64,11 @@ _FEATURES: Final[Mapping[str, Sequence[str]]] = {
         "SELECT ( 0 | 2 )",
         "RESTORE key 0 dump REPLACE ; RESTORE key ms dump",
         "MULTI ; DEL key ; RESTORE key 0 dump REPLACE ; EXEC",
+    ),
+    "sentinel": (
+        "SENTINEL MASTERS ; PUBLISH channel value",
+        "SENTINEL MASTERS ; XREAD BLOCK ms STREAMS stream $",
+        "SENTINEL MASTERS ; EVAL ( script | script_ro ) 1 string value",
     ),
     "functions": (
         "FUNCTION LOAD REPLACE library",
@@ -83,7 +93,7 @@ class FeatureFuzzer(RequestSource):
     def __init__(self, cluster: ServerCluster, rng: Random) -> None:
         super().__init__()
         self._rng = rng
-        self._lines = rng.choice([*_FEATURES.values()])
+        self._lines = rng.choice([*FEATURES.values()])
         self._generator = RequestGenerator(rng, cluster.latest_time_ms, (b"",))
         self._pipelines_left = _PIPELINE_COUNT
 

@@ -8,7 +8,7 @@ from leto.raft.configuration import MemberRole
 from leto.resp import ErrorReply, Reply
 from leto.server.world import Stop
 from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine, leader_among
-from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
+from leto_sim.systems.servers.model.connection import ClientCall, Connection, ServerEndpoint, words
 from leto_sim.systems.servers.operator import (
     DAMAGED_MESSAGE,
     NO_UNEXPECTED_EXIT,
@@ -86,7 +86,7 @@ class RecklessOperator(ServerOperator):
 
     def send(
         self,
-        machine: ServerMachine,
+        machine: ServerEndpoint,
         *commands: str,
         on_replies: Callable[[Sequence[Reply]], None] = lambda _: None,
     ) -> None:

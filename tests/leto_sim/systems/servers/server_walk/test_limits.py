@@ -73,7 +73,7 @@ def drawn():
     ]
     scenarios = [server_scenario(scenario_of(seed)) for seed in range(100)]
     return {
-        Settings: [cluster._settings(each) for cluster in clusters for each in cluster.machines],
+        Settings: [cluster.settings_of(each) for cluster in clusters for each in cluster.machines],
         Limits: [scenario.limits for scenario in scenarios],
         Config: [scenario.config for scenario in scenarios],
     }
