@@ -336,7 +336,7 @@ class ClusterSystem(System, ABC):
 
     def check_nodes(self) -> None:
         """Check the contents and the memory of the idle nodes, and the user's invariants."""
-        self._check_contents()
+        self.check_contents()
         if self._slow_checks.healthy_cluster:
             self._check_idle_nodes()
         self._invariants.check_all()
@@ -392,7 +392,7 @@ class ClusterSystem(System, ABC):
     def _lift_limits(self) -> None:
         """Undo the settings with which the cluster may reject the clients' final requests."""
 
-    def _check_contents(self) -> None:
+    def check_contents(self) -> None:
         """Check the state machines of the converged nodes."""
         self.compare_contents()
 

@@ -189,11 +189,11 @@ class CoreSystem(ClusterSystem):
             "the members do not converge",
         )
 
-    def _check_contents(self) -> None:
+    def check_contents(self) -> None:
         """Check that the members compact their logs, and match each other and the reference."""
         self.run_until(self._have_members_compacted, "the members do not compact their logs")
         self.settle()
-        super()._check_contents()
+        super().check_contents()
         for process in self.member_processes():
             index, content = process.machine_runner.last_applied, process.machine.snapshot()
             self.checkers.safety.check_content(process, index, content)

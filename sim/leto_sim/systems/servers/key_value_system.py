@@ -99,7 +99,7 @@ class KeyValueSystem(ServerSystem):
             ):
                 self.execute((b"CONFIG", b"SET", b"maxmemory", b"0"), addresses)
 
-    def _check_contents(self) -> None:
+    def check_contents(self) -> None:
         """Check that each node's data is that of the reference state machine at its index."""
         if self.checkers.safety.may_differ:
             self._await_repair_of_corrupted_key()

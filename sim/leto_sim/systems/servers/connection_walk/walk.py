@@ -29,6 +29,7 @@ from leto_sim.systems.servers.connection_walk.client import (
     Unpredicted,
 )
 from leto_sim.systems.servers.connection_walk.commands import PASSWORD, TemplateGenerator, in_script
+from leto_sim.systems.servers.connection_walk.disorder import Disorder
 from leto_sim.systems.servers.connection_walk.model import (
     ANY_ERROR,
     ANY_SUCCESS,
@@ -127,6 +128,10 @@ class ConnectionWalk(Walk):
         for client in [*self._model.clients]:
             self._disconnect(client)
         self.system.check_nodes()
+        if self.scenario.option("ends_in_disorder"):
+            Disorder(self.system, stream(self.scenario.seed, "disorder")).run()
+            self.system.settle()
+            self.system.check_contents()
         self._send_arbitrary_requests(stream(self.scenario.seed, "arbitrary"))
 
     def _send_arbitrary_requests(self, rng: Random) -> None:
