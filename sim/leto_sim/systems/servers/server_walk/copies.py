@@ -38,6 +38,7 @@ from leto_sim.systems.servers.system import ServerSystem
 from leto_sim.world.result import PropertyViolated
 
 COPY_NOT_ADMITTED: Final = "a server with a running member's name or data is not admitted"
+EXCLUDED_DOES_NOT_VOTE: Final = "a node that a recovery has excluded elects no leader"
 _CLIENT_PORT: Final = 5381
 _PEER_PORT: Final = 15999
 _ATTEMPT_COUNT: Final = 4
@@ -156,7 +157,7 @@ class CopyMistakes:
                 self._delete_directory(machine, directory)
                 self._await_write(others)
             else:
-                self._restart_excluded_member(others)
+                self._restart_excluded_member(machine, others)
 
     def _keep_down(self, machine: ServerMachine) -> None:
         """Kill a server. The restart that an earlier fault may have scheduled is ignored."""
@@ -220,8 +221,11 @@ class CopyMistakes:
         """End the split brain: delete the copy's directory, and only then stop its server."""
         process = machine.stray_process
         assert process is not None, "the copy has been started"
-        names = tuple(file.name for file in directory.listing())
-        process.deliver(FilesDeleted(names, is_directory_deleted=True))
+        names = [file.name for file in directory.listing()]
+        self._rng.shuffle(names)
+        for name in names[1:]:  # the server notices that one file after the other disappears
+            process.deliver(FilesDeleted((name,)))
+        process.deliver(FilesDeleted(tuple(names[:1]), is_directory_deleted=True))
         process.deliver(DiskSpaceMeasured(0))
         self._system.run_for(HEARTBEAT_US)
         self._operator.send_expecting_rejection(machine, "SET key value")
@@ -229,7 +233,9 @@ class CopyMistakes:
         self._cluster.end_stray_server(machine)
         self._system.run_for(_SPLIT_BRAIN_US)
 
-    def _restart_excluded_member(self, members: Sequence[ServerMachine]) -> None:
+    def _restart_excluded_member(
+        self, copy_machine: ServerMachine, members: Sequence[ServerMachine]
+    ) -> None:
         """End the split brain: stop the members. One of them is then started again by mistake."""
         cluster = self._cluster
         cluster.on_stop = lambda _machine, _stop: None  # the operator would report the exit
@@ -239,6 +245,15 @@ class CopyMistakes:
         for _ in range(_STARTS_PER_ATTEMPT):
             cluster.start(members[0])
             self._system.run_until(lambda: not members[0].process, "an excluded node does not exit")
+        # It must remember its exclusion when the copy is gone, and the next member returns too.
+        cluster.end_stray_server(copy_machine)
+        members[1].is_gone = False
+        for machine in members[:2]:
+            cluster.start(machine)
+        self._system.run_for(_SPLIT_BRAIN_US)
+        for leader in self._system.leaders():
+            explanation = f"{leader.name} is elected, although {members[0].name} was excluded"
+            raise PropertyViolated(EXCLUDED_DOES_NOT_VOTE, explanation, node=leader.name)
 
 
 @attrs.frozen
