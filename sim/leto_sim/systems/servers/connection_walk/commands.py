@@ -20,8 +20,12 @@ PASSWORD: Final = b"password"
 SCRIPT: Final = b"return redis.call(unpack(ARGV))"
 SHORT_TIME_MS: Final = 30
 """The lifetime of a key that expires, and the timeout of a blocking command that times out."""
-LONG_TIMEOUT_MS: Final = 400
-"""The timeout of a blocking command during which other clients go on."""
+LONG_TIMEOUT_MS: Final = 1_200
+"""The timeout of a blocking command during which other clients go on.
+
+They write only in its first half. The slowest pipeline must end within the rest, because the model
+cannot predict a race between a push and the timeout.
+"""
 
 READS: Final = (
     *("GET s", "GET s", "MGET s $k", "LRANGE $l 0 -1", "LLEN $l", "EXISTS $k $k", "TYPE $k"),
