@@ -29,6 +29,7 @@ _STALL_US: Final = 20 * MS
 _OUTAGE_US: Final = 100 * MS
 _PROCESS_BYTES_MAX: Final = 128 << 20
 _RESIDENT_PERCENTS: Final = (30, 65, 87, 93, 93, 99)
+_JOB_COUNT: Final = 8
 _MEASUREMENT_COUNT: Final = 6
 _LONG_PATTERN: Final = "~" + "x" * 5_000
 # In the notation of `feature_fuzzer`. These would disturb the clients that a model follows.
@@ -95,7 +96,7 @@ class Disorder:
         self._connections: list[RawConnection] = []
 
     def run(self) -> None:
-        """Use the features in a random order. Then add a restore, a stop and a lack of memory."""
+        """Use the features in a random order. Then go through the longer situations."""
         rng = self._rng
         features = [*rng.sample([*FEATURES.values()], 3), *_DISRUPTIVE_FEATURES.values()]
         for lines in rng.sample(features, len(features)):
@@ -111,6 +112,8 @@ class Disorder:
         self._reconnect()
         self._stop_paused_server()
         self._exhaust_memory()
+        self._compete_for_jobs()
+        self._interrupt_requests()
         for connection in self._connections:
             connection.close()
 
@@ -179,6 +182,38 @@ class Disorder:
             self._send(connection, self._rng.choice(_DISRUPTIVE_FEATURES["waiting clients"]))
         system.run_for(self._rng.choice((3 * _STALL_US, 3 * _OUTAGE_US)))
 
+    def _compete_for_jobs(self) -> None:
+        """Let a worker at each node pop from one list, which is mostly too short for all."""
+        self._reconnect()
+        producer = self._connections[-1]
+        self._send(producer, "CONFIG SET maxmemory 0")
+        workers = [self._connect(machine) for machine in self._cluster.machines]
+        self._connections += workers
+        for worker in workers:
+            self._send(worker, " ; ".join(["BLPOP jobs 1"] * _JOB_COUNT))
+        for _ in range(_JOB_COUNT):
+            self._system.run_for(self._rng.randrange(_STALL_US))
+            self._send(producer, f"RPUSH jobs {'value ' * self._rng.choice((1, 1, 1, 20))}")
+
+    def _interrupt_requests(self) -> None:
+        """Take away a user's rights, or fill a disk, between the parts of a client's work."""
+        self._reconnect()
+        client, *_, administrator = self._connections
+        victim = self._system.node_names.index(client.machine.name)
+        for _ in range(_ROUND_COUNT):
+            self._send(administrator, "ACL SETUSER zoe reset on nopass +@all allkeys &c1")
+            self._system.run_for(_STALL_US)
+            self._send(client, "AUTH zoe x ; MULTI ; GET string ; SET string value")
+            self._system.run_for(_STALL_US // 2)
+            if self._rng.randrange(2):
+                self._send(administrator, "ACL SETUSER zoe ( -get | -set | resetkeys )")
+            else:
+                self._system.nemesis.log_and_inject(faults.FillDisk(victim, _OUTAGE_US))
+            self._system.run_for(_STALL_US)
+            self._send(client, "EXEC ; XREAD BLOCK 10 STREAMS stream1 0")
+            self._send(client, "HELLO 3 ; SUBSCRIBE c1 ; SUBSCRIBE channel")
+            self._system.run_for(_STALL_US)
+
     def _stop_paused_server(self) -> None:
         """Stop a server gracefully while CLIENT PAUSE holds back its clients' requests."""
         self._send(self._connections[-1], "CLIENT PAUSE 300 ( WRITE | ALL )")
@@ -216,3 +251,5 @@ class Disorder:
             resident_bytes = _PROCESS_BYTES_MAX * rng.choice(_RESIDENT_PERCENTS) // 100
             usages[rng.choice([*usages])] = attrs.evolve(usage, resident_bytes=resident_bytes)
             self._send(rng.choice(self._connections), "SET string value ; INFO health")
+        usages[rng.choice([*usages])] = attrs.evolve(usage, memory_max_bytes=0)  # it is lifted
+        cluster.measure_disks()
