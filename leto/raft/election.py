@@ -23,11 +23,12 @@ Invariants:
        transfer (§3.10).
     5. A voter with priority 0 never campaigns if it knows that this priority is committed.
        Otherwise it campaigns only as a last resort.
+    6. A learner campaigns only as a last resort, if a candidate's log promotes it.
 """
 
 from collections.abc import Callable, Iterable
 
-from leto.raft.configuration import Configuration
+from leto.raft.configuration import Configuration, Member
 from leto.raft.entries import Entry, Noop
 from leto.raft.events import PeerGone
 from leto.raft.leases import begin_round
@@ -214,7 +215,7 @@ def on_pre_vote(state: State, sender: NodeId, message: PreVote) -> None:
     only if its own disk is full. In both cases the sender's term and log must be up to date.
     """
     if message.last < state.log.last and not is_bound_to_leader(state):
-        _record_lagging_candidate(state)
+        _record_lagging_candidate(state, message.last)
     granted = (
         message.term >= state.current_term
         and (state.has_disk_space if message.needs_space else not is_bound_to_leader(state))
@@ -248,13 +249,18 @@ def _yield_in_fast_failover(state: State, candidate: NodeId, candidate_last: Ent
     role.deadline = max(role.deadline, state.now + state.campaign_timeout())
 
 
-def _record_lagging_candidate(state: State) -> None:
+def _record_lagging_candidate(state: State, candidate_last: EntryId) -> None:
     """Record when this follower first saw a candidate whose log is older than its own.
 
-    A voter with priority 0 uses that time to decide whether it must campaign after all.
+    A voter with priority 0 or a learner uses that time to decide whether it must campaign after
+    all. A learner ignores a candidate that has merely missed its demotion, because the voters that
+    have committed the demotion can win without it.
     """
     role = state.role
-    if isinstance(role, Follower) and _log_ahead_since(role) is None:
+    has_missed_demotion = _own_member_as_voter(state) is None and (
+        candidate_last <= state.log.id_at(state.commit_index)
+    )
+    if isinstance(role, Follower) and _log_ahead_since(role) is None and not has_missed_demotion:
         role.ahead_since = state.now
 
 
@@ -440,15 +446,42 @@ def follows_live_leader(state: State) -> bool:
 def _may_campaign(state: State, role: Follower | PreCandidate | Candidate) -> bool:
     """Return whether this node's role and priority allow it to campaign.
 
-    Learners, removed nodes and nodes without a configuration never campaign. A voter with priority
-    0 does so only as a last resort. A demoted or removed voter still campaigns while that change
-    may be uncommitted, because it may be the only node that can win (§4.2.2, figure 4.6); its own
-    vote does not count then.
+    Removed nodes and nodes without a configuration never campaign. Learners and voters with
+    priority 0 do so only as a last resort. A demoted or removed voter still campaigns while that
+    change may be uncommitted, because it may be the only node that can win (§4.2.2, figure 4.6).
+    The vote of a candidate that is not a voter does not count.
     """
+    member = _own_member_as_voter(state)
+    if member is None:
+        return _has_lost_promotion(state, role)
+    return member.priority > 0 or _is_last_resort(state, role)
+
+
+def _own_member_as_voter(state: State) -> Member | None:
+    """Return this node's member from when it last voted, or None if it certainly has no vote."""
     history = state.configurations.since(state.commit_index)
     last_as_voter = next((c for c in reversed(history) if c.is_voter(state.node_id)), None)
-    member = last_as_voter.member(state.node_id) if last_as_voter is not None else None
-    return member is not None and (member.priority > 0 or _is_last_resort(state, role))
+    return last_as_voter.member(state.node_id) if last_as_voter is not None else None
+
+
+def _has_lost_promotion(state: State, role: Follower | PreCandidate | Candidate) -> bool:
+    """Return whether a learner must campaign, because it keeps the voters from electing a leader.
+
+    Departure: in the dissertation, this schedule ends without a leader although only one node is
+    down. A, B and C are voters, and A promotes the learner L in an entry that reaches no other
+    node. B is elected, sends its no-op only to L, and dies. A now needs the vote of L, whose log is
+    newer, and C needs that of A, whose log is longer. Only L can win.
+    """
+    member = state.configuration.member(state.node_id)
+    if member is None or member.priority == 0 or state.node_id in state.configuration.splitting:
+        return False
+    if not isinstance(role, Follower):
+        return True  # it already waited before its first attempt
+    return _has_waited_for_leader(state, _log_ahead_since(role))
+
+
+def _has_waited_for_leader(state: State, since: Micros | None) -> bool:
+    return since is not None and state.now - since >= state.config.election_timeout_max_us
 
 
 def _is_last_resort(state: State, role: Follower | PreCandidate | Candidate) -> bool:
@@ -468,7 +501,7 @@ def _is_last_resort(state: State, role: Follower | PreCandidate | Candidate) -> 
     since = _log_ahead_since(role)
     if any(_may_be_only_candidate(c, state.node_id) for c in before_change):
         since = role.leaderless_since
-    return since is not None and state.now - since >= state.config.election_timeout_max_us
+    return _has_waited_for_leader(state, since)
 
 
 def _is_electable(configuration: Configuration, node_id: NodeId) -> bool:

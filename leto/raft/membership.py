@@ -90,11 +90,13 @@ def promote_caught_up_members(state: State, leader: Leader, previous_heartbeat_a
         progress.catch_up_to = state.log.last.index
 
 
-def is_removed(state: State) -> bool:
-    """Return whether this leader's removal or demotion is committed (§4.2.2)."""
-    return (
-        not state.configuration.is_voter(state.node_id)
-        and state.configurations.effective_index <= state.commit_index
+def is_removed(state: State, leader: Leader) -> bool:
+    """Return whether this leader's removal or demotion is committed (§4.2.2).
+
+    A learner that was elected as a last resort first commits its no-op, so that voters can win.
+    """
+    return not state.configuration.is_voter(state.node_id) and state.commit_index >= max(
+        state.configurations.effective_index, leader.noop_index
     )
 
 

@@ -464,7 +464,9 @@ class Node:
             transfer.send_timeout_now_when_ready(state, leader)
         if leader.is_changing_membership:
             membership.drop_removed_members(state, leader)
-            if membership.is_removed(state) and transfer.hand_over_after_removal(state, leader):
+            if membership.is_removed(state, leader) and transfer.hand_over_after_removal(
+                state, leader
+            ):
                 replication.send_heartbeats(state, leader)  # §4.2.2: announce the commit first
                 state.trace(SteppedDown, Reason.REMOVED)
                 become_follower(state, state.current_term, None)

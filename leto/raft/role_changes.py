@@ -55,7 +55,8 @@ def become_pre_candidate(state: State, pre_vote_round: int) -> PreCandidate:
     `role.since` is when the node lost its leader, so it is carried over from the previous role.
     """
     configurations = state.configurations.since(state.commit_index)
-    assert any(c.is_voter(state.node_id) for c in configurations), "only a voter campaigns"
+    was_voter = any(c.is_voter(state.node_id) for c in configurations)
+    assert was_voter or state.configuration.member(state.node_id), "a removed node never campaigns"
     previous_role = state.role
     role = PreCandidate(
         pre_vote=PreVoteRound(round=pre_vote_round, grants={state.node_id}),

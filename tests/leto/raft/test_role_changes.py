@@ -25,10 +25,10 @@ def test_a_node_votes_once_in_a_term(state):
         vote_for(state, NodeId(3), BEFORE_LOG)
 
 
-def test_only_a_voter_campaigns(state):
+def test_a_removed_node_never_campaigns(state):
     state.node_id = NodeId(9)
 
-    with pytest.raises(AssertionError, match="only a voter campaigns"):
+    with pytest.raises(AssertionError, match="a removed node never campaigns"):
         become_pre_candidate(state, 7)
 
 
