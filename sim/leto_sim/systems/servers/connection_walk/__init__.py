@@ -8,6 +8,6 @@ reply, message and invalidation.
 - `client`: a connection, which compares what it receives with what the model expects.
 - `database`: the model's keys, and which of them a command changes.
 - `model`: the model of transactions, subscriptions, caches, blocked clients and users.
-- `disorder`: the last phase, with concurrent requests whose replies are not predicted.
+- `fuzzing`: the last phase, with concurrent requests whose replies are not predicted.
 - `walk`: the actions.
 """

@@ -29,7 +29,7 @@ from leto_sim.systems.servers.connection_walk.client import (
     Unpredicted,
 )
 from leto_sim.systems.servers.connection_walk.commands import PASSWORD, TemplateGenerator, in_script
-from leto_sim.systems.servers.connection_walk.disorder import Disorder
+from leto_sim.systems.servers.connection_walk.fuzzing import FuzzingPhase
 from leto_sim.systems.servers.connection_walk.model import (
     ANY_ERROR,
     ANY_SUCCESS,
@@ -128,8 +128,8 @@ class ConnectionWalk(Walk):
         for client in [*self._model.clients]:
             self._disconnect(client)
         self.system.check_nodes()
-        if self.scenario.option("ends_in_disorder"):
-            Disorder(self.system, stream(self.scenario.seed, "disorder")).run()
+        if self.scenario.option("fuzzes_in_the_end"):
+            FuzzingPhase(self.system, stream(self.scenario.seed, "fuzzing")).run()
             self.system.settle()
             self.system.check_contents()
         self._send_arbitrary_requests(stream(self.scenario.seed, "arbitrary"))

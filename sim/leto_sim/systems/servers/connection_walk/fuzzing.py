@@ -87,7 +87,7 @@ _DISRUPTIVE_FEATURES: Final = {
 }
 
 
-class Disorder:
+class FuzzingPhase:
     """The clients and the faults of the last phase."""
 
     def __init__(self, system: KeyValueSystem, rng: Random) -> None:
