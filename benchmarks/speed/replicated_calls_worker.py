@@ -11,10 +11,18 @@ CALLS_PER_CALLER = 25
 def measure_leto(directory: str, callers: int, addresses: list[str]) -> None:
     """Measure Leto, with a task for each caller."""
     began = time.process_time()
-    from leto_adapters.replicated import Counter, replicate
+    from leto_adapters.replicated import Machine, command, replicate
 
     print(time.process_time() - began)
     import asyncio
+
+    class Counter(Machine, effects=True):
+        value: int = 0
+
+        @command
+        def add(self, number: int) -> int:
+            self.value += number
+            return self.value
 
     async def host(number: int, started: asyncio.Future, done: asyncio.Event) -> None:
         own = {"name": f"n{number}", "directory": f"{directory}/{number}"}
