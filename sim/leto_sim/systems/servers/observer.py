@@ -5,7 +5,7 @@ peers. Only its status and its applied entries are taken from inside the server.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol, TypeVar
 
 from leto.raft.actions import Send, Write
@@ -77,6 +77,7 @@ class ObservedCluster(Protocol[MachineT]):
     reply_checker: ReplyChecker
     command_level_checker: CommandLevelChecker
     cluster_id: int | None
+    on_applied: Callable[["ServerIncarnation"], None]
 
     def machine_at(self, host: str) -> MachineT | None: ...
 
@@ -437,6 +438,7 @@ class ServerIncarnation:
         self._checkers.safety.on_applied(self, entries)
         self._applied_until = entries[-1].id.index
         self._cluster.reply_checker.on_applied(entries)
+        self._cluster.on_applied(self)
         if self.user_state_machine is not None:
             self.user_state_machine.compare(self, entries, self._checkers.determinism)
         else:

@@ -43,6 +43,7 @@ WATCHERS_NOTIFIED: Final = "a waiting program wakes when its object changes or i
 _COMMANDS: Final = ("add", "add", "add", "add_and_raise", "add_outside")
 _IDEMPOTENT_CALL_PROBABILITY: Final = 0.3  # probability that a call has an idempotency key
 _THINK_US: Final = 40 * MS  # the maximum time between calls
+_BURST_SIZE: Final = 16
 _TASKS_PER_PROGRAM: Final = 800  # each waits for its call, so a slow cluster gets fewer calls
 _GROUP_CHANGES: Final[Sequence[Callable[[dict[int, list[int]], int], object]]] = (
     lambda groups, key: groups.setdefault(key, []).append(sum(map(len, groups.values()))),
@@ -58,7 +59,7 @@ class ObjectFactory:
 
     def __init__(self, seed: int, node_count: int) -> None:
         self._rng = stream(seed, "bodies")
-        self._processes_without_effects = self._rng.choice((inf, node_count, 0, 0))
+        self._processes_without_effects = self._rng.choice((inf, node_count, node_count, 0, 0))
 
     def __call__(self) -> ReplicatedMachine:
         self._processes_without_effects -= 1
@@ -140,7 +141,9 @@ class Callers:
             str, tuple[ServerIncarnation, int]
         ] = {}  # by node: the watching incarnation, and how many calls it has seen
         self._previous_on_stop, cluster.on_stop = cluster.on_stop, self._on_stop
-        self._make_call()
+        self._highest_level = 0
+        cluster.on_applied = self._on_applied
+        self._keep_calling()
 
     @property
     def is_idle(self) -> bool:
@@ -150,19 +153,29 @@ class Callers:
             for incarnation in self._pending_calls.values()
         )
 
+    def _keep_calling(self) -> None:
+        """Make a call, and schedule the next one, until `is_over` is set."""
+        if not self.is_over:
+            self._cluster.scheduler.after(self._rng.randrange(_THINK_US), self._keep_calling)
+        self._make_call()
+
+    def _on_applied(self, incarnation: ServerIncarnation) -> None:
+        """Make a burst of calls when the first node reaches a command level that others lack."""
+        level = cast("ReplicatedMachine", incarnation.server.status.machine).command_level
+        if level > self._highest_level:
+            self._highest_level = level
+            for _ in range(_BURST_SIZE):
+                delay_us = self._rng.randrange(self._rng.choice((MS // 5, MS, 4 * MS)))
+                self._cluster.scheduler.after(delay_us, self._make_call)
+
     def _make_call(self) -> None:
-        """Call a random command at a random active node, and schedule the next call.
+        """Call a random command at a random active node.
 
         The deliberately faulty commands are used only once the object supports the current command
-        level. `call_by_name` uses the call's token as an idempotency key. Setting `is_over` stops
-        the calls.
+        level. `call_by_name` uses the call's token as an idempotency key.
         """
-        rng, active_machines = (
-            self._rng,
-            [machine for machine in self._cluster.machines if machine.is_active],
-        )
-        if not self.is_over:
-            self._cluster.scheduler.after(rng.randrange(_THINK_US), self._make_call)
+        rng = self._rng
+        active_machines = [machine for machine in self._cluster.machines if machine.is_active]
         target = rng.choice(active_machines) if active_machines and not self.is_over else None
         if target is None or target.process is None or (incarnation := target.incarnation) is None:
             return
