@@ -37,7 +37,7 @@ class Found:
 
 
 @attrs.frozen
-class ConsistencyCheck:
+class Comparison:
     """The measurements of all libraries."""
 
     found: list[Found]
@@ -146,14 +146,14 @@ def main() -> int:
     )
     chosen = flags.parse_args()
 
-    def compare() -> ConsistencyCheck:
+    def compare() -> Comparison:
         if importlib.util.find_spec("pysyncobj") is None:
             raise Failure("PySyncObj is missing: pip install pysyncobj==0.3.17")
         found = []
         for library in LIBRARIES:
             with tempfile.TemporaryDirectory(dir=chosen.directory) as root:
                 found.append(measure(library, Path(root), chosen.seconds))
-        return ConsistencyCheck(found)
+        return Comparison(found)
 
     return report.run(compare, as_json=chosen.json, within_s=WITHIN_S)
 

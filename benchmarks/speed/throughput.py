@@ -98,7 +98,7 @@ class System:
 
 
 @attrs.frozen(kw_only=True)
-class ConsistencyCheck:
+class Comparison:
     """The median round of each system under one load."""
 
     command: str
@@ -111,7 +111,7 @@ class ConsistencyCheck:
 class Throughput:
     """All comparisons."""
 
-    comparisons: tuple[ConsistencyCheck, ...]
+    comparisons: tuple[Comparison, ...]
     rounds: int
     fdatasync_ms: float  # the median on this disk, measured before the servers start
     missing: str = ""  # a note about a system that is not installed
@@ -202,9 +202,7 @@ def _leto(cluster: Cluster) -> System:
     )
 
 
-def _compare(
-    systems: Mapping[str, System], command: str, load: Load, rounds: int
-) -> ConsistencyCheck:
+def _compare(systems: Mapping[str, System], command: str, load: Load, rounds: int) -> Comparison:
     asked = {
         name: system
         for name, system in systems.items()
@@ -216,7 +214,7 @@ def _compare(
     ]
     samples = {name: _median([samples[name] for samples in in_turns]) for name in asked}
     reference = samples[REDIS].requests_per_s
-    return ConsistencyCheck(
+    return Comparison(
         command=command,
         load=load.label,
         samples=samples,

@@ -18,7 +18,7 @@ WRITES, EXECUTES = mmap.PROT_WRITE, mmap.PROT_EXEC
 PROTECTIONS = {"mmap": [0, WRITES, EXECUTES], "mprotect": [0, WRITES], "pkey_mprotect": [0, WRITES]}
 
 
-class ConsistencyCheck(ctypes.Structure):
+class Comparison(ctypes.Structure):
     _fields_ = (
         ("argument", ctypes.c_uint),
         ("operator", ctypes.c_int),
@@ -39,9 +39,9 @@ def main():
             comparisons = (
                 []
                 if protection is None
-                else [ConsistencyCheck(2, EQUAL_WHERE_MASKED, WRITES | EXECUTES, protection)]
+                else [Comparison(2, EQUAL_WHERE_MASKED, WRITES | EXECUTES, protection)]
             )
-            array = (ConsistencyCheck * len(comparisons))(*comparisons)
+            array = (Comparison * len(comparisons))(*comparisons)
             failure = library.seccomp_rule_add_array(
                 rules, ctypes.c_uint32(ALLOW), number, len(comparisons), array
             )
