@@ -5,6 +5,7 @@ import pytest
 from leto.server import WriteMode
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("node_count", [3, 5])
 @pytest.mark.parametrize("clients_per_node", [1, 3])
 def test_nodes_take_turns_although_the_holder_asks_again_at_once(
