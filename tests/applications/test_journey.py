@@ -21,9 +21,9 @@ from tests.support.installations import (
     install,
     make_leader,
     network,
-    unpack_previous_release,
 )
 from tests.support.name_server import CACHE_S
+from tests.support.releases import PREVIOUS_RELEASE, unpack
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(2400)]
 
@@ -163,7 +163,7 @@ def test_workers_outlive_an_upgrade_a_split_a_lost_majority_and_a_rollback(
 ):
     nodes = [network.add_machine(f"leto{number}", number, is_pod=in_pods) for number in range(1, 7)]
     first, lower, upper = nodes[0], nodes[:3], nodes[3:]
-    install(lower, unpack_previous_release(tmp_path), join=lower)
+    install(lower, unpack(PREVIOUS_RELEASE, tmp_path / "previous"), join=lower)
     await_health(first, 3)
     # The split will move the tag "a" away from its shop's node.
     application = network.add_machine("application", 100)

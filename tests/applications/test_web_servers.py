@@ -29,6 +29,7 @@ from tests.support.database_processes import (
     processes_with_file,
 )
 from tests.support.real_nodes import free_ports
+from tests.support.releases import unpack
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(2400)]
 
@@ -239,16 +240,7 @@ def test_hosts_are_recycled_reloaded_and_restarted_one_at_a_time(tmp_path, serve
 
 
 def test_hosts_whose_workers_run_the_node_are_upgraded_and_rolled_back(tmp_path):
-    archive = subprocess.run(
-        ["git", "archive", RELEASE_WITH_THREAD, "leto", "adapters"],
-        cwd=SITE.parents[2],
-        capture_output=True,
-        check=False,
-    )
-    if archive.returncode:
-        pytest.skip("the old release is not in this clone")
-    (tmp_path / "old").mkdir()
-    subprocess.run(["tar", "-xC", tmp_path / "old"], input=archive.stdout, check=True)
+    unpack(RELEASE_WITH_THREAD, tmp_path / "old")
 
     def install_old_release(host):
         (host.folder / "release").symlink_to(tmp_path / "old")

@@ -4,9 +4,10 @@ import re
 
 import pytest
 
-from tests.support.installations import unpack_previous_release, write_program
+from tests.support.installations import write_program
 from tests.support.pages import DOCS, run_in_shell
 from tests.support.real_nodes import is_free
+from tests.support.releases import PREVIOUS_RELEASE, unpack
 
 pytestmark = [
     pytest.mark.thorough,
@@ -24,7 +25,7 @@ def test_the_exercise_prints_what_the_page_shows(page, tmp_path):
     exercise = (DOCS / f"how-to/{page}.md").read_text("utf-8").partition("\n## 4. ")[0]
     steps = re.findall(r"(?m)^\$ (.+)\n((?:[^$`].*\n)*)", exercise)
     if "$OLD" in exercise:
-        write_program(tmp_path / "old", unpack_previous_release(tmp_path))
+        write_program(tmp_path / "old", unpack(PREVIOUS_RELEASE, tmp_path / "previous"))
 
     script = f"\necho {SEPARATOR}\n".join(command for command, _ in steps)
     screen = run_in_shell(script, tmp_path, timeout_s=600, environment={"OLD": "./old"})

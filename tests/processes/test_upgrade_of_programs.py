@@ -9,17 +9,16 @@ import pytest
 from leto_adapters.processes import wait_until
 from tests.released.test_object_types import ask as ask_node
 from tests.support.real_nodes import free_ports
+from tests.support.releases import RELEASE_0_6, earlier
 
-from .test_upgrade import THIRD, earlier
+from .test_upgrade import FIFTH, THIRD
 
 __all__ = ["earlier"]
 
 pytestmark = pytest.mark.thorough
 
-FIFTH = "e37cc53efdd9a807a4808649fa57686638c8e785"
 SIXTH = "5d3008b67d71d26ae97288d2d8a1cd9befa8f82a"
 LEVEL_9 = "017ab3d4f53aa0098e361178c4fbe2a37b012d03"
-RELEASE_0_6 = "cecd25da3d2b42a91da783f2f49dd3022305ee06"
 
 HOST = """
 import enum, heapq, json, sys
@@ -67,16 +66,26 @@ with replicate_blocking(Hall(), config=Config(snapshot_after_entries=10), **wher
             seats = hall.read(lambda hall: [[*guest, state] for guest, state in hall.seats.values()])
             print(json.dumps([count, taken.args, seats]), flush=True)
 """
+HOST_WITH_EFFECTS = HOST.replace("(Machine)", "(Machine, effects=True)")
 
 
-@pytest.mark.parametrize("release", [THIRD, FIFTH, SIXTH, LEVEL_9])
-def test_hosts_of_both_releases_serve_one_object(release, earlier, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    "release, program",
+    [
+        *(
+            pytest.param(commit, HOST, id=commit)
+            for commit in (THIRD, FIFTH, SIXTH, LEVEL_9, RELEASE_0_6)
+        ),
+        pytest.param(RELEASE_0_6, HOST_WITH_EFFECTS, id="effects"),
+    ],
+)
+def test_hosts_of_both_releases_serve_one_object(release, program, earlier, tmp_path, monkeypatch):
     addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     hosts, seats = {}, []
 
     def start(name):
         hosts[name] = subprocess.Popen(
-            [sys.executable, "-c", HOST, name, addresses[name], ",".join(addresses.values())],
+            [sys.executable, "-c", program, name, addresses[name], ",".join(addresses.values())],
             cwd=tmp_path,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -27,7 +27,6 @@ from tests.support.deployments import HERE as EXAMPLES
 
 TODAY = Path(__file__).parents[2]
 TIMEOUT_S = 300
-RELEASE_0_5 = "77a3db64bc33dccb35a8279e8d02251118b375bb"
 
 _OWN_DIRECTORIES = (
     "etc/leto",
@@ -40,18 +39,6 @@ _OWN_DIRECTORIES = (
 _NEW_CERTIFICATE = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90"
 _NAME_SERVER = "10.0.0.254"
 _NEW_NETWORK = ("unshare", "--map-root-user", "--net")
-
-
-def unpack_previous_release(directory):
-    """Return a checkout of the previous release, inside this directory."""
-    command = ["git", "archive", "--prefix=previous/", RELEASE_0_5, "leto", "adapters", "examples"]
-    packed = subprocess.run(
-        command, cwd=Path(__file__).parents[2], capture_output=True, check=False
-    )
-    if packed.returncode:
-        pytest.skip(f"this is not a full clone, it lacks {RELEASE_0_5}")
-    subprocess.run(["tar", "-x"], cwd=directory, input=packed.stdout, check=True)
-    return directory / "previous"
 
 
 def write_program(path, checkout):

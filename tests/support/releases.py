@@ -1,0 +1,40 @@
+"""The code of earlier releases, which the tests of upgrades take from the git history."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+RELEASE_0_5 = "8ac4a8267d1e0bda182f08e5732093a5fdcf9a0d"
+RELEASE_0_6 = "cecd25da3d2b42a91da783f2f49dd3022305ee06"
+PREVIOUS_RELEASE = RELEASE_0_6
+
+
+def unpack(commit, directory):
+    """Write a commit's code and examples into `directory`, and return it.
+
+    The test is skipped if this clone lacks the commit.
+    """
+    packed = subprocess.run(
+        ["git", "archive", commit, "leto", "adapters", "examples"],
+        cwd=Path(__file__).parents[2],
+        capture_output=True,
+        check=False,
+    )
+    if packed.returncode:
+        pytest.skip(f"this is not a full clone, it lacks {commit}")
+    directory.mkdir(exist_ok=True)
+    subprocess.run(["tar", "-x"], cwd=directory, input=packed.stdout, check=True)
+    return directory
+
+
+@pytest.fixture
+def earlier(tmp_path, monkeypatch):
+    """Have nodes that are started from now on run the code of a commit."""
+
+    def use(commit):
+        checkout = unpack(commit, tmp_path / "earlier")
+        monkeypatch.setenv("PYTHONSAFEPATH", "1")  # else the working directory comes first
+        monkeypatch.setenv("PYTHONPATH", f"{checkout}:{checkout}/adapters")
+
+    return use
