@@ -14,7 +14,7 @@ import sys
 import tempfile
 import uuid
 import weakref
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
@@ -69,8 +69,12 @@ def _all_fakes() -> Sequence[Fake]:
     return [*constant, *clock.stored_method_fakes(), *unsupported.extension_fakes()]
 
 
-def _audit(event: str, arguments: Sequence[Any]) -> None:
+def _audit(
+    event: str, arguments: Sequence[Any], is_finalizing: Callable[[], bool] = sys.is_finalizing
+) -> None:
     """Handle the audit events of simulated programs. They reveal calls that have no fake."""
+    if is_finalizing():  # a default argument, because Python clears the globals when it exits
+        return
     if (event in unsupported.REJECTED_EVENTS or event in paths.EVENTS) and (
         process := current_process()
     ):

@@ -1,0 +1,31 @@
+"""Tests of a Python process that exits after it has simulated hosts."""
+
+import subprocess
+import sys
+
+import pytest
+
+# At its exit, Python clears the globals of the modules that are still in use, the newest first.
+LATE_FINALIZER = """
+import os, sys
+from leto_sim.hosts.fakes import install_fakes
+
+class Report:
+    def __del__(self, open=os.open, write=os.write, flags=os.O_CREAT | os.O_WRONLY):
+        write(open("report", flags), b"complete")
+
+with install_fakes():
+    pass
+sys.modules_in_use = list(sys.modules.values())
+os.report = Report()
+"""
+
+
+@pytest.mark.extended
+def test_a_finalizer_can_open_files_after_the_simulator_is_unloaded(tmp_path):
+    done = subprocess.run(
+        [sys.executable, "-c", LATE_FINALIZER], cwd=tmp_path, capture_output=True, check=True
+    )
+
+    assert b"" == done.stderr
+    assert "complete" == (tmp_path / "report").read_text()
