@@ -171,8 +171,14 @@ class StringKey(Model[KeyCommand, KeyReply]):
     def may_leave(self, operation: KeyOperation, states: States) -> bool:
         """Return whether the key's value after the operation can be one of `states`.
 
-        For APPEND, the value must end with the argument, and have the length in the reply.
+        For APPEND, the value must end with the argument, and have the length in the reply. An
+        unanswered counter command leaves only integers: on another value it changes nothing, so the
+        search treats it as never executed.
         """
+        if operation.returned is None and operation.command.verb in _COUNTER_VERBS:
+            return any(
+                isinstance(value, bytes) and _as_integer(value) is not None for value in states
+            )
         if operation.command.verb is not Verb.APPEND or _had_no_effect(operation):
             return super().may_leave(operation, states)
         return any(
