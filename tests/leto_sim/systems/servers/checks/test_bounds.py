@@ -4,10 +4,13 @@ import pytest
 
 from leto.kv import KeyValueMachine
 from leto.raft import Config
+from leto.replicated import BytesAdapter, Machine, command
 from leto.server import Limits
 from leto.server.log.window import SLOW_KINDS_MAX
 from leto.wal import SyncFile, WriteAt, segment_name
+from leto_sim.checkers.memory import DEFAULT_SIZE_MAX, find_excess
 from leto_sim.systems.servers.checks.bounds import (
+    _WALKER,
     check_busy_memory,
     make_idle_check,
     obsolete_files,
@@ -127,3 +130,22 @@ def test_an_idle_server_may_remember_a_bounded_number_of_slow_kinds_of_writes(al
     check.poll()
 
     check.raise_violation()
+
+
+def test_the_data_in_a_draft_is_no_leak():
+    class Shop(Machine, effects=True):
+        orders: list[int]
+        prices: dict[int, int]
+
+        @command
+        def fill(self) -> None:
+            self.orders += range(2 * DEFAULT_SIZE_MAX)
+            self.prices = dict.fromkeys(self.orders, 1)
+
+    adapter = BytesAdapter(Shop())
+    adapter.apply(adapter.commands.build_call("fill", (), {}).body)
+
+    sizes = list(_WALKER.container_sizes(adapter._draft, "draft"))
+
+    assert 2 * DEFAULT_SIZE_MAX == len(adapter.machine.prices)
+    assert [] == list(find_excess("leader", sizes, {}, DEFAULT_SIZE_MAX))
