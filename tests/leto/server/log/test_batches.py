@@ -127,6 +127,23 @@ def test_a_refused_batch_refuses_its_writes_and_leaves_its_reads_to_their_own_le
     assert not batches.has_in_flight
 
 
+@pytest.mark.plain
+def test_the_next_applied_batch_frees_the_hooks_of_those_that_a_snapshot_contained(connection):
+    class Pop(PendingWrite):
+        def late_reply_hook(self):
+            return print
+
+    batches, batch_ids = WriteBatcher(Turn(), Limits(), 1), []
+    for _ in range(2):
+        batches.add(Pop(connection, [(b"LPOP", b"a")], received_at=0), b"x")
+        batch_ids.append(batches.seal(1).batch_id)
+        batches.on_snapshot_restored(1)
+
+    assert {0: print} == batches.take_late_reply_hooks(batch_ids[1])
+
+    assert [None, None] == [batches.take_late_reply_hooks(each) for each in batch_ids]
+
+
 def test_what_makes_room_is_not_held_for_a_write_that_was_refused(connection):
     batches = WriteBatcher(Turn(), Limits(), 1)
     growing, deleting = (
