@@ -95,7 +95,8 @@ def run_job(job_fields: dict[str, Any]) -> dict[str, Any]:
 def run_seeds(job: SearchJob) -> SearchResult:
     """Run seeds until a property is violated, or the seeds or the time run out."""
     searches = [
-        _LevelSearch(level, job.first_seed, -_head_start(job, level)) for level in job.levels
+        _LevelSearch(level, job.first_seed, -_head_start(job, level), _weight(job, level))
+        for level in job.levels
     ]
     earlier = job.earlier_finding
     for level in job.levels:
@@ -107,7 +108,7 @@ def run_seeds(job: SearchJob) -> SearchResult:
         while failure is None and (
             unfinished := [search for search in searches if search.seeds < search.level.seeds]
         ):
-            current = min(unfinished, key=attrgetter("cpu_seconds"))
+            current = min(unfinished, key=attrgetter("weighted_seconds"))
             failure = current.run_next(time_limit)
     if failure is None and current is not None and time_limit.is_exceeded:
         failure = current.interrupted()
@@ -119,12 +120,18 @@ def run_seeds(job: SearchJob) -> SearchResult:
 
 
 def _head_start(job: SearchJob, level: LevelSettings) -> float:
-    """Return for how many seconds a level runs before it shares the time equally with the rest."""
+    """Return for how many seconds a level runs before it shares the time with the rest."""
     if not job.prefers_own_level:
         return 0.0
     if level is not job.level:
         return _HEAD_START_SECONDS
     return _OWN_WALK_HEAD_START_SECONDS if level.name in WALKS else 0.0
+
+
+def _weight(job: SearchJob, level: LevelSettings) -> int:
+    """Return a level's weight, which gives half of the time to one that is known to find the bug."""
+    is_preferred = job.prefers_own_level and level is job.level
+    return max(1, len(job.covering_levels)) if is_preferred else 1
 
 
 def _cpu_seconds() -> float:
@@ -175,9 +182,15 @@ class _LevelSearch:
 
     level: LevelSettings
     first_seed: int
-    cpu_seconds: float  # the level that has had the least runs the next seed
+    cpu_seconds: float  # negative during a head start
+    weight: int = 1
     seeds: int = 0
     _seed_started: float = attrs.field(init=False, factory=_cpu_seconds)
+
+    @property
+    def weighted_seconds(self) -> float:
+        """The time that counts against this level. The level with the least runs the next seed."""
+        return min(self.cpu_seconds, self.cpu_seconds / self.weight)
 
     def run_next(self, time_limit: _TimeLimit) -> SearchResult | None:
         """Run one more seed. If it fails, return a result that lacks only the totals."""
