@@ -129,7 +129,7 @@ def _head_start(job: SearchJob, level: LevelSettings) -> float:
 
 
 def _weight(job: SearchJob, level: LevelSettings) -> int:
-    """Return a level's weight, which gives half of the time to one that is known to find the bug."""
+    """Return a level's weight. One that is known to find the bug gets half of the time."""
     is_preferred = job.prefers_own_level and level is job.level
     return max(1, len(job.covering_levels)) if is_preferred else 1
 
