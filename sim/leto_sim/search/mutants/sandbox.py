@@ -40,7 +40,8 @@ ValueT = TypeVar("ValueT")
 def main(job_json: str) -> None:
     """Run a `seed_search.SearchJob`, and print its `SearchResult`."""
     job = json.loads(job_json)
-    _lower_limit(resource.RLIMIT_CPU, math.ceil(job["seconds"]) + _GRACE_SECONDS)
+    # The kernel samples the time for this limit, and may count too much on a busy machine.
+    _lower_limit(resource.RLIMIT_CPU, 2 * math.ceil(job["seconds"]) + _GRACE_SECONDS)
     _lower_limit(resource.RLIMIT_DATA, _MEMORY_BYTES_MAX)
     _lower_limit(resource.RLIMIT_CORE, 0)
     if job["is_confined"]:
