@@ -183,7 +183,7 @@ class _Hunt:
             result = _run_in_subprocess(job, asserts=asserts)
         except _ProcessFailed as error:
             if not self.bug.is_mechanical:
-                raise
+                raise MutantError(f"{self.bug.name}: {error}") from error
             # The mutation broke an import, or exceeded a limit. This raises if it is not to blame.
             _run_unmutated(self._original(job, SearchResult(level=job.level.name)))
             return SearchResult(
