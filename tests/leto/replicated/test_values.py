@@ -171,10 +171,21 @@ def nested(inner):
     ).map(lambda pair: (pair[0], st.just(pair[1])))
 
 
+# These types also accept values of other types, and convert them to an equal value.
+ALSO_ACCEPTS = {
+    "float": {"int", "Cents", "Literal"},
+    "Level": {"int", "Cents", "Literal"},
+    "Choice": {"str", "Name", "Literal"},
+    "State": {"str", "Name"},
+}
+
+
 def _is_ambiguous(union):
     """`Box(0)` is a `Box[float]` as well as a `Box[int]`, and may arrive as either."""
-    generic = " ".join(repr(member) for member in get_args(union) if get_args(member))
-    return {"int", "float"} <= set(re.findall(r"\w+", generic))
+    # A plain `int` or `str` is always chosen for its own values.
+    others = [member for member in get_args(union) if member not in (int, str)]
+    names = set(re.findall(r"\w+", repr(others)))
+    return any(name in names and accepted & names for name, accepted in ALSO_ACCEPTS.items())
 
 
 def _union(kinds):
@@ -186,7 +197,13 @@ def _union(kinds):
     return first_spelling(reduce(or_, members))
 
 
-TYPES = st.recursive(st.sampled_from(LEAVES), nested, max_leaves=4)
+@st.composite
+def leaves(draw):
+    """Hides `LEAVES` from the `repr` of other strategies, which Hypothesis warns is too long."""
+    return draw(st.sampled_from(LEAVES))
+
+
+TYPES = st.recursive(leaves(), nested, max_leaves=4)
 PAIRS = TYPES.flatmap(lambda one: st.tuples(st.just(one[0]), one[1]))
 
 
@@ -215,6 +232,14 @@ def test_a_union_in_two_orders_causes_a_warning(place):
 
     with pytest.warns(RuntimeWarning, match=r"both \S*First \| \S*Second .* and \S*Second \| "):
         machine_with(second | first | int | str)
+
+
+def test_an_integer_becomes_the_first_member_that_accepts_it_and_never_loses_digits():
+    codec = codec_of(float | NewType("Count", int))
+
+    assert "7.0" == repr(codec.decode(codec.encode(7)))
+    with pytest.raises(NotPlain, match="would arrive as"):
+        codec.encode(2**60 + 1)
 
 
 @given(PAIRS)
