@@ -5,7 +5,7 @@ import shlex
 import time
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
 from leto_sim.programs import runner, world
@@ -28,7 +28,7 @@ def test_a_cheap_test_gets_100_seeds_unless_it_names_a_number():
 def test_an_explicit_example_keeps_20_seeds():
     seeds = []
 
-    @settings(phases=["explicit"])
+    @settings(phases=[Phase.explicit])
     @example(number=1)
     @given(number=st.integers())
     @world.test(hosts=1)
