@@ -7,7 +7,8 @@ import pytest
 
 RELEASE_0_5 = "8ac4a8267d1e0bda182f08e5732093a5fdcf9a0d"
 RELEASE_0_6 = "cecd25da3d2b42a91da783f2f49dd3022305ee06"
-PREVIOUS_RELEASE = RELEASE_0_6
+RELEASE_0_7 = "ebc68d2c030367150efad21692a013697cf01130"
+PREVIOUS_RELEASE = RELEASE_0_7
 
 
 def unpack(commit, directory):
