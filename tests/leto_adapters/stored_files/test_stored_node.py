@@ -13,7 +13,7 @@ from leto.server.log.entries import HEADER
 from leto_adapters.commands import check, inspect
 from leto_adapters.runtime.directory import DataDirectory
 
-RELEASED = sorted((Path(__file__).parents[1] / "released").glob("log-format-*"))
+RELEASED = sorted((Path(__file__).parents[2] / "released").glob("log-format-*"))
 
 
 def contents(directory):

@@ -20,7 +20,7 @@ from tests.support.real_nodes import free_ports
 
 pytestmark = pytest.mark.virtual_time
 
-HOW_TO = Path(__file__).parents[3] / "docs" / "how-to"
+HOW_TO = Path(__file__).parents[4] / "docs" / "how-to"
 INSERT = "insert into notes (text) values (?)"
 
 

@@ -27,7 +27,7 @@ from tests.support.real_nodes import free_ports
 
 pytestmark = pytest.mark.virtual_time
 
-HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "follow-changes.md"
+HOW_TO = Path(__file__).parents[3] / "docs" / "how-to" / "follow-changes.md"
 
 
 class Shop(Machine):

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.extended
 WORKER = """
 import sys
 from leto_adapters.replicated import replicate_blocking
-from tests.leto_adapters.test_replicated_sharing import Site
+from tests.leto_adapters.replicated.test_multiprocess import Site
 
 directory, address = sys.argv[1:]
 site = replicate_blocking(
@@ -47,7 +47,7 @@ class Worker:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-            cwd=Path(__file__).parents[2],
+            cwd=Path(__file__).parents[3],
         )
 
     def ready(self):
