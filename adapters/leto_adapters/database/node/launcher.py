@@ -15,7 +15,7 @@ import os
 import posix
 import signal
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from importlib import import_module
 from pathlib import Path
@@ -23,6 +23,7 @@ from typing import Final
 
 LISTENER_DESCRIPTOR: Final = 3
 _DESCRIPTOR_COUNT: Final = 5  # the standard streams, the listener and the lock
+_UNLISTED_DESCRIPTORS_MAX: Final = 65_536
 _READY: Final = b"\0ready"
 _START_TIMEOUT_S: Final = 120.0
 
@@ -117,9 +118,23 @@ def _communicate(pid: int, connection: _socket.socket, message: bytes) -> bytes:
     return output
 
 
+def _close_inherited_descriptors() -> None:
+    """Close what the application lets its children inherit, such as a web server's sockets.
+
+    The limit of open files may be 2**30 or more, so trying each number could take many minutes.
+    """
+    try:
+        descriptors: Iterable[int] = map(int, posix.listdir("/dev/fd"))
+    except OSError:  # as in a chroot without /proc
+        descriptors = range(min(os.sysconf("SC_OPEN_MAX"), _UNLISTED_DESCRIPTORS_MAX))
+    for descriptor in descriptors:
+        if descriptor >= _DESCRIPTOR_COUNT:
+            with suppress(OSError):  # the listing includes its own descriptor
+                os.close(descriptor)
+
+
 def _main() -> None:
-    # A web server lets its children inherit its listening sockets.
-    os.closerange(_DESCRIPTOR_COUNT, os.sysconf("SC_OPEN_MAX"))
+    _close_inherited_descriptors()
     instructions = json.loads(sys.stdin.buffer.readline())
     if instructions["python"] != sys.implementation.cache_tag:
         sys.exit("it is another version of Python")
