@@ -2,6 +2,8 @@
 
 It hides what macOS lacks, and has its constants for locks. That shows which branches Leto takes
 there, but nothing about the kernel.
+
+`python -m tests.support.macos -p tests.support.quick` runs the quick tests under it.
 """
 
 import _socket
@@ -12,9 +14,11 @@ import posix
 import select
 import sys
 
+_F_FULLFSYNC = 51
+_linux_fcntl, _fsync = fcntl.fcntl, os.fsync
 _MISSING = {
     (os, posix): "copy_file_range eventfd fdatasync getrandom mknod pipe2 posix_fallocate"
-    " sched_getaffinity sched_setaffinity splice O_PATH O_TMPFILE",
+    " sched_getaffinity sched_setaffinity splice O_PATH O_TMPFILE RWF_DSYNC",
     (select,): "epoll",
     (fcntl,): "F_OFD_GETLK F_OFD_SETLK F_OFD_SETLKW",
     (_socket,): "TCP_INFO TCP_KEEPIDLE TCP_USER_TIMEOUT",
@@ -26,7 +30,14 @@ def _hide_proc(event, arguments):
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), arguments[0])
 
 
+def _fcntl(file, command, argument=0, /):
+    if command == _F_FULLFSYNC:
+        return _fsync(file) or 0
+    return _linux_fcntl(file, command, argument)
+
+
 def imitate():
+    vars(fcntl).update(F_FULLFSYNC=_F_FULLFSYNC, fcntl=_fcntl)
     _socket.TCP_KEEPALIVE = 0x10
     vars(fcntl).update(F_GETLK=7, F_SETLK=8, F_SETLKW=9, F_RDLCK=1, F_UNLCK=2, F_WRLCK=3)
     for modules, names in _MISSING.items():
@@ -34,3 +45,11 @@ def imitate():
             for name in names.split():
                 vars(module).pop(name, None)
     sys.addaudithook(_hide_proc)
+
+
+if __name__ == "__main__":
+    imitate()
+
+    import pytest
+
+    sys.exit(pytest.main())

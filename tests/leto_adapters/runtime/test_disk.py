@@ -154,7 +154,8 @@ def test_a_failed_sync_is_told(directory, monkeypatch, call, step, failure):
     def broken(_descriptor):
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(os, call, broken)
+    monkeypatch.setattr("leto_adapters.runtime.disk.FULL_SYNC", None)
+    monkeypatch.setattr(os, call, broken, raising=False)
 
     answered = outcomes(directory, [WriteAt("log", 0, b"abc")], [step])
 
@@ -189,7 +190,7 @@ def test_where_there_is_no_fdatasync_the_drives_memory_is_written_too(directory,
     calls = []
     monkeypatch.setattr("leto_adapters.runtime.disk.FULL_SYNC", 51)
     monkeypatch.setattr("fcntl.fcntl", lambda _, command: calls.append(command))
-    monkeypatch.delattr(os, "fdatasync")
+    monkeypatch.delattr(os, "fdatasync", raising=False)
 
     perform(directory, WriteAt("log", 0, b"a"), SyncFile("log"), SyncDirectory())
 
