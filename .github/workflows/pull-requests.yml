@@ -23,9 +23,4 @@ jobs:
         with:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v2
-      - name: Install Redis, and free its port for the tests
-        run: |
-          sudo apt-get update
-          sudo apt-get install -y redis-server redis-tools
-          sudo systemctl stop redis-server
       - run: .ci/run
