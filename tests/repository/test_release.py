@@ -38,7 +38,7 @@ def test_only_one_commit_has_the_number_of_a_release():
 def test_every_supported_python_is_tested():
     supported = re.findall(r"Python :: (3\.\d+)", " ".join(PROJECT["classifiers"]))
 
-    assert supported == re.search(r"addprefix thorough-python-,(.*)\)", MAKEFILE)[1].split()
+    assert supported == re.search(r"^VERSIONS := (.*)", MAKEFILE, re.MULTILINE)[1].split()
 
 
 def test_every_dependency_of_users_has_a_lower_bound_that_is_tested():

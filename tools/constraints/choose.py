@@ -1,9 +1,9 @@
 """Pin the version and hashes of every dependency: `make constraints`.
 
-This reads `pyproject.toml` and writes `run.txt` (what Leto needs to be built and to run),
-`test.txt` (for `make test`), `bench.txt` (for all other tests, and benchmarks), `check.txt` and
-`docs.txt` next to this file. Each file includes the previous one. They name no package index, so
-they work with any mirror.
+This reads `pyproject.toml` and writes `demo.txt` (what Leto needs to be built and to serve),
+`run.txt` (for all of its commands), `test.txt` (for `make test`), `bench.txt` (for all other tests,
+and benchmarks), `check.txt` and `docs.txt` next to this file. Each file includes the previous one.
+They name no package index, so they work with any mirror.
 
 Requirements keep their extras. Debian's pip treats a name without extras as a different
 requirement, and rejects it as soon as a newer version is published.
@@ -20,6 +20,7 @@ PIP_TOOLS = "pip-tools==7.6.2"
 HERE = Path(__file__).resolve().parent
 WITH_EXTRAS = re.compile(r"^([\w.-]+)\[[^\]]*\]==", re.MULTILINE)
 STAGES: dict[str, tuple[str, ...]] = {
+    "demo": ("uvloop",),  # without cryptography, which has no wheel for Intel Macs
     "run": ("uvloop", "certs", "database"),  # the container image runs every command
     "test": ("uvloop", "sim", "test"),
     "bench": ("uvloop", "sim", "test", "test-all", "bench"),
