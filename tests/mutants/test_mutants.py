@@ -22,7 +22,7 @@ SEEDS_MAX = 100
 @pytest.mark.parametrize(
     "bug", [bug for bug in COLLECTION.mutants if bug.name in SOON], ids=lambda bug: bug.name
 )
-def test_planted_bug_is_killed_by_a_property_it_was_planted_for(bug):
+def test_planted_bug_violates_a_property(bug):
     outcome = run_mutant(COLLECTION, bug, seeds=SEEDS_MAX)
 
     assert outcome.is_expected, outcome

@@ -44,7 +44,7 @@ def test_the_page_says_which_system_has_which_fault(request):
 
 def test_every_property_that_catches_a_planted_bug_is_on_its_page():
     bugs = read_catalog(ROOT / "tests" / "mutants").mutants
-    properties = {name for bug in bugs for name in bug.description.caught_by}
+    properties = {name for bug in bugs for name in bug.description.caught_by or ()}
     page = (PAGES / "checks.md").read_text()
 
     assert [] == sorted(name for name in properties if name not in page)

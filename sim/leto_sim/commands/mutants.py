@@ -2,8 +2,8 @@
 
 It reports which property of the simulator catches each one, and how fast.
 
-The exit code is 1 if a bug of the catalog survives although it is not marked so, or is killed by a
-property other than the expected ones. Mechanical mutations may survive.
+The exit code is 1 if a bug of the catalog survives although it is not marked so, or is killed in a
+way that its file does not accept. Mechanical mutations may survive.
 """
 
 import json
@@ -261,7 +261,7 @@ def _as_json(outcome: MutantOutcome) -> JsonObject:
         "origin": spec.origin,
         "level": spec.level,
         "planted_in": ", ".join(outcome.bug.changed_files),
-        "caught_by": ", ".join(spec.caught_by),
+        "caught_by": ", ".join(spec.caught_by or ()),
         "killed": int(outcome.is_killed),
         "expected": int(outcome.is_expected),
         "survives": spec.survives,

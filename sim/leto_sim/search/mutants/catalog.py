@@ -75,7 +75,7 @@ class MutantSpec:
     title: str
     origin: str  # the real bug that it imitates, with a reference
     level: str
-    caught_by: tuple[str, ...]  # the properties expected to catch it; any one suffices
+    caught_by: tuple[str, ...] | None = None  # see `MutantOutcome.is_expected`
     replacements: tuple[SourceEdit, ...]
     nodes: tuple[int, ...] | None = None
     events: int | None = None

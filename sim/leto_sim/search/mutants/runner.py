@@ -24,6 +24,7 @@ import attrs
 import cattrs
 
 from leto_sim.aliases import property_title
+from leto_sim.runs.run import NO_EXCEPTION
 from leto_sim.search.mutants import sandbox
 from leto_sim.search.mutants.catalog import Mutant, MutantCatalog, MutantError
 from leto_sim.search.mutants.seed_search import (
@@ -35,6 +36,9 @@ from leto_sim.search.mutants.seed_search import (
 from leto_sim.world.time import TIME_ADVANCES
 
 CORE_ASSERTION_PROPERTY: Final = "no assertion fails in the Raft core"
+EXCEPTION_PROPERTIES: Final = frozenset(
+    {RUN_COMPLETES, NO_EXCEPTION, "the server raises no unexpected exception"}
+)
 _NO_HANG: Final = property_title(TIME_ADVANCES)
 _SECONDS_MIN: Final = 1e-6  # a timeout of 0 would disable the timer
 _HANG_SECONDS_MIN: Final = 5.0
@@ -62,14 +66,21 @@ class MutantOutcome:
 
     @property
     def is_expected(self) -> bool:
-        """True if the mutant was killed by one of the properties that its file lists.
+        """True if the mutant was killed in a way that its file accepts.
 
-        That list applies to the simulation level that the file names. If another level found the
-        bug, or the list is empty, any property counts.
+        Any violated property counts, except that a plain exception needs `caught_by`: it can mean
+        that the patch no longer fits the code around it. If `caught_by` names other properties than
+        exceptions, the file's own level must report one of its names. If it is empty, all count.
         """
-        listed = {property_title(name) for name in self.bug.description.caught_by}
-        is_listed = not listed or any(finding.violated in listed for finding in self.findings)
-        return self.is_killed and (is_listed or self.finding.level != self.bug.level.name)
+        caught_by = self.bug.description.caught_by
+        violated = {finding.violated for finding in self.findings} - {None}
+        if not self.is_killed:
+            return False
+        if caught_by is None:
+            return not violated <= EXCEPTION_PROPERTIES
+        listed = set(map(property_title, caught_by))
+        is_restricted = self.finding.level == self.bug.level.name and listed - EXCEPTION_PROPERTIES
+        return not is_restricted or not listed.isdisjoint(violated)
 
     @property
     def is_regression(self) -> bool:
