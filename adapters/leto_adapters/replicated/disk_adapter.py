@@ -304,6 +304,13 @@ class DiskAdapter(SessionMachine, MachineFiles):
 
     # --- applying the log ----------------------------------------------------------------
 
+    def prepare_to_apply(self, on_ready: Callable[[], None]) -> bool:
+        """Return whether the machine can write now; see `MachineFiles`."""
+        work = self.hooks.prepare_to_write()
+        if work is not None:
+            self._call_when_done(work, lambda _: on_ready())
+        return work is None
+
     def _apply(self, request: Request) -> Reply:
         """Execute a request in the open transaction, and record which session it has changed.
 
@@ -423,14 +430,20 @@ class DiskAdapter(SessionMachine, MachineFiles):
         `on_done` runs in the node's next turn (round of event processing). An exception from `work`
         is raised there instead, which stops the node.
         """
+        self._call_when_done(self._thread.submit(work), lambda finished: on_done(finished.result()))
+
+    def _call_when_done(
+        self, work: Future[ResultT], on_done: Callable[[Future[ResultT]], None]
+    ) -> None:
+        """Pass a future to `on_done` in the node's next turn after it has finished."""
         loop, restart_count = asyncio.get_running_loop(), self._restart_count
 
         def report(finished: Future[ResultT]) -> None:
             """Deliver the result, unless the server that requested the work has been replaced."""
             if restart_count == self._restart_count:
-                on_done(finished.result())
+                on_done(finished)
 
-        self._thread.submit(work).add_done_callback(
+        work.add_done_callback(
             lambda finished: loop.call_soon_threadsafe(
                 self.run_in_next_turn, partial(report, finished)
             )

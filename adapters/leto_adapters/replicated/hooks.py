@@ -2,7 +2,9 @@
 
 import hashlib
 from collections.abc import Callable
+from concurrent.futures import Future
 from pathlib import Path
+from typing import Any
 
 from leto.server.admin.status import ServerStatus
 
@@ -19,6 +21,13 @@ class MachineHooks:
     joins_without_initial = False
     server_status: Callable[[], ServerStatus] | None = None
     reload_files: Callable[[], None] | None = None
+
+    def prepare_to_write(self) -> Future[Any] | None:
+        """Return None if `apply` and `commit` may be called now, or else what to wait for first.
+
+        After the wait, call this again. The node keeps running meanwhile, but applies nothing.
+        """
+        return None
 
     def digest_import(self, source: Path) -> str:
         """Return a digest of the data that has just been installed from `source`."""

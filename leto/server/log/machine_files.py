@@ -51,6 +51,10 @@ class MachineFiles(ABC):
         """Why an earlier run has found the files to be wrong, or None if it has not."""
 
     @abstractmethod
+    def prepare_to_apply(self, on_ready: Callable[[], None], /) -> bool:
+        """Return whether an entry can be applied now. If not, call `on_ready` in a later turn."""
+
+    @abstractmethod
     def commit(self, applied: EntryId, cluster_id: ClusterId, /) -> None:
         """Commit the changes of the entries up to `applied` atomically, without a sync."""
 

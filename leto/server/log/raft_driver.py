@@ -98,7 +98,8 @@ class RaftDriver:
         self._send = send
         self._on_applied = on_applied
         self.on_snapshot_chunk: Callable[[], None] = lambda: None
-        machine_files = as_machine_files(log.machine)
+        self._machine_files = machine_files = as_machine_files(log.machine)
+        self._is_machine_busy = False  # a state machine on disk has asked for a pause
         if machine_files is not None:
             # The machine has already applied this term, and may get no further entry of it.
             log.batches.on_term_applied(machine_files.applied.term)
@@ -252,9 +253,7 @@ class RaftDriver:
             if self._apply_queue:
                 self._apply_within_budget()
         self._timer_deadline = node.deadline
-        self.deadline = (
-            now if self._apply_queue and not self._applier.is_paused else self._timer_deadline
-        )
+        self.deadline = now if self._apply_queue and self._may_apply() else self._timer_deadline
 
     def _register_callback(self, on_outcome: OutcomeCallback) -> RequestId:
         """Store a callback under a new request id, and return that id."""
@@ -301,8 +300,11 @@ class RaftDriver:
         `Applier.apply` returns False if a large entry needs more turns, which ends this turn's
         work.
         """
-        queue = self._apply_queue
-        while queue and self._apply_bytes_left > 0 and not self._applier.is_paused:
+        queue, files = self._apply_queue, self._machine_files
+        while queue and self._apply_bytes_left > 0 and self._may_apply():
+            if files is not None and not files.prepare_to_apply(self._on_machine_ready):
+                self._is_machine_busy, self.deadline = True, self._timer_deadline
+                return
             entry = queue[0]
             self._log_clock.invalidate_expiry_cache()
             if not self._applier.apply(entry):
@@ -315,6 +317,12 @@ class RaftDriver:
                 self._on_applied(self._current_apply.entries)
                 self.events.append(self._make_applied_event(entry.id.index))
 
+    def _may_apply(self) -> bool:
+        return not (self._applier.is_paused or self._is_machine_busy)
+
+    def _on_machine_ready(self) -> None:
+        self._is_machine_busy, self.deadline = False, self._turn.now
+
     def check_invariants(self) -> None:
         """Assert that the driver agrees with the core, and that it asks for the turns it needs."""
         assert self.is_leading == (self.status.role is RoleName.LEADER), "the role is announced"
@@ -323,7 +331,7 @@ class RaftDriver:
             assert self._storage.writes_in_flight == self.status.writes_outstanding, (
                 "each write of the core is on its way to the disk"
             )
-        if self._apply_queue and not self._applier.is_paused:
+        if self._apply_queue and self._may_apply():
             assert self.deadline is not None, "entries remain to be applied"
             assert self.deadline <= self._turn.now, "the next turn applies the remaining entries"
 
