@@ -9,8 +9,7 @@ from collections import Counter
 from pathlib import Path
 from typing import NamedTuple
 
-HITS = "__hits__"
-"""The built-in bytearray in which a block that runs sets its byte to the digit 1."""
+from tools.mutation.later_imports import HITS
 
 
 class Block(NamedTuple):
@@ -36,9 +35,9 @@ class SourceFile:
         self._visit(self.tree, "", is_in_function=False)
 
     def _visit(self, node, scope, *, is_in_function):
-        if isinstance(node, ast.ClassDef | ast.FunctionDef):
+        if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
             scope = f"{scope}.{node.name}"
-            is_in_function = isinstance(node, ast.FunctionDef)
+            is_in_function = not isinstance(node, ast.ClassDef)
         children = [
             child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.expr)
         ]

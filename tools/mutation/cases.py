@@ -68,6 +68,12 @@ def _checksum(function):
     return crc32(inspect.getsource(function).encode())
 
 
+def processor_seconds():
+    """Return the processor time of this process, and of its children that have ended."""
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time() + children.ru_utime + children.ru_stime
+
+
 def limit_time(seconds):
     """Have the kernel end this process after so much more processor time."""
     _, hard_limit = resource.getrlimit(resource.RLIMIT_CPU)

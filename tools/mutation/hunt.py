@@ -6,12 +6,14 @@ import enum
 import time
 from itertools import count, pairwise, takewhile
 from pathlib import Path
+from tempfile import mkdtemp
 
 from tqdm import tqdm
 
 from leto_sim.search.mutants.sandbox import MARKER
-from tools.mutation.blocks import HITS, SourceFile
-from tools.mutation.cases import Seed, in_fork, limit_time
+from tools.mutation import later_imports
+from tools.mutation.blocks import SourceFile
+from tools.mutation.cases import Seed, in_fork, limit_time, processor_seconds
 from tools.mutation.index import Record
 
 _RECORDING_SECONDS_MAX = 120  # for one case
@@ -32,9 +34,10 @@ class Verdict(enum.StrEnum):
 class Hunt:
     """The cases, the source files, and the index that connects them."""
 
-    def __init__(self, index, functions, files, tests):
+    def __init__(self, index, functions, files, tests, directory):
         self._index = index
         self._functions = functions
+        self._directory = directory
         self._cases = {test.name: test for test in tests}
         self._known_block_count = len(index.numbers)
         self._sources = {file: SourceFile(file, index.number_of) for file in files}
@@ -42,8 +45,7 @@ class Hunt:
     def update_index(self, levels, seconds_each):
         """Record new and changed tests, seeds of new levels, and cases that may reach new code."""
         index = self._index
-        seeds = {level: self.recorded_seeds(level) for level in levels}
-        self._cases |= {seed.name: seed for recorded in seeds.values() for seed in recorded}
+        self.add_recorded_seeds(levels)
         near_new_blocks = set(self._cases_near_new_blocks())
         outdated = [
             case
@@ -53,17 +55,20 @@ class Hunt:
             or index.records[name].version != case.version
             or index.records[name].has_failed
         ]
-        new_levels = [level for level in levels if not seeds[level]]
+        new_levels = [level for level in levels if not self.recorded_seeds(level)]
         if outdated or new_levels:
             records = in_fork(self._record(outdated, new_levels, seconds_each))
             index.records.update(tqdm(records, "recording coverage", unit=" cases", disable=None))
             index.save()
-        self._cases |= {seed.name: seed for level in levels for seed in self.recorded_seeds(level)}
+        self.add_recorded_seeds(levels)
         for name in sorted(self._cases.keys() & index.records.keys()):
             if index.records[name].has_failed:
                 print(f"left out, because it fails without a mutation: {name}")
         if missing := [case.name for case in outdated if case.name not in index.records]:
             raise SystemExit(f"the recording has ended early, at {missing[0]}")
+
+    def add_recorded_seeds(self, levels):
+        self._cases |= {seed.name: seed for level in levels for seed in self.recorded_seeds(level)}
 
     def recorded_seeds(self, level):
         seeds = (Seed(level, number) for number in count())
@@ -82,8 +87,7 @@ class Hunt:
             yield from self._choose(names, file, _REFRESH_SECONDS)
 
     def _record(self, cases, levels, seconds_each):
-        for file, source in self._sources.items():
-            self._functions.replace(file, source.tree)
+        self._replace_code({file: source.tree for file, source in self._sources.items()})
         for case, next_case in pairwise([*cases, None]):
             yield case.name, self._record_case(case, next_case)
         for level in levels:
@@ -93,14 +97,24 @@ class Hunt:
                 if time.process_time() > end:
                     break
 
+    def _replace_code(self, trees):
+        """Replace the code of these files, in this fork and in the processes that it starts."""
+        codes = [self._functions.replace(file, tree) for file, tree in trees.items()]
+        later_imports.prepare(
+            mkdtemp(dir=self._directory),
+            {code.co_filename: code for code in codes},
+            len(self._index.numbers),
+            MARKER,
+        )
+
     def _record_case(self, case, next_case):
-        hits = bytearray(b"0" * len(self._index.numbers))
-        setattr(builtins, HITS, hits)
+        hits = getattr(builtins, later_imports.HITS)
+        hits[:] = b"0" * len(hits)
         limit_time(_RECORDING_SECONDS_MAX)
-        started = time.process_time()
+        started = processor_seconds()
         has_failed = not case.passes(next_case)
         blocks = 0 if has_failed else int(hits[::-1], 2)
-        return Record(case.version, time.process_time() - started, blocks, has_failed)
+        return Record(case.version, processor_seconds() - started, blocks, has_failed)
 
     def try_mutant(self, mutant, seconds):
         """Return the verdict on a mutant, and the case that has found it or the number that ran."""
@@ -149,8 +163,7 @@ class Hunt:
         return steps - 1
 
     def _run(self, names, file, source):
-        setattr(builtins, MARKER, lambda value: value)
-        self._functions.replace(file, ast.parse(source))
+        self._replace_code({file: ast.parse(source)})
         yield
         for case, next_case in pairwise([*map(self._cases.get, names), None]):
             limit_time(_HANG_FACTOR * self._index.records[case.name].seconds + _HANG_SECONDS)

@@ -20,7 +20,10 @@ class LiveFunctions:
                 self._by_path[each.__code__.co_filename].append(each)
 
     def replace(self, file, tree):
-        """Give the functions of a file the code in `tree`, whose lines have the same numbers."""
+        """Give the functions of a file the code in `tree`, whose lines have the same numbers.
+
+        Return the code of the whole module.
+        """
         path = str(Path(file).resolve())
         _keep_closures(tree, self._by_path[path])
         codes = defaultdict(list)
@@ -32,6 +35,7 @@ class LiveFunctions:
             match codes[function.__code__.co_qualname, function.__code__.co_firstlineno]:
                 case [code]:  # two lambdas in one line cannot be told apart
                     function.__code__ = code
+        return pending[0]
 
 
 def _keep_closures(tree, functions):
@@ -40,7 +44,7 @@ def _keep_closures(tree, functions):
         (f.__code__.co_name, f.__code__.co_firstlineno): f.__code__.co_freevars for f in functions
     }
     for node in ast.walk(tree):
-        if isinstance(node, ast.FunctionDef):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             first_line = [*node.decorator_list, node][0].lineno
             for name in names.get((node.name, first_line), ()):
                 node.body += ast.parse(f"if False: {name}").body
