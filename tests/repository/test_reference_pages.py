@@ -59,9 +59,15 @@ def table_of_commands():
             *["| Group | Commands |", "|---|---|"],
             *[f"| {title} | {' '.join(groups[group])} |" for group, title in GROUPS.items()],
             *["", "| Command | What differs from Redis, or what it does |", "|---|---|"],
-            *[f"| `{command.name.upper()}` | {said_of(command)} |" for command in told],
+            *[f"| `{heading_of(command)}` | {said_of(command)} |" for command in told],
         ]
     )
+
+
+def heading_of(command):
+    """Redis's manual has the syntax of its commands, but not that of Leto's own."""
+    syntax = command.syntax if command.since.startswith(OWN) else ""
+    return f"{command.name.upper()} {syntax}".strip().replace("|", ESCAPED_BAR)
 
 
 def said_of(command):
