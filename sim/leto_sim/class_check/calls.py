@@ -8,11 +8,13 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from operator import attrgetter
 from types import CodeType
-from typing import Any
+from typing import Any, Final
 
 import attrs
 
 from leto_sim.lincheck.values import describe_value
+
+_ARGUMENT_COLUMNS_MAX: Final = 30
 
 
 @attrs.frozen
@@ -28,6 +30,12 @@ class Call:
     name: str
     label: str
     function: Callable[[Any], object]
+
+    @property
+    def title(self) -> str:
+        """The label for a headline, without the arguments if they are long."""
+        is_short = len(self.label) - len(self.name) <= _ARGUMENT_COLUMNS_MAX
+        return self.label if is_short else f"{self.name}(…)"
 
 
 def to_call(given: object, name: str | None = None) -> Call:

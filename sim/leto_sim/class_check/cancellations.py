@@ -5,16 +5,20 @@ to wait if the `put` never happens.
 
 A pool survives the loss of one slot. So a call is also made many times in a row, and cancelled at
 the same point each time.
+
+A later call may repair what a cancellation has left, such as a flag. So `state` is also read in
+runs without later calls. These are separate runs, because `state` may change the object.
 """
 
 import asyncio
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Sequence
-from functools import partial
+from collections.abc import Callable, Sequence
+from functools import cache, partial
 from typing import Final
 
+from leto_sim.class_check.calls import Call
 from leto_sim.class_check.case import (
     NEVER_RETURNS,
     STATE,
@@ -41,6 +45,7 @@ _REPETITIONS: Final = 100
 _REPETITION_TIMEOUTS: Final = 5  # no repetition begins after this multiple of `timeout_s`
 _SUCCEEDS: Final = Result("succeeds")
 _CANCELLED: Final = Result("is cancelled")
+_WRONG_STATE: Final = "leaves a wrong state"
 _call: Final = partial(call_in_task, items_max=_ITEMS_MAX)
 
 
@@ -53,18 +58,31 @@ def find_cancellation_bug(case: Case) -> Violation | None:
         case.subject.on_uninterrupted(name, result)
     partial_runs = [_ConcurrentRun(case, absent=victim) for victim in range(len(_TASK_CALLS))]
     without = [run.simulate() for run in partial_runs]
+    references = [
+        cache(
+            partial(
+                _read_states,
+                case,
+                [partial(_ConcurrentRun, case, absent=n) for n in (None, victim)],
+            )
+        )
+        for victim in range(len(_TASK_CALLS))
+    ]
     for trial in case.select(range(len(whole.points))):
         case.subject.trial_count += 1
         victim, run = whole.points[trial], _ConcurrentRun(case, point=trial)
         call, outcome = case.calls[_TASK_CALLS[victim]], outcome_or_failure(run.simulate)
-        if _has_new_failure(outcome, uncancelled + without[victim]):
+        if failures := _new_failures(outcome, uncancelled + without[victim]):
             return Violation(
-                headline=f"cancelling {call.label} breaks another call",
+                headline=f"cancelling {call.title} {_describe_harm(failures, 'another')}",
                 trial=trial,
                 place=run.place,
                 outcome=outcome,
                 allowed=[(without[victim], "without that task")],
             )
+        new_run = partial(_ConcurrentRun, case, point=trial)
+        if violation := _check_state(case, call, trial, new_run, references[victim]):
+            return violation
         if run.is_swallowed:
             case.subject.notices.setdefault(
                 f"swallowed {call.name}",
@@ -84,22 +102,67 @@ def _find_leak(case: Case, first_trial: int) -> Violation | None:
     whole = _RepeatedRun(case)
     uncancelled = whole.simulate()
     without = _RepeatedRun(case, durations_s=()).simulate()
+    once = partial(_RepeatedRun, case, durations_s=[0])  # so that no other task repairs the state
+    reference = cache(partial(_read_states, case, [once, partial(once, durations_s=())]))
     for trial in case.select(range(first_trial, first_trial + whole.point_count)):
         case.subject.trial_count += 1
         run = _RepeatedRun(case, trial - first_trial, whole.durations_s)
-        if _has_new_failure(outcome := outcome_or_failure(run.simulate), uncancelled + without):
+        call, outcome = case.calls[0], outcome_or_failure(run.simulate)
+        if failures := _new_failures(outcome, uncancelled + without):
             return Violation(
-                headline=f"cancelling {case.calls[0].label} repeatedly breaks a later call",
+                headline=f"cancelling {call.title} repeatedly {_describe_harm(failures, 'a later')}",
                 trial=trial,
                 place=run.place,
                 outcome=outcome,
                 allowed=[(uncancelled, "without cancellations")],
             )
+        new_run = partial(once, trial - first_trial)
+        if violation := _check_state(case, call, trial, new_run, reference):
+            return violation
     return None
 
 
-def _has_new_failure(outcome: Outcome, excused: Outcome) -> bool:
-    return any(result != _SUCCEEDS and (label, result) not in excused for label, result in outcome)
+def _check_state(
+    case: Case,
+    call: Call,
+    trial: int,
+    new_run: Callable[[], "_Run"],
+    read_references: Callable[[], Sequence[Outcome]],
+) -> Violation | None:
+    """Repeat a run without the later calls, and report an assertion that then fails in `state`."""
+    if case.subject.state is None:
+        return None
+    for wait_s in (0, case.subject.timeout_s):  # a clean-up may go on in the background
+        run = new_run()
+        outcome = run.read_state(wait_s)
+        label, result = outcome[-1]
+        if label != STATE or result.error is None or not result.error.is_assertion:
+            return None
+    references = read_references()
+    if any(reference[-1] != (STATE, _SUCCEEDS) for reference in references):
+        return None
+    return Violation(
+        headline=f"cancelling {call.title} {_WRONG_STATE}",
+        trial=trial,
+        place=run.place,
+        outcome=outcome,
+        allowed=[(references[0], "without a cancellation")],
+    )
+
+
+def _read_states(case: Case, new_runs: Sequence[Callable[[], "_Run"]]) -> list[Outcome]:
+    return [new_run().read_state(case.subject.timeout_s) for new_run in new_runs]
+
+
+def _new_failures(outcome: Outcome, excused: Outcome) -> list[str]:
+    """Return the labels of the calls that have failed, unless an `excused` one has that result."""
+    return [
+        label for label, result in outcome if result != _SUCCEEDS and (label, result) not in excused
+    ]
+
+
+def _describe_harm(failures: Sequence[str], which: str) -> str:
+    return _WRONG_STATE if failures == [STATE] else f"breaks {which} call"
 
 
 def _result_of(task: asyncio.Task[object]) -> Result:
@@ -128,6 +191,12 @@ class _Run(ABC):
         self._visits = Counter[object]()
         self._tasks: list[asyncio.Task[object]] = []
         self._outcome: list[tuple[str, Result]] = []
+        self._state_wait_s: float | None = None
+
+    def read_state(self, wait_s: float) -> Outcome:
+        """Simulate the run, but wait for some time instead of making the later calls."""
+        self._state_wait_s = wait_s
+        return outcome_or_failure(self.simulate)
 
     def simulate(self) -> Outcome:
         run_step = vars(asyncio.Handle)["_run"]
@@ -157,10 +226,13 @@ class _Run(ABC):
         for earlier in functions.earlier_calls:
             await run_alone(earlier)
         await self._make_calls(functions, subject)
-        for when, call, function in zip(
-            ("later", "last"), self._case.calls, functions.calls, strict=True
-        ):
-            self._outcome.append((f"{when}, {call.label}", _result_of(await run_alone(function))))
+        if self._state_wait_s is None:
+            later = zip(("later", "last"), self._case.calls, functions.calls, strict=True)
+            for when, call, function in later:
+                result = _result_of(await run_alone(function))
+                self._outcome.append((f"{when}, {call.label}", result))
+        else:
+            await asyncio.sleep(self._state_wait_s)
         if self._case.subject.state is not None:
             result = _result_of(reader := await run_alone(functions.state))
             self._outcome.append((STATE, result))

@@ -156,12 +156,16 @@ def _list_calls(calls: Any) -> list[tuple[str | None, object]]:  # noqa: ANN401 
     return given
 
 
+def _has_drawn_name(call: object) -> bool:
+    return is_strategy(call[0] if type(call) is tuple else call)
+
+
 def _name_pairs(
     pairs: Collection[Any], calls: Sequence[tuple[str | None, object]]
 ) -> set[frozenset[str]]:
     """Return the accepted pairs by their names, or raise `ValueError` if one is unknown."""
     names = [name or name_of(call) for name, call in calls]
-    are_names_drawn = any(is_strategy(c[0] if type(c) is tuple else c) for _, c in calls)
+    are_names_drawn = any(_has_drawn_name(call) for _, call in calls)
 
     def find(wanted: object) -> str:
         for name, (_, call) in zip(names, calls, strict=True):
@@ -274,13 +278,14 @@ class _Check:
             case.check_isolation()
         if violation is None:
             return
+        has_other_pairs = len(self._calls) > 1 or _has_drawn_name(self._calls[0][1])
         rows = [
             ("after", ", ".join(call.label for call in earlier)),
             ("interrupted", "\n".join(violation.place)),
             ("outcome", _describe_outcome(violation.outcome)),
             *(("allowed", _describe_outcome(*allowed)) for allowed in violation.allowed),
             *violation.details,
-            ("if harmless", f"accept=[{names!r}]" * (len(names) > 1)),
+            ("if harmless", f"accept=[{names!r}]" * (len(names) > 1 and has_other_pairs)),
             ("note", hash_seed_advice()),
             ("rerun", _rerun_command(f"{self._prefix(kind)}:{key}:{violation.trial}")),
         ]

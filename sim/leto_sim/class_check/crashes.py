@@ -67,7 +67,7 @@ def find_crash_bug(case: Case, *, cuts_power: bool) -> Violation | None:
             if outcome == before:
                 details.append(("note", "if a crash may undo a finished call, pass durable=False"))
             return Violation(
-                headline=f"{crash} {call.label} "
+                headline=f"{crash} {call.title} "
                 + ("undoes it" if outcome == before else "leaves a wrong state"),
                 trial=trial,
                 place=run.place,

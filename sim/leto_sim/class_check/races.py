@@ -90,7 +90,7 @@ class _Search:
                 continue
             if not (uses_tasks and self._is_caused_by_delay(run, outcome)):
                 where = f"in another {'task' if uses_tasks else 'thread'}"
-                headline = f"{self._first.label} races with {self._second.label} {where}"
+                headline = f"{self._first.title} races with {self._second.title} {where}"
                 return _violation(headline, trial, run, outcome, self._allowed)
         return None
 
@@ -102,9 +102,9 @@ class _Search:
             point = run.schedule.point
             assert point is not None, "the run was interrupted"
             headline = (
-                f"{self._second.label} races with the object's own"
+                f"{self._second.title} races with the object's own"
                 f" {'task' if point.rank is Rank.AWAIT else 'thread'},"
-                f" {'after' if point.is_after_return else 'during'} {self._first.label}"
+                f" {'after' if point.is_after_return else 'during'} {self._first.title}"
             )
             if self._is_harmful(settled, run, outcome) and not self._is_caused_by_delay(
                 run, outcome
