@@ -29,3 +29,31 @@ def test_a_finalizer_can_open_files_after_the_simulator_is_unloaded(tmp_path):
 
     assert b"" == done.stderr
     assert "complete" == (tmp_path / "report").read_text()
+
+
+STUCK_JOB = """
+import ctypes, logging
+from concurrent.futures import ThreadPoolExecutor
+from leto_sim.hosts import HostWorld, Stuck, dispatcher
+
+dispatcher.BLOCKED_LIMIT_S = 0.5
+handler, pause = logging.StreamHandler(), ctypes.CDLL(None).pause
+
+def job():
+    with handler.lock:  # `logging` takes it when Python exits
+        pause()
+
+try:
+    HostWorld(1).run(lambda _: ThreadPoolExecutor().submit(job).result())
+except Stuck:
+    print("stuck")
+"""
+
+
+@pytest.mark.extended
+def test_python_exits_although_a_worker_of_an_executor_is_stuck_with_a_lock():
+    done = subprocess.run(
+        [sys.executable, "-c", STUCK_JOB], capture_output=True, check=True, timeout=120
+    )
+
+    assert b"stuck\n" == done.stdout

@@ -102,8 +102,6 @@ def _open_buffered(
     """Implement `open`. The seed chooses the default size of the buffer for writes."""
     if buffering == -1 and not set(mode).isdisjoint("wax+"):
         buffering = _disk(process).buffer_bytes
-    if "r" in mode:  # creating or emptying a file is an effect
-        process.reach(PointKind.CALL, "open")
     opened = open_real(
         process, real, _real_path(process, file), mode, buffering, *arguments, **options
     )
@@ -132,13 +130,21 @@ def _check_access(disk: Disk, path: Any, access: int, directory: int | None = No
         check_access(disk, absolute_path(path or ".", directory), access)
 
 
+def _look_up(process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
+    """Implement a call that reads a path, and needs only a point."""
+    process.reach(PointKind.CALL, real.__name__)
+    return _with_real_path(process, real, *arguments, **options)
+
+
 def _access(process: Process, real: Function, path: Any, mode: int, **options: Any) -> bool:
+    process.reach(PointKind.CALL, "access")
     return bool(real(path, mode, **options)) and is_permitted(
         _disk(process), absolute_path(path, options.get("dir_fd")), mode
     )
 
 
 def _list_directory(process: Process, real: Function, path: Any = None) -> list[Any]:
+    process.reach(PointKind.CALL, "listdir")
     _check_access(_disk(process), path, os.R_OK)
     return sorted(real(_real_path(process, path)))
 
@@ -155,6 +161,7 @@ def _set_times(
 
 def _statvfs(process: Process, _file: object) -> "os.statvfs_result":
     """Implement `os.statvfs` with fixed sizes: the disk is half free, or full if so injected."""
+    process.reach(PointKind.CALL, "statvfs")
     free_blocks = 0 if _disk(process).state is DiskState.FULL else _BLOCKS // 2
     sizes = _BLOCK_BYTES, _BLOCK_BYTES, _BLOCKS, free_blocks, free_blocks
     return os.statvfs_result((*sizes, _INODES, _INODES, _INODES, 0, _NAME_BYTES_MAX))
@@ -164,6 +171,7 @@ class _SortedScan:
     """The result of `os.scandir` in the order of the names, whatever the real file system is."""
 
     def __init__(self, process: Process, real: Function, path: Any = None) -> None:
+        process.reach(PointKind.CALL, "scandir")
         _check_access(_disk(process), path, os.R_OK)
         _disk(process).apply_times()
         with real(_real_path(process, path)) as entries:
@@ -204,13 +212,16 @@ FAKES: Final = [
             "open": _open,
             "posix_fallocate": _allocate,
             "pwrite": _pwrite,
-            "readlink": _with_real_path,
             "scandir": _SortedScan,
             "utime": _set_times,
+            **dict.fromkeys(("chdir", "getxattr", "listxattr", "pathconf", "readlink"), _look_up),
         },
         needs_disk=True,
     ),
     *wrappers_of(os, {"lstat": stat, "stat": stat}),
     *wrappers_of(builtins, {"open": _open_buffered}, needs_disk=True),
 ]
-METHODS: Final = [fake_method(io.FileIO, "truncate", _truncate_file)]
+METHODS: Final = [
+    fake_method(io.FileIO, "truncate", _truncate_file),
+    fake_method(os.DirEntry, "stat", _look_up),
+]

@@ -1,6 +1,7 @@
 """The audit events of calls that change a path. They come just before the real call.
 
-Each is a crash point. A change outside the host's directory and the temporary one fails the run.
+A thread can stall at each, and a change to a name or a file's size is a crash point. A change
+outside the host's directory and the temporary one fails the run.
 """
 
 import os
@@ -20,6 +21,7 @@ from leto_sim.hosts.network.unix import BIND_EVENT
 from leto_sim.hosts.process import Process
 from leto_sim.hosts.storage.disk import Disk
 from leto_sim.hosts.storage.real_files import path_of_directory
+from leto_sim.hosts.threads import PointKind
 
 EVENTS: Final = {
     BIND_EVENT: ((0, None),),
@@ -41,6 +43,7 @@ EVENTS: Final = {
 _CREATING_EVENTS: Final = {BIND_EVENT, "os.link", "os.mkdir", "os.rename", "os.symlink"}
 _REMOVING_EVENTS: Final = {"os.remove", "os.rename", "os.rmdir"}
 _NAME_EVENTS: Final = _CREATING_EVENTS | _REMOVING_EVENTS
+_LOOK_UP_EVENTS: Final = {"open", "os.chmod", "os.chown", "os.utime", "sqlite3.connect"}
 _WRITING_FLAGS: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _SYNCING_FLAGS: Final = getattr(os, "O_DSYNC", 0) | getattr(os, "O_SYNC", 0)
 
@@ -51,6 +54,9 @@ def on_event(process: Process, disk: Disk, event: str, arguments: Sequence[Any])
         if arguments[0] >= FIRST_DESCRIPTOR:
             process.reject("opening a socket's descriptor as a file; use socket.makefile")
         process.open_files.pop(arguments[0], None)  # the file object will close it
+    # Emptying a file is an effect, and so a point anyway.
+    if event in _LOOK_UP_EVENTS and not (event == "open" and arguments[2] & os.O_TRUNC):
+        process.reach(PointKind.CALL, event.rpartition(".")[2])
     paths = _paths_of(event, arguments)
     for path in filter(disk.contains, paths):
         _check_permission(disk, path, event, arguments)
