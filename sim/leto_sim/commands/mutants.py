@@ -133,7 +133,8 @@ def _run_mutants(
 def _run_and_report(catalog: MutantCatalog, mutants: Sequence[Mutant], arguments: Namespace) -> int:
     """Run the mutants, write the reports, and return the exit code.
 
-    Each table row is printed as soon as it is known, so an interrupt loses no results.
+    Each table row is printed as soon as it is known. After an interrupt or a failed search, the
+    reports have the results so far.
 
     In the output, `hunted` counts the mutants that were run.
     """
@@ -144,6 +145,7 @@ def _run_and_report(catalog: MutantCatalog, mutants: Sequence[Mutant], arguments
         ("", "") if markdown_path is None else _text_around_matrix(markdown_path)
     )
     outcomes: list[MutantOutcome] = []
+    failure: MutantError | None = None
     exit_code, prints_table = 0, json_path != "-"
     if prints_table:
         print(_TABLE_HEADER, flush=True)
@@ -157,6 +159,8 @@ def _run_and_report(catalog: MutantCatalog, mutants: Sequence[Mutant], arguments
                 bar.update()
     except KeyboardInterrupt:
         exit_code = EXIT_INTERRUPTED
+    except MutantError as error:
+        failure = error
     run_count = sum(outcome.was_run for outcome in outcomes)
     killed_count = sum(outcome.is_killed for outcome in outcomes)
     expected_count = sum(outcome.is_expected for outcome in outcomes)
@@ -183,6 +187,8 @@ def _run_and_report(catalog: MutantCatalog, mutants: Sequence[Mutant], arguments
         rows = sorted(map(_format_row, outcomes))
         table = "\n".join([MATRIX_BEGIN, _TABLE_HEADER, *rows, "", summary, MATRIX_END])
         shared.write_file("--markdown", markdown_path, text_before_table + table + text_after_table)
+    if failure is not None:
+        raise failure
     return exit_code or int(any(outcome.is_regression for outcome in outcomes))
 
 
