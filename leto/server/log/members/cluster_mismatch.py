@@ -91,13 +91,18 @@ class ClusterMismatch:
         else:
             both = f"They are {ours}, and {other}"
         rejects_writes = self._identity.other_cluster_id != NO_CLUSTER
-        writes_notice = f" {name} refuses writes until then." if rejects_writes else ""
+        # The guard never ends by itself, because a member that has lost its disk looks the same.
+        writes_notice = (
+            f" {name} refuses writes until then. If the clusters are unrelated and you want both,"
+            f" remove {name}'s address from the other cluster and from {wording.option('join')},"
+            f" and restart {name}."
+        )
         return (
             f"TWO CLUSTERS: which one holds your data? {both}. Keep the"
             " one with your data. Stop each node of the other cluster, and move its data"
             " directory away. If the cluster that you keep still lists that node as a member,"
             f" remove it with leto remove. Then start the node with {wording.option('join')}."
-            f"{writes_notice}"
+            f"{writes_notice if rejects_writes else ''}"
         )
 
     # --- helpers -----------------------------------------------------------------------------
