@@ -5,6 +5,7 @@ Reading order:
 - `keyspace`: the keys of one database.
 - `expiry_index`: the expiry times of a keyspace, in order.
 - `key_usage`: how recently and how often keys are used, for eviction.
+- `watches`: which of the keys that clients watch have changed.
 - `lazy_free`: frees deleted data a little at a time.
 - `databases`: all databases of a machine.
 - `collection`: the base class of values that have elements.

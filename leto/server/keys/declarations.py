@@ -26,7 +26,7 @@ transaction_command(
     "WATCH key ...",
     "noscript loading stale fast allow_busy; RO; 2.2.0",
     "Abort the next transaction if any of these keys changes",
-    differs="A key that is changed and then set back to its old value and expiry counts as unchanged, unless the client has read it in between. That does not cover reads in a script that may write, before a write in the same pipeline, or through another shard."
+    differs="A change that is made and undone while `EXEC` is under way can [go unnoticed](../explanation/guarantees.md#what-is-weaker)."
     " After a `WATCH` has failed, the next `EXEC` replies null.",
     may_overtake=True,
 )

@@ -58,7 +58,8 @@ class KeyValueClientTable(ClientTable):
         return self._proxy.try_handle_errors(connection, pending, replies)
 
     def unsubscribe(self, connection: ClientConnection) -> None:
-        """Cancel the client's MONITOR, tracking, proxy connections and subscriptions."""
+        """Cancel the client's MONITOR, watches, tracking, proxy connections and subscriptions."""
+        connection.unwatch_all()
         self.interceptors.stop_monitor(connection)
         self.tracking.disable(connection)
         self._proxy.forget(connection)

@@ -5,6 +5,7 @@ import pytest
 from leto.kv import COMMANDS
 from leto.resp import OK, ErrorReply, Simple, encode_request
 from leto.server import Limits, WriteMode
+from leto.server.log.errors import READ_TIMED_OUT
 from leto.server.world import BytesReceived
 
 QUEUED = Simple("QUEUED")
@@ -262,3 +263,111 @@ def test_a_denied_watch_fails_the_next_exec_unless_it_is_cancelled(world, betwee
     world.run(100)
 
     assert ((1,) if is_executed else None) == client.received()[-1]
+
+
+# --- changes that are undone ---
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        ["SET a 2", "SET a 1"],
+        ["SET a 1"],
+        ["RPUSH new x", "LPOP new"],
+        ["EXPIRE a 100", "PERSIST a"],
+        ["RENAME a b", "RENAME b a"],
+        ["MOVE a 1", "SELECT 1", "MOVE a 0"],
+        ["FLUSHALL", "SET a 1"],
+        ["SWAPDB 0 1", "SWAPDB 0 1"],
+        ["SET new 1 PX 1"],
+        ["EVAL redis.call('SET','new',1)redis.call('DEL','new') 0"],
+    ],
+)
+def test_exec_does_nothing_after_a_change_that_was_undone(world, client, changes):
+    replies_to(client, "SET a 1", "WATCH a new")
+    replies_to(world.client(world.machines[0]), *changes)
+
+    assert [OK, QUEUED, None] == replies_to(client, "MULTI", "SET done 1", "EXEC")
+
+
+@pytest.mark.parametrize(
+    "others",
+    [["SELECT 1", "SET new 1"], ["FLUSHALL"], ["SWAPDB 0 1", "SELECT 1", "SET new 1"], ["DEL new"]],
+)
+def test_a_write_that_leaves_a_watched_key_alone_does_not_matter(world, client, others):
+    replies_to(client, "SET new 1 PX 1")
+    replies_to(client, "SET a 1", "SET new 1", "DEL new", "WATCH new")
+    replies_to(world.client(world.machines[0]), *others)
+
+    assert [OK, QUEUED, (OK,)] == replies_to(client, "MULTI", "SET done 1", "EXEC")
+
+
+def test_the_clients_own_pipelined_changes_count(client):
+    replies = replies_to(client, "WATCH a", "SET a 1", "DEL a", "MULTI", "PING", "EXEC", "PING")
+
+    assert [OK, OK, 1, OK, QUEUED, None, PONG] == replies
+
+
+def test_a_change_counts_while_the_tokens_of_many_keys_are_being_read(world, client):
+    machine, keys = world.machines[0], [b"key%d" % number for number in range(20_000)]
+    rival = world.client(machine)
+    machine.receive_together({client: encode_request([b"WATCH", *keys])})
+    world.step_until(lambda: machine.node.status.machine.keyspace(0).watches)
+    assert [] == client.received()
+
+    rival.send("SET key7 1", "DEL key7")
+
+    assert [OK, OK, QUEUED, None] == replies_to(client, "MULTI", "SET done 1", "EXEC")
+
+
+@pytest.mark.parametrize("first", ["PING", "READONLY"])
+@pytest.mark.parametrize("cut_off_ms", [0, 1_500])
+def test_a_follower_that_lags_notices_an_acknowledged_change(world, first, cut_off_ms):
+    leader, follower, _ = world.cluster(writes=WriteMode.FORWARD)
+    client = world.client(follower)
+    replies_to(client, first, "WATCH lock")
+    follower.holds_disk, follower.loses_all = True, cut_off_ms > 0
+    world.client(leader).send("SET lock 1", "DEL lock")
+
+    client.send("MULTI", "SET done 1", "EXEC")
+    world.run(cut_off_ms + 10)
+    follower.loses_all = False
+    follower.release_disk()
+    world.run(2_000)
+
+    assert [OK, QUEUED, None] == client.received()
+
+
+@pytest.mark.parametrize("queued, is_done", [("SET a 1", False), ("GET a", True)])
+def test_without_a_leader_only_a_stale_reader_gets_past_its_watch(world, queued, is_done):
+    leader, follower, other = world.cluster(writes=WriteMode.FORWARD)
+    client = world.client(follower)
+    replies_to(client, "READONLY", "WATCH a")
+    leader.kill()
+    other.kill()
+
+    client.send("MULTI", queued, "EXEC", "PING")
+    world.run(4_000)
+
+    assert [OK, QUEUED, (None,) if is_done else READ_TIMED_OUT, PONG] == client.received()
+
+
+def test_a_snapshot_may_hide_a_change_so_it_counts_as_one(world, client):
+    machine = world.machines[0].node.status.machine
+    client.execute("WATCH a")
+
+    chunks = list(machine.snapshot())
+    machine.begin_restore()
+    for chunk in chunks:
+        machine.restore_chunk(chunk)
+    machine.finish_restore()
+
+    assert [OK, QUEUED, None] == replies_to(client, "MULTI", "SET done 1", "EXEC")
+
+
+@pytest.mark.parametrize("ending", [["UNWATCH"], ["MULTI", "EXEC"], ["RESET"], ["QUIT"]])
+def test_a_node_forgets_the_watches_that_have_ended(world, client, ending):
+    replies_to(client, "WATCH a b", "SWAPDB 0 1", "WATCH c", *ending)
+
+    keyspaces = world.machines[0].node.status.machine.keyspaces()
+    assert not any(keyspace.watches for _, keyspace in keyspaces)

@@ -65,7 +65,7 @@ class Modes:
     is_transaction_refused: bool = False
     watched: dict[DatabaseKey, KeyState] = attrs.Factory(dict)
     is_watched_key_written: bool = False  # perhaps with the value that it had
-    has_watch_failed: bool = False  # unlike in Redis, this fails the next EXEC
+    has_watch_failed: bool = False  # a watched key has changed, or, unlike in Redis, WATCH failed
     # By the first letter that the commands and messages of the kind have in front.
     subscriptions: dict[bytes, dict[bytes, None]] = attrs.Factory(
         lambda: {b"": {}, b"p": {}, b"s": {}}

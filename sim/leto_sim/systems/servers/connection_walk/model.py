@@ -107,7 +107,9 @@ class ServerModel:
         return any(self._waiting_for(key) for key in self._changed_keys)
 
     def may_exec_go_either_way(self, modes: Modes) -> bool:
-        """Return whether a watched key was written, but all have their old values."""
+        """Return whether a watched key was written, but all have kept their old values."""
+        if modes.has_watch_failed:
+            return False
         is_unchanged = [self.database.states[key] == state for key, state in modes.watched.items()]
         return modes.is_watched_key_written and bool(is_unchanged) and all(is_unchanged)
 
@@ -285,11 +287,12 @@ class ServerModel:
         return reply
 
     def _record_changes(self, writer: ModelledClient | None) -> None:
-        """Mark the cached copies of the keys that have changed as outdated."""
+        """Fail the watches of the keys that have changed, and mark their copies as outdated."""
         for key in self.database.pop_changed_keys():
             self._changed_keys[key] = None
             for client in self.clients:
                 tracking = client.modes.tracking
+                client.modes.has_watch_failed |= key in client.modes.watched
                 if tracking and client is writer and b"NOLOOP" in tracking.options:
                     client.drop_cached(key[1:], client.reply_count + 1)
                 elif tracking and key in tracking.cached:
