@@ -227,7 +227,7 @@ async def test_a_node_has_its_priority_and_role_when_the_block_starts(place):
 
 async def test_a_command_that_is_no_bytes_is_its_callers_mistake_alone(place):
     async with place.open("a") as node:
-        with pytest.raises(TypeError, match="not 'str'"):
+        with pytest.raises(TypeError, match=r"bytes.*str"):
             await node.propose("one")
         assert b"1" == await insist(lambda: node.propose(b"one"))
 
