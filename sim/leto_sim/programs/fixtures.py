@@ -1,6 +1,7 @@
 """The parameters of a simulated test: pytest's fixtures, default values, and the world."""
 
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -79,7 +80,7 @@ def as_pytest_test(
     main: Callable[..., object], search: Callable[[BoundTest], None], *, fresh_fixtures: bool
 ) -> Callable[..., None]:
     """Turn `main(world, ...)` into a test with `request` in place of the world."""
-    parameters = list(inspect.signature(main).parameters.values())
+    parameters = list(_signature_of(main).parameters.values())
     self_names = [parameter.name for parameter in parameters[:1] if parameter.name == "self"]
     others = {
         parameter.name: parameter
@@ -127,6 +128,15 @@ def as_pytest_test(
         leto_preset_arguments=preset_arguments,
     )
     return test
+
+
+def _signature_of(function: Callable[..., object]) -> inspect.Signature:
+    """Return a signature, even if an annotation has a name that only type checkers import."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format  # noqa: PLC0415 - new in this version
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
 
 
 def _copy_containers(value: Any) -> object:  # noqa: ANN401
