@@ -7,9 +7,10 @@ must always give the same run. The domains are small, so that calls often touch 
 import dataclasses
 from collections import abc
 from collections.abc import Mapping, Sequence
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from pathlib import Path
 from random import Random
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, get_type_hints
@@ -21,6 +22,7 @@ from leto.replicated import CommandTable
 from leto_sim.workloads.classes import public_commands
 
 _CALLS_PER_COMMAND: Final = 12
+_VALUES_PER_PARAMETER: Final = 200
 _ITEMS_MAX: Final = 3
 _DEPTH_MAX: Final = 4  # deeper collections are empty, so that recursive types end
 _ANY_VALUES: Final = (None, 0, 1, "a", "b")
@@ -39,6 +41,18 @@ _DOMAINS: Final[Mapping[object, Sequence[object]]] = {
     date: tuple(date(2024, 1, day) for day in (1, 2, 3)),
     datetime: tuple(datetime(2024, 1, day, tzinfo=UTC) for day in (1, 2, 3)),
     timedelta: tuple(timedelta(seconds=seconds) for seconds in (0, 1, 60)),
+    time: (time(0), time(9, 30)),
+    Path: (Path("a"), Path("a/b")),
+}
+# pydantic's types with rules of their own, by the end of their names. The first match counts.
+_PYDANTIC_DOMAINS: Final[Mapping[str, Sequence[object]]] = {
+    "Url": ("https://example.com/a", "https://example.com/b"),
+    "EmailStr": ("a@example.com", "b@example.com"),
+    "NaiveDatetime": ("2024-01-01T00:00", "2024-01-02T00:00"),
+    "FutureDatetime": ("2999-01-01T00:00Z", "2999-01-02T00:00Z"),
+    "Datetime": _DOMAINS[datetime],
+    "FutureDate": ("2999-01-01", "2999-01-02"),
+    "Date": _DOMAINS[date],
 }
 
 
@@ -76,6 +90,26 @@ def _draw_calls_of(table: CommandTable, name: str, rng: Random) -> Sequence[byte
     return calls
 
 
+def draw_valid_values(annotation: Any, place: str) -> Sequence[object]:  # noqa: ANN401 - any annotation
+    """Return some values of the parameter `place`, which the constructors of its type accept.
+
+    Raises:
+        ValueError: No such value was found.
+    """
+    rng, values, last_error = Random(0), [], None
+    for _ in range(_VALUES_PER_PARAMETER):
+        try:
+            values.append(_draw(annotation, rng, 0))
+        except Exception as error:  # noqa: BLE001 - a user's validator may raise anything
+            last_error = error
+    if not values:
+        raise ValueError(
+            f"cannot generate a value for {place}; write the calls yourself:"
+            " commands=[encoded_calls(YourClass).your_command(...)]"
+        ) from last_error
+    return values
+
+
 def _draw_fields(annotations: Mapping[str, Any], rng: Random, depth: int) -> dict[str, object]:
     """Draw a random value for each annotated name. `depth` is the current nesting depth."""
     return {name: _draw(annotation, rng, depth) for name, annotation in annotations.items()}
@@ -99,6 +133,10 @@ def _draw(annotation: Any, rng: Random, depth: int) -> object:  # noqa: ANN401 -
         return _draw_collection(origin, type_arguments, rng, depth + 1)
     if isinstance(origin, type) and issubclass(origin, Enum):
         return rng.choice(list(origin))
+    if getattr(origin, "__module__", "").startswith(("pydantic.", "pydantic_core.")):
+        for suffix, domain in _PYDANTIC_DOMAINS.items():
+            if origin.__name__.endswith(suffix):
+                return rng.choice(domain)
     return origin(**_draw_fields(_constructor_parameters(origin), rng, depth + 1))
 
 

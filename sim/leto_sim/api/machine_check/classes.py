@@ -4,16 +4,18 @@ This module generates random calls from the type annotations of commands.
 """
 
 from collections.abc import Callable, Mapping
-from functools import wraps
+from functools import cache, partial, wraps
 from typing import Final, TypeAlias, cast
 
 from hypothesis import strategies as st
+from hypothesis.errors import UnsatisfiedAssumption
 from hypothesis.strategies import SearchStrategy
 
 from leto.machine import StateMachine
 from leto.replicated import CommandTable, Machine, NotPlain
 from leto_sim.api.machine_check.log_time import TimedAdapter
 from leto_sim.workloads.classes import AnyFactory, Outcomes, public_commands
+from leto_sim.workloads.random_calls import draw_valid_values
 
 Factory: TypeAlias = Callable[[], StateMachine]
 ClassFactory: TypeAlias = Callable[[], Machine]
@@ -62,7 +64,7 @@ def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchS
 def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[bytes]:
     """Return a strategy for encoded calls of one command, with arguments of its declared types."""
     arguments = {
-        parameter: _value_strategy(annotation)
+        parameter: _value_strategy(annotation, f"{name}({parameter})")
         for parameter, annotation in table.parameters(name).items()
     }
 
@@ -81,10 +83,24 @@ def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[byt
     return cast("SearchStrategy[bytes]", calls.filter(lambda call: call is not None))
 
 
-def _value_strategy(annotation: object) -> SearchStrategy[object]:
-    """Return a strategy for values of a type. Integers and strings come from small domains."""
-    return (
-        _SMALL_DOMAINS[annotation]
-        if annotation in _SMALL_DOMAINS
-        else st.from_type(cast("type[object]", annotation))
-    )
+def _value_strategy(annotation: object, place: str) -> SearchStrategy[object]:
+    """Return a strategy for values of a type. Integers and strings come from small domains.
+
+    Hypothesis cannot generate every type, such as `Any`, and does not know what a validator
+    accepts. Where it fails, the value is one of those that the simulator's own workload draws.
+    """
+    if annotation in _SMALL_DOMAINS:
+        return _SMALL_DOMAINS[annotation]
+    fallback_values = cache(partial(draw_valid_values, annotation, place))
+
+    @st.composite
+    def values(draw: st.DrawFn) -> object:
+        try:
+            return draw(st.from_type(cast("type[object]", annotation)))
+        except UnsatisfiedAssumption:
+            raise
+        except Exception:  # noqa: BLE001, S110 - a validator may raise anything
+            pass
+        return draw(st.sampled_from(fallback_values()))
+
+    return values()
