@@ -234,3 +234,21 @@ def test_checks_begin_only_when_all_members_support_them_and_then_continue():
     checksum.apply((b"COMPARE", b"a", b"", b""))
 
     assert is_check_supported(with_old_member, checksum)
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="Without effects, if the leader computes a wrong result while one of two followers is"
+    " down, the correct follower stops; give the class effects=True, or restart that follower",
+    raises=AssertionError,
+)
+def test_a_correct_follower_stays_although_the_deciding_voter_is_late(hosts, world):
+    leader, early, late = hosts
+    change(leader, 2)
+    late.machine.cut_off()
+    leader.add(wait_ms=5_000)
+
+    late.machine.unreachable = False
+    world.run(15_000)
+
+    assert early.error is None
