@@ -8,7 +8,9 @@ record how to undo their change. For any other list, they call the original.
 An operation moves one element along a path between the root and a leaf, and shifts the others on
 that path. So the element and the leaf suffice to undo it, even if a comparison has raised.
 
-The standard library and installed packages keep the original functions.
+Modules of the standard library and of installed packages keep the original functions, unless they
+import `heapq` after `sys.modules` has got the recording version. That happens if a function of the
+program imports `heapq`, or if the program has a lazy import that may lead to it.
 """
 
 import dis
@@ -23,7 +25,7 @@ from weakref import WeakKeyDictionary
 
 from leto.levels import EXACT_EFFECTS_LEVEL
 from leto.replicated.contents import SharedList
-from leto.replicated.side_effects import unwrap_function, walk_code_objects
+from leto.replicated.side_effects import lazy_import_name, unwrap_function, walk_code_objects
 from leto.replicated.working_copies import RUNNING_COMMAND
 
 # ruff: noqa: ANN401 - a heap holds values of any type
@@ -219,7 +221,10 @@ def _functions_among(values: Iterable[object]) -> list[FunctionType]:
 
 def _update_module(namespace: dict[str, Any]) -> None:
     for name, value in namespace.copy().items():
-        if _replacement(value) is not value:
+        if (lazy_name := lazy_import_name(value)) is not None:
+            if lazy_name.partition(".")[0] == "heapq" or not _is_library(lazy_name):
+                sys.modules["heapq"] = _TRACKING_MODULE
+        elif _replacement(value) is not value:
             namespace[name] = _replacement(value)
         elif type(value) is FunctionType and value.__globals__ is namespace:
             _update_function(value)
