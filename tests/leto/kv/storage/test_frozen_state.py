@@ -1,7 +1,5 @@
 """The frozen state that nodes compare."""
 
-import pytest
-
 from leto.kv import KeyValueMachine
 from leto.steps import ELEMENTS_PER_STEP, run_steps
 
@@ -15,12 +13,6 @@ def test_the_digest_of_many_sessions_takes_a_few_steps():
     assert 3 <= len(list(machine.freeze().digests())) <= 10
 
 
-@pytest.mark.extended
-@pytest.mark.xfail(
-    reason="While an import pauses expiry, RAFT COMPARE does not notice a key that has the expiry"
-    " time 0 on one node and none on another. Compare again after the import.",
-    raises=AssertionError,
-)
 def test_the_expiry_time_zero_differs_from_none():
     expiring, lasting = machines = KeyValueMachine(), KeyValueMachine()
     for machine in machines:
