@@ -148,6 +148,14 @@ def test_a_script_that_asks_about_the_node_ends_none(client):
     assert (refused,) == client.execute(b"EVAL " + script + b" 0")
 
 
+def test_a_pipelined_write_uses_the_database_that_a_transaction_has_selected(client):
+    replies_to(client, "MULTI", "SET a 1", "SELECT 2", "EXEC", "SET b 2")
+
+    assert [(None, b"2"), OK, (b"1", None)] == replies_to(
+        client, "MGET a b", "SELECT 0", "MGET a b"
+    )
+
+
 @pytest.mark.parametrize("database", [0, 1])
 def test_a_long_transaction_is_done_as_a_whole_and_in_order(client, database):
     keys = " ".join(f"key{number}" for number in range(3_000))
